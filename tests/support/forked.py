@@ -64,7 +64,6 @@ IMPORTED = (
     "dref_django.refs.transactions",
     "dref_django.rollouts.flag",
     "dref_django.schedules.background",
-    "psycopg_pool",
     "redis.asyncio",
     "unittest.mock",
 )

@@ -66,8 +66,9 @@ class Background:
         self._overflowed = False
         self._unsent: list[tuple[str, str]] = []
         self._working = threading.Lock()
-        """Held while `_thread` uses the pool, which is closed between two uses."""
-        self._thread: threading.Thread | None = None
+        """Held while the thread uses the pool, which is closed between two uses."""
+        self._running = threading.Lock()
+        """Held by the thread for as long as it has work."""
         self._next = 0.0
         self._backoff = Backoff()
         self._next_sweep = time.monotonic() + SWEEP_PERIOD * chance.random()
@@ -86,8 +87,8 @@ class Background:
         """There is something to send, or a new connection to look after."""
         if self._signals.empty():
             self._signals.put(None)
-        if self._thread is None:
-            self._thread = start_thread(self._run, "dref-postgres")
+        if not self._running.locked():
+            start_thread(self._run, "dref-postgres")
 
     def flush(self, timeout: float = CLOSE_TIMEOUT) -> bool:
         """Sends here and now what waits; returns whether all is sent."""
@@ -104,9 +105,18 @@ class Background:
     # --- in the thread of its own -------------------------------------------------------------------------------
 
     def _run(self) -> None:
-        while True:
+        # Looks at the signals again after the release: a caller who found the lock held has started no thread.
+        while not self._signals.empty() and self._running.acquire(blocking=False):
+            try:
+                self._work()
+            finally:
+                self._running.release()
+
+    def _work(self) -> None:
+        """Until there is nothing to send and no connection to look after."""
+        while self._unsent or not (self._signals.empty() and self.pool.is_empty()):
             with contextlib.suppress(queue.Empty):
-                self._signals.get(timeout=None if self.pool.is_empty() and not self._unsent else TICK)
+                self._signals.get(timeout=TICK)
             time.sleep(max(0.0, self._next - time.monotonic()))  # more may gather
             while database_changes.goes_on():
                 time.sleep(database_changes.CHECK)
@@ -150,17 +160,19 @@ class Background:
         self._unsent += self._channels.messages(notices)
         if len(self._unsent) > MOST_NOTICES:
             self._unsent = self._channels.messages([None])
-        if self._unsent:
+        if messages := self._unsent:
             self._next = time.monotonic() + (LOADED_GAP if len(notices) >= LOADED else GAP)
-            self.pool.execute(NOTIFY, tuple(map(list, zip(*self._unsent, strict=True))), deadline)
+            self.pool.execute(NOTIFY, tuple(map(list, zip(*messages, strict=True))), deadline)
             self._unsent = []
 
     # --- the end ------------------------------------------------------------------------------------------------
 
     def close(self) -> None:
-        """Sends what waits, in a bounded time, and closes the connections; the next use opens others."""
-        self.flush()
+        """Sends what waits, or drops it after `CLOSE_TIMEOUT`. Closes the connections; the next use opens others."""
+        if not self.flush():
+            self._queue, self._unsent = job_queue(), []
         self.pool.close()
+        self._signals.put(None)  # the thread finds that nothing is left
 
     def forget(self) -> None:
         """In a forked child: what waits is the parent's, and so are the connections."""

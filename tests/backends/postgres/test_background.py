@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from dref_django.backends.postgres import background, pool
-from dref_django.core.commands import Acquire, Add, Read
+from dref_django.core.commands import Acquire, Add, Notice, Patch, Read
 from tests.backends.postgres.conftest import OP, Database, MakeBackend
 from tests.support.processes import wait_until
+from tests.support.proxy import TcpProxy
 
 OLD_ROWS = (
     "INSERT INTO dref_lease (space, name, token, born) SELECT %s, 'old' || n, 1, 1 FROM generate_series(1, 2500) AS n",
@@ -46,3 +48,23 @@ def test_connections_of_a_burst_are_closed_when_nobody_uses_them(
         list(threads.map(lambda number: backend.execute([Add(f"n{number}", 1, op=OP)]), range(100)))
     wait_until(lambda: database.sessions() == 0, "the connections to be closed", 20)
     assert backend.execute([Read("n1")])[0].data == 1
+
+
+@pytest.mark.parametrize("is_away", [False, True])
+def test_closed_back_end_leaves_no_thread(make_backend: MakeBackend, through: TcpProxy, is_away: bool) -> None:
+    others = set(threading.enumerate())
+    backend = make_backend(timeout=0.5)
+    backend.execute([Add("n", 1, op=OP)])
+    if is_away:
+        through.refuse()
+        through.cut()
+        backend.background.post([Notice("n", 2, 1, Patch.HINT)])
+    backend.close()
+
+    def is_over() -> bool:
+        return not any(thread.name == "dref-postgres" for thread in threading.enumerate() if thread not in others)
+
+    wait_until(is_over, "the thread to end", 20)
+    if is_away:
+        through.accept()
+    assert backend.execute([Add("n", 1, op=b"another.")])[0].data == 2

@@ -11,7 +11,10 @@ from typing import Any
 import pytest
 
 from dref_django import Counter, DRef, OutcomeUnknown, Unavailable
+from dref_django.backends import get_backend
+from dref_django.core.commands import Write
 from tests.faults.labs import Lab
+from tests.support.callers import Caller
 
 pytestmark = pytest.mark.heavy
 
@@ -136,3 +139,17 @@ def test_operations_end_in_time_and_work_again_afterwards(lab: Lab, trouble: str
         _, result, seconds = timed("get", counter.get)
         assert isinstance(result, int), result
         assert seconds < TIMEOUT + SLACK
+
+
+def test_request_larger_than_the_buffers_of_a_socket_ends_in_time(lab: Lab, call: Caller) -> None:
+    """A frozen server reads nothing, so sending has to wait, too."""
+    with lab.here(proxied=False, timeout=10) as alias:
+        backend = get_backend(alias)
+        call(backend, "execute", [Write("text", b"small", op=b"warm up.")])
+        lab.finish_background_work(alias)
+        lab.server.pause()
+        write = Write("text", bytes(12 * 2**20), op=b"12345678")
+        _, result, seconds = timed("write", lambda: call(backend, "execute", [write], timeout=TIMEOUT))
+        recover(lab)
+        assert isinstance(result, OutcomeUnknown), result
+        assert seconds < 10 * TIMEOUT

@@ -146,6 +146,7 @@ def _connect(conninfo: str, deadline: float) -> Connection:
         if not poll.poll(max(0, (deadline - time.monotonic()) * 1000)):
             raise Late("no connection within the time limit")
         status = PollingStatus(pgconn.connect_poll())
+    pgconn.nonblocking = 1  # else libpq waits, past any deadline, until the server has read a large request
     return Connection(pgconn)
 
 

@@ -146,12 +146,12 @@ class PostgresBackend(Backend):
                     break
         except psycopg.Error as error:
             raise self._meaning(error, commands, number) from error
-        answer = asked.read(rows)
-        if number and number != self.listener.number and _has_grant(commands, answer.replies):
+        replies, events = asked.read(rows)
+        if number and number != self.listener.number and _has_grant(commands, replies):
             raise ReplyLost("the listening connection ended while the lease was granted")
-        if answer.events:
-            self.announce(answer.events)
-        return answer.replies
+        if events:
+            self.announce(events)
+        return replies
 
     def announce(self, events: Sequence[Event]) -> None:
         """Tells other processes of changes, and waiters of this one that it is their turn."""

@@ -141,10 +141,10 @@ class Joining:
                 f"join_transaction(): the connection of DATABASES[{self._alias!r}] was lost ({error}), and its "
                 "transaction with it. Nothing was changed."
             ) from error
-        answer = asked.read(rows)
+        replies, events = asked.read(rows)
         if names:  # also what it refused to change is locked now
-            transaction.on_commit(_Announcement(names, answer.events, self._announce), using=self._alias)
-        return answer.replies
+            transaction.on_commit(_Announcement(names, events, self._announce), using=self._alias)
+        return replies
 
     def _execute(self, django: Any, asked: Request, *, waits: bool) -> Rows:
         """Runs the statement; a row that another transaction holds is waited for within TIMEOUT."""

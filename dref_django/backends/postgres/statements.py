@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from dref_django.core.commands import (
     BATCH_BYTES,
@@ -46,14 +47,11 @@ from dref_django.core.commands import (
 from dref_django.core.store import Event
 
 Rows: TypeAlias = Sequence[tuple[Any, ...]]
+Answer: TypeAlias = tuple[list[Reply], list[Event]]
 
 
-class Answer(NamedTuple):
-    replies: list[Reply]
-    events: list[Event]
-
-
-class Request(NamedTuple):
+@dataclass(slots=True)
+class Request:
     """A statement that runs a batch, and what makes the answer of its rows."""
 
     sql: str
@@ -61,7 +59,8 @@ class Request(NamedTuple):
     read: Callable[[Rows], Answer]
 
 
-class Session(NamedTuple):
+@dataclass(slots=True)
+class Session:
     """What lease commands tell of the caller's process."""
 
     number: int
@@ -157,7 +156,7 @@ def _reads(space: str, commands: Sequence[Command], now: int | None) -> Request:
 
 def _read_entries(rows: Rows, commands: Sequence[Command]) -> Answer:
     found = {row[0]: row for row in rows}
-    return Answer([_read_entry(found.get(place), each) for place, each in enumerate(commands, 1)], [])
+    return [_read_entry(found.get(place), each) for place, each in enumerate(commands, 1)], []
 
 
 def _read_entry(row: tuple[Any, ...] | None, command: Command) -> Reply:
@@ -210,7 +209,7 @@ def _read_scan(rows: Rows, command: Scan) -> Answer:
             page.append(Row(name, version, size, None if deadline is None else deadline - now, _data(row)))
     is_last = not rows or len(rows) == found < command.limit
     cursor = "" if is_last else rows[-1][0]
-    return Answer([Reply(Status.APPLIED, page=tuple(page), cursor=cursor)], [])
+    return [Reply(Status.APPLIED, page=tuple(page), cursor=cursor)], []
 
 
 def _read_lease_scan(rows: Rows, command: ScanLeases) -> Answer:
@@ -222,7 +221,7 @@ def _read_lease_scan(rows: Rows, command: ScanLeases) -> Answer:
         elif waiting:
             page.append(LeaseInfo(name, "", token, since, 0, "", waiting))
     cursor = rows[-1][0] if len(rows) == command.limit else ""
-    return Answer([Reply(Status.APPLIED, page=tuple(page), cursor=cursor)], [])
+    return [Reply(Status.APPLIED, page=tuple(page), cursor=cursor)], []
 
 
 # --- changes ------------------------------------------------------------------------------------------------------
@@ -231,22 +230,21 @@ def _read_lease_scan(rows: Rows, command: ScanLeases) -> Answer:
 def _usual_change(space: str, command: Command, now: int | None) -> Request | None:
     """The short statement for an Add or an unconditional Write, if this is one."""
     params: tuple[Any, ...]
-    match command:
-        case Add(name, amount, initial, op) if op and INT_MIN <= initial + amount <= INT_MAX:
-            sql, params = ADD, (space, name, amount, initial, _checked(op), now)
-        case Write(name, int() | bytes() as data, None, ttl, op) if op:
-            number, blob = (data, None) if isinstance(data, int) else (None, data)
-            span = ttl if isinstance(ttl, int) else None
-            sql, params = WRITE, (space, name, number, blob, span, ttl is KEEP, _checked(op), now)
-        case _:
-            return None
+    if isinstance(command, Add) and command.op and INT_MIN <= command.initial + command.amount <= INT_MAX:
+        sql, params = ADD, (space, command.name, command.amount, command.initial, _checked(command.op), now)
+    elif isinstance(command, Write) and command.op and command.expect is None and not isinstance(command.data, Splice):
+        number, blob = (command.data, None) if isinstance(command.data, int) else (None, command.data)
+        span = command.ttl if isinstance(command.ttl, int) else None
+        sql, params = WRITE, (space, command.name, number, blob, span, command.ttl is KEEP, _checked(command.op), now)
+    else:
+        return None
     return Request(sql, params, lambda rows: _read_usual_change(rows[0], command))
 
 
 def _read_usual_change(row: tuple[Any, ...], command: Add | Write) -> Answer:
     version, base, existed, left, number = row
     reply = Reply(Status.APPLIED, number, version, left, existed)
-    return Answer([reply], [notice_of(command, reply, base, number)])
+    return [reply], [notice_of(command, reply, base, number)]
 
 
 def _changes(space: str, commands: Sequence[Command], now: int | None) -> Request:
@@ -297,7 +295,7 @@ def _read_changes(rows: Rows, commands: Sequence[Command]) -> Answer:
     if _STATUS[status] in _REFUSALS:
         replies = [Reply(Status.ABORTED)] * len(commands)
         replies[place - 1] = _change_reply(rows[-1], commands[place - 1])
-        return Answer(replies, [])
+        return replies, []
     events: list[Event] = []
     replies = []
     for row, command in zip(rows, commands, strict=True):
@@ -305,7 +303,7 @@ def _read_changes(rows: Rows, commands: Sequence[Command]) -> Answer:
         replies.append(reply)
         if isinstance(command, (Write, Add, Delete, Expire)) and reply.version != row[5]:
             events.append(notice_of(command, reply, row[5], row[2]))
-    return Answer(replies, events)
+    return replies, events
 
 
 def _change_reply(row: tuple[Any, ...], command: Command) -> Reply:
@@ -325,27 +323,22 @@ def _change_reply(row: tuple[Any, ...], command: Command) -> Reply:
 def _usual_lease(space: str, command: Command, now: int | None, session: Session) -> Request | None:
     """The short statement for taking or giving back a lease that nobody waits for, if this may be that."""
     params: tuple[Any, ...]
-    match command:
-        case Acquire(name, owner, ttl, 0, meta):
-            params = (space, name, owner, ttl, meta, now, session.number)
-            return Request(ACQUIRE, params, lambda rows: _lease_answer(left=ttl, token=rows[0][0]))
-        case Release(name, owner, token, 0) if owner:
-            params = (space, name, owner, token, now, session.number)
-            return Request(RELEASE, params, lambda rows: _lease_answer(existed=True, token=rows[0][0]))
-        case _:
-            return None
-
-
-def _lease_answer(**fields: Any) -> Answer:
-    return Answer([Reply(Status.APPLIED, **fields)], [])
+    if isinstance(command, Acquire) and not command.wait:
+        params = (space, command.name, command.owner, command.ttl, command.meta, now, session.number)
+        return Request(ACQUIRE, params, lambda rows: ([Reply(Status.APPLIED, left=command.ttl, token=rows[0][0])], []))
+    if isinstance(command, Release) and command.owner and not command.keep:
+        params = (space, command.name, command.owner, command.token, now, session.number)
+        return Request(RELEASE, params, lambda rows: ([Reply(Status.APPLIED, existed=True, token=rows[0][0])], []))
+    return None
 
 
 def _leases(space: str, commands: Sequence[Command], now: int | None, session: Session) -> Request:
+    caller = (space, now, session.number, session.node, session.channels)
     if len(commands) == 1:
-        params = (space, now, *session, *_lease_arguments(commands[0]))
+        params = (*caller, *_lease_arguments(commands[0]))
         return Request(LEASE, params, lambda rows: _read_leases([(1, *rows[0])], commands))
     columns = map(list, zip(*map(_lease_arguments, commands), strict=True))
-    return Request(LEASES, (space, now, *session, *columns), lambda rows: _read_leases(rows, commands))
+    return Request(LEASES, (*caller, *columns), lambda rows: _read_leases(rows, commands))
 
 
 def _lease_arguments(command: Command) -> tuple[int, str, str, int, int, int, str]:
@@ -379,4 +372,4 @@ def _read_leases(rows: Rows, commands: Sequence[Command]) -> Answer:
         else:
             replies.append(Reply(status, left=left, existed=existed, token=token))
             events += [Wake(command.name, each) for each in woken or ()]  # type: ignore[union-attr]
-    return Answer(replies, events)
+    return replies, events

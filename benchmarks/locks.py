@@ -44,7 +44,7 @@ def main() -> None:
             "django-pglock advisory (a connection each, no token)": lambda: harness.together(
                 [partial(passed_anew, pglock.advisory, f"plain-{number}") for number in range(HOLDERS)]
             ),
-            "dref_django lock (one connection, token, renewal)": lambda: harness.together(
+            "dref_django lock (shared connections, token, renewal)": lambda: harness.together(
                 [partial(passed, lock(f"bench-{number}", using="postgres")) for number in range(HOLDERS)]
             ),
         },

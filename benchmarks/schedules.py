@@ -11,6 +11,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path
 from typing import Any, Final
@@ -38,6 +39,7 @@ def main() -> None:
         (f"celery beat, redbeat (loop of {INTERVAL} s)", *gap(beat, "celery", client, servers.redis)),
     ]
     harness.table(("one of two hosts is killed, jobs due each second", "longest pause, s", "jobs a second"), rows)
+    harness.table((f"{MANY} schedules, none of them due", "CPU of the process"), [idle()])
     columns = ("started", "late by, ms (median)", "ms (99 %)", "ms (most)", "CPU of the process")
     harness.table((f"{MANY} schedules, every 30 to {MANY + 29} s, one host", *columns), [starts()])
 
@@ -70,7 +72,6 @@ def gap(command: list[str], queue: str, client: Any, url: str) -> tuple[str, str
 def starts() -> tuple[str, ...]:
     """How late many schedules start. At some moments dozens of them are due."""
     from dref_django import current_run, schedule
-    from dref_django.schedules.scheduler import Scheduler
 
     late: list[float] = []
 
@@ -81,21 +82,41 @@ def starts() -> tuple[str, ...]:
 
     for number in range(MANY):
         schedule(every=30 + number, using="redis", name=f"each {30 + number} s")(start)
+    share = run_scheduler(late.clear)
+    late.sort()
+    shown = [f"{late[int((len(late) - 1) * part)] * 1000:.0f}" for part in (0.5, 0.99, 1)]
+    return "redis", str(len(late)), *shown, f"{share:.2%}"
+
+
+def idle() -> tuple[str, ...]:
+    """What a scheduler costs while none of many schedules is due."""
+    from dref_django import schedule
+    from dref_django.schedules.declared import DECLARED
+
+    for number in range(MANY):
+        schedule(every=timedelta(days=365), using="redis", name=f"yearly {number}")(print)
+    share = run_scheduler(lambda: None)
+    DECLARED.clear()
+    return "redis", f"{share:.2%}"
+
+
+def run_scheduler(on_warm: Callable[[], None]) -> float:
+    """The share of a core that the process uses, from when the scheduler has warmed up."""
+    from dref_django.schedules.scheduler import Scheduler
+
     gc.collect()
     gc.freeze()  # as `manage.py dref schedule` does
     scheduler = Scheduler("redis")
     thread = threading.Thread(target=scheduler.run)
     thread.start()
     time.sleep(10)
-    late.clear()
+    on_warm()
     busy = time.process_time()
     time.sleep(MEASURED)
     busy = time.process_time() - busy
     scheduler.stop()
     thread.join()
-    late.sort()
-    shown = [f"{late[int((len(late) - 1) * share)] * 1000:.0f}" for share in (0.5, 0.99, 1)]
-    return "redis", str(len(late)), *shown, f"{busy / MEASURED:.1%}"
+    return busy / MEASURED
 
 
 def wait_for_more(client: Any, queue: str, count: int) -> float:

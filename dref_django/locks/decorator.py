@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
 from asgiref.sync import iscoroutinefunction
 
+from dref_django.core.user_functions import checked_result, refuse_generator
 from dref_django.exceptions import LockTimeout
 
 if TYPE_CHECKING:
@@ -53,7 +54,7 @@ def decorated(lock: Lock[Any], function: Callable[P, Any]) -> Callable[P, Any]:
         try:
             with lock_for(args, kwargs):
                 entered = True
-                return function(*args, **kwargs)
+                return checked_result("lock", function(*args, **kwargs))
         except LockTimeout:
             if entered or lock.otherwise == "raise":
                 raise
@@ -112,8 +113,4 @@ def _refuse_unguardable(function: Any) -> None:
             f"@lock guards a function, not a {kind.__name__}. Of a task, put @lock below the decorator that makes it "
             "(@shared_task, @task, @job): what the worker runs is what is below."
         )
-    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-        raise TypeError(
-            f"{function!r} is a generator: a lock around the call would be released before its body runs. "
-            "Use a with block inside it."
-        )
+    refuse_generator("lock", function)

@@ -24,6 +24,7 @@ from dref_django.core.clock import Duration
 from dref_django.core.codecs import get_codec
 from dref_django.core.commands import ABSENT, Data, Read, Reply, Write, check_name
 from dref_django.core.lifecycle import current_pid
+from dref_django.core.user_functions import checked_callback
 from dref_django.exceptions import DRefError, LockLost
 from dref_django.streams.callbacks import call_back
 from dref_django.streams.watchers import Look, Watcher
@@ -80,8 +81,8 @@ class Election:
         self.name = check_name(name)
         self.metadata: dict[str, Any] = json.loads(json.dumps(dict(metadata or {})))
         self.ttl = ttl
-        self.on_elected = on_elected
-        self.on_lost = on_lost
+        self.on_elected = None if on_elected is None else checked_callback("on_elected", on_elected)
+        self.on_lost = None if on_lost is None else checked_callback("on_lost", on_lost)
         self.using = using
         self._given_identity = identity
         self._random = secrets.token_hex(4)

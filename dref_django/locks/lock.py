@@ -19,6 +19,7 @@ from dref_django.core import transaction_hooks
 from dref_django.core.clock import Duration, clock, seconds
 from dref_django.core.commands import Reply, check_name
 from dref_django.core.lifecycle import current_pid
+from dref_django.core.user_functions import checked_callback
 from dref_django.exceptions import DRefError, LockLost, LockTimeout
 
 from .decorator import decorated, is_name_function
@@ -104,7 +105,7 @@ class Lock(Generic[OtherwiseT]):
         self.timeout = timeout if timeout is None or isinstance(timeout, Setting) else seconds("timeout", timeout, 0)
         self.at_least = seconds("at_least", at_least, 0)
         self.using = using
-        self.on_lost = on_lost
+        self.on_lost = None if on_lost is None else checked_callback("on_lost", on_lost)
         self.reentrant = reentrant
         if otherwise not in ("raise", "skip"):
             raise ValueError(f'otherwise is "raise" or "skip", not {otherwise!r}')

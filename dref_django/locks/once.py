@@ -10,7 +10,6 @@ No two hosts' clocks are compared: the server counts how long the marker is kept
 from __future__ import annotations
 
 import functools
-import inspect
 import logging
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
@@ -18,6 +17,7 @@ from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any, Final, ParamSpec, Self, TypeVar, overload
 
+from asgiref.sync import iscoroutinefunction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from dref_django import backends
@@ -28,6 +28,7 @@ from dref_django.core import transaction_hooks
 from dref_django.core.clock import Duration, seconds
 from dref_django.core.codecs import get_codec
 from dref_django.core.commands import ABSENT, Delete, Read, Reply, Write, check_name
+from dref_django.core.user_functions import checked_result, refuse_generator
 from dref_django.exceptions import LockTimeout
 
 from .handle import LockHandle
@@ -159,8 +160,9 @@ class Once:
 
     def run(self, function: Callable[P, R], *args: P.args, **kwargs: P.kwargs) -> R | None:
         """Calls the function unless it was done already; returns its result, or None when it was skipped."""
+        refuse_generator("once", function)
         with Turn(self._guard()) as turn:
-            return function(*args, **kwargs) if turn else None
+            return checked_result("once", function(*args, **kwargs)) if turn else None
 
     async def arun(self, function: Callable[P, Awaitable[R]], *args: P.args, **kwargs: P.kwargs) -> R | None:
         async with Turn(self._guard()) as turn:
@@ -171,7 +173,7 @@ class Once:
     @overload
     def __call__(self, function: Callable[P, R]) -> Callable[P, R | None]: ...
     def __call__(self, function: Callable[P, Any]) -> Callable[P, Any]:
-        if inspect.iscoroutinefunction(function):
+        if iscoroutinefunction(function):
 
             @functools.wraps(function)
             async def arun(*args: P.args, **kwargs: P.kwargs) -> Any:

@@ -24,6 +24,7 @@ from dref_django.core.chance import chance
 from dref_django.core.clock import Duration, seconds
 from dref_django.core.commands import Acquire, Add, Reply, Status, check_name
 from dref_django.core.lifecycle import current_pid
+from dref_django.core.user_functions import checked_callback
 from dref_django.core.waker import Waker
 from dref_django.exceptions import DRefError, LockLost
 from dref_django.streams.buffer import Buffer
@@ -74,8 +75,8 @@ class Partitions:
         self.name = check_name(name)
         self.count = count
         self.ttl = seconds("ttl", ttl, MIN_TTL)
-        self.on_gained = on_gained
-        self.on_lost = on_lost
+        self.on_gained = None if on_gained is None else checked_callback("on_gained", on_gained)
+        self.on_lost = None if on_lost is None else checked_callback("on_lost", on_lost)
         self.using = using
         self._terms: dict[int, LockHandle] = {}  # in the order in which they were gained; replaced, never changed
         self._thread: threading.Thread | None = None

@@ -19,6 +19,7 @@ from dref_django.backends.recipes import Call, Flow, Pause, adrive, drive, refus
 from dref_django.core import names as naming
 from dref_django.core.backoff import Backoff
 from dref_django.core.commands import Release
+from dref_django.core.user_functions import checked_result, refuse_generator
 from dref_django.core.waker import Waker
 from dref_django.exceptions import Conflict, DRefError, LockTimeout
 from dref_django.locks.lease import Grant, acquire_lease
@@ -86,11 +87,13 @@ class Transaction:
 
         @functools.wraps(function)
         def run(*args: P.args, **kwargs: P.kwargs) -> R:
+            def call() -> R:
+                return checked_result("transaction", function(*args, **kwargs))
+
             if unit_of_work.current.get() is not None:  # the outermost one runs again
                 with self:
-                    return function(*args, **kwargs)
-            backend = backends.get_backend(self._using)
-            return drive(backend, self._run(functools.partial(function, *args, **kwargs)))
+                    return call()
+            return drive(backends.get_backend(self._using), self._run(call))
 
         return run
 
@@ -124,10 +127,7 @@ class Transaction:
 def _refuse_undecoratable(function: Any) -> None:
     if not callable(function) or inspect.isclass(function):
         raise TypeError(f"transaction decorates a function, not {function!r}; its options go by name (using=).")
-    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-        raise TypeError(
-            f"{function!r} is a generator: the transaction would end before its body runs. Use a with block inside."
-        )
+    refuse_generator("transaction", function)
 
 
 def _attempt(ours: UnitOfWork, function: Callable[[], R]) -> Flow[R]:

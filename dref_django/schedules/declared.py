@@ -13,6 +13,7 @@ from django.conf import settings
 from dref_django.backends import settings as conf
 from dref_django.core.clock import Duration, seconds
 from dref_django.core.commands import check_name
+from dref_django.core.user_functions import refuse_generator
 
 from .timetable import Cron, Every, Timetable
 
@@ -101,7 +102,7 @@ def schedule(
 
     A task of django.tasks, Celery, Dramatiq, RQ or Procrastinate is enqueued. Returns the function or task unchanged.
     """
-    if (expression is None) == (every is None):
+    if (expression is None) == (every is None) or not isinstance(expression, str | None):
         raise ValueError('schedule() takes a cron expression, schedule("0 3 * * *"), or schedule(every=seconds)')
     for option, value, known in (("missed", missed, Missed), ("overlap", overlap, Overlap)):
         if value not in get_args(known):
@@ -110,6 +111,7 @@ def schedule(
     longest = seconds("grace", grace, 0)
 
     def declare(job: F) -> F:
+        refuse_generator("schedule", job)
         called = check_name(name or _name_of(job))
         DECLARED.append(Schedule(called, job, expression, step, timezone, missed, overlap, retry, longest, using))
         return job

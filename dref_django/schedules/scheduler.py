@@ -8,6 +8,7 @@ thread for, and leaves the rest to other hosts.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 import secrets
 from collections import deque
@@ -19,7 +20,7 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final, TypeAlias
 
-from asgiref.sync import ThreadSensitiveContext, iscoroutinefunction, sync_to_async
+from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
 from dref_django import backends
@@ -368,17 +369,15 @@ def _text_of(error: BaseException) -> str:
 
 
 def _call(job: Any) -> None:
-    job = enqueuer(job) or job
-    if iscoroutinefunction(job):
-        asyncio.run(_await(job))  # not async_to_sync(): the process could not end before the job
-    else:
-        job()
+    result = (enqueuer(job) or job)()
+    if inspect.isawaitable(result):  # the function itself does not tell: a plain decorator hides that it is async
+        asyncio.run(_await(result))  # not async_to_sync(): the process could not end before the job
 
 
-async def _await(job: Callable[[], Awaitable[Any]]) -> None:
+async def _await(job: Awaitable[Any]) -> None:
     """Its database calls run on one thread, which no other job shares."""
     async with ThreadSensitiveContext():
         try:
-            await job()
+            await job
         finally:
             await sync_to_async(connections.close_all)()

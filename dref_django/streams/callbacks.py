@@ -19,6 +19,7 @@ from dref_django.backends.base import Backend
 from dref_django.core import lifecycle
 from dref_django.core.futures import Future
 from dref_django.core.job_thread import Worker
+from dref_django.core.user_functions import checked_callback
 
 from .buffer import DEFAULT_BUFFER, Buffer
 from .change import Change, Decode
@@ -46,11 +47,9 @@ class Subscription(Generic[T]):
         every: bool = False,
         buffer: int = DEFAULT_BUFFER,
     ) -> None:
-        if not callable(callback):
-            raise TypeError(f"on_change takes a callable, not {callback!r}")
         self._new_buffer = partial(Buffer, every, buffer, self._schedule)
         self._new_buffer()  # a size that makes no sense is refused here, not when listening starts
-        self.callback = callback
+        self.callback = checked_callback("on_change", callback)
         self.started: Future[None] | None = None
         """Done when every later change will be reported. None until the process listens."""
         self._alias = alias

@@ -156,6 +156,11 @@ class TestChecks:
         with pytest.raises(ValueError, match="every is"):
             schedule(every=0.5)
 
+    @pytest.mark.parametrize("first", [print, 300], ids=["no parentheses", "seconds"])
+    def test_first_argument_is_a_cron_expression(self, first: object) -> None:
+        with pytest.raises(ValueError, match="takes a cron expression"):
+            schedule(first)  # type: ignore[arg-type]
+
 
 def test_examples_of_the_page_run() -> None:
     assert run_examples("docs/schedules.md") == 2

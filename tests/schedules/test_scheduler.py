@@ -114,6 +114,20 @@ def test_database_connections_of_an_async_function_are_closed(any_backend: Backe
         assert closed.wait(PATIENCE)
 
 
+def test_async_function_behind_a_plain_decorator_is_awaited(any_backend: Backend) -> None:
+    ran = threading.Event()
+
+    async def refresh() -> None:
+        ran.set()
+
+    @schedule(every=1)
+    def wrapper() -> object:
+        return refresh()
+
+    with schedulers():
+        assert ran.wait(PATIENCE)
+
+
 def test_run_now_pause_and_resume(any_backend: Backend) -> None:
     ran: list[datetime] = []
 

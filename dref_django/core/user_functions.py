@@ -1,0 +1,45 @@
+"""Refuses functions of a project whose body would not run when they are called.
+
+Calling a generator or an async function only makes an object. Its body runs later, when the lock is released, or never.
+"""
+
+from __future__ import annotations
+
+import inspect
+from typing import TypeVar
+
+from asgiref.sync import iscoroutinefunction
+
+T = TypeVar("T")
+
+
+def refuse_generator(user: str, function: object) -> None:
+    """Raises TypeError for a generator function. `user` names what it was given to, such as "lock"."""
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise TypeError(
+            f"{user}: {function!r} is a generator, so its body runs only after the call has ended. "
+            "Use a function that iterates over it."
+        )
+
+
+def checked_result(user: str, result: T) -> T:
+    """The result of a blocking call. Raises TypeError for a coroutine, which then never runs."""
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError(
+            f"{user}: {result.__qualname__}() was not run. It is async, and was called as a blocking function. "
+            f"Put @{user} directly above its `async def`, or use `async with` inside it."
+        )
+    return result
+
+
+def checked_callback(option: str, callback: T) -> T:
+    """A callback that one of our threads can call. Raises TypeError for anything else."""
+    if not callable(callback):
+        raise TypeError(f"{option} takes a callable, not {callback!r}")
+    if iscoroutinefunction(callback):
+        raise TypeError(
+            f"{option} is called on a thread, where nothing awaits the async {callback!r}. Give it a plain function; "
+            "asyncio.run_coroutine_threadsafe() hands work to your event loop from there."
+        )
+    return callback

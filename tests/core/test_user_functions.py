@@ -1,0 +1,71 @@
+"""A function whose call does not run its body is refused, wherever it would be skipped or run unprotected."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+
+from dref_django import Counter, Election, Partitions, Semaphore, lock, once, schedule, transaction
+from dref_django.testing import isolate
+
+GUARDS: dict[str, Callable[[Any], Any]] = {
+    "lock": lock("report"),
+    "once": once("report"),
+    "transaction": transaction,
+    "inner transaction": lambda function: transaction(lambda: [transaction(function)()]),
+}
+CALLBACKS: dict[str, Callable[[Any], object]] = {
+    "on_change": lambda callback: Counter("watched").on_change(callback),
+    "on_lost of a lock": lambda callback: lock("report", on_lost=callback),
+    "on_lost of a semaphore": lambda callback: Semaphore("renderers", 2, on_lost=callback),
+    "on_lost of an election": lambda callback: Election("leader", on_lost=callback),
+    "on_elected": lambda callback: Election("leader", on_elected=callback),
+    "on_lost of partitions": lambda callback: Partitions("queues", 2, on_lost=callback),
+    "on_gained": lambda callback: Partitions("queues", 2, on_gained=callback),
+}
+
+
+@pytest.fixture(autouse=True)
+def isolated(own_schedules: None) -> Iterator[None]:
+    with isolate():
+        yield
+
+
+async def report(*_: object) -> None: ...
+
+
+def wrapped_report() -> object:
+    """What a decorator that knows nothing of async makes of `report`."""
+    return report()
+
+
+def rows() -> Iterator[int]:
+    yield 1
+
+
+@pytest.mark.parametrize("guard", GUARDS)
+def test_coroutine_does_not_escape_from_its_guard(guard: str) -> None:
+    with pytest.raises(TypeError, match=r"report\(\) was not run"):
+        GUARDS[guard](wrapped_report)()
+
+
+def test_once_does_not_count_a_body_that_never_ran() -> None:
+    functions: list[Callable[[], object]] = [report, rows]
+    for function in functions:
+        with pytest.raises(TypeError):
+            once("report").run(function)
+    assert not once("report").done()
+
+
+def test_generator_cannot_be_scheduled() -> None:
+    with pytest.raises(TypeError, match="is a generator"):
+        schedule(every=60)(rows)
+
+
+@pytest.mark.parametrize("option", CALLBACKS)
+@pytest.mark.parametrize("callback", [report, "stop"], ids=["async", "text"])
+def test_callback_that_would_never_run_is_refused(option: str, callback: object) -> None:
+    with pytest.raises(TypeError, match=option.partition(" ")[0]):
+        CALLBACKS[option](callback)

@@ -12,7 +12,10 @@ from contextlib import ExitStack
 import pytest
 
 from dref_django.backends import Backend
+from dref_django.schedules.declared import Schedule
+from dref_django.schedules.states import state_of
 from tests.support.children import Child
+from tests.support.processes import wait_until
 
 SECONDS = float(os.environ.get("DREF_SOAK", "10"))
 KILL_EVERY = 10.0 if SECONDS > 60 else 3.0
@@ -23,11 +26,11 @@ HOST = """
 import time
 from dref_django.schedules.scheduler import Scheduler
 
-@schedule(every=1, missed="all", overlap="allow")
+@schedule(every=1, missed="all", overlap="allow", name="once")
 def once():
     say("once", int(current_run().planned.timestamp()), time.time())
 
-@schedule(every=1, missed="all", overlap="allow", retry=True)
+@schedule(every=1, missed="all", overlap="allow", retry=True, name="again")
 async def again():
     say("again", int(current_run().planned.timestamp()), time.time())
 
@@ -56,7 +59,7 @@ def test_every_second_has_its_run(served_backend: Backend, capsys: pytest.Captur
             hosts[victim] = stack.enter_context(Child(HOST, served_backend))
         hosts[victim].hears("ready", START_WITHIN)
         until = time.time()
-        time.sleep(22)  # until the runs of the last one that was killed count as lost, and some
+        wait_until(lambda: all(is_settled(name, until) for name in ran), "lost runs to be found", START_WITHIN)
         for host in hosts:
             host.kill()
             collect(host, ran)
@@ -74,6 +77,13 @@ def test_every_second_has_its_run(served_backend: Backend, capsys: pytest.Captur
     assert len(due - set(once)) <= kills  # whoever is killed between the claim and the start takes it along
     assert not due - set(again)
     assert late[len(late) // 2] < 1
+
+
+def is_settled(name: str, until: float) -> bool:
+    """Whether all occurrences up to that moment have ended, and none waits to be started again."""
+    state = state_of(Schedule(name, print)).get()
+    is_running = any(run.planned.timestamp() <= until for run in state.running)
+    return state.after.timestamp() > until and not is_running and not state.requests
 
 
 def collect(host: Child, ran: dict[str, list[tuple[int, float]]]) -> None:

@@ -6,7 +6,6 @@ A test process has its own servers, also under pytest-xdist, unless ``DREF_TEST_
 """
 
 import asyncio
-import gc
 import os
 import secrets
 from collections.abc import Iterator
@@ -43,12 +42,6 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     if config.option.markexpr == "heavy" and collection_path.suffix == ".py":
         return "pytest.mark.heavy" not in collection_path.read_text() or None
     return None
-
-
-def pytest_collection_finish() -> None:
-    """Spares each collection of garbage the search through nine thousand tests."""
-    gc.collect()
-    gc.freeze()
 
 
 @pytest.fixture(scope="session")

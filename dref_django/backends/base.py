@@ -143,7 +143,7 @@ class Backend(ABC):
         self.clock_steps = 0
         """How often `compare_clocks` saw that the server's clock was set."""
         self._clock_ahead: float | None = None  # of the server's, against this process's monotonic one
-        self._node: tuple[int, str] = (0, "")
+        self._node_id = _new_node_id()  # not at first use: threads that began together would each make one
         _in_process.add(self)
 
     # --- what a back end implements -----------------------------------------------------------------------------
@@ -283,10 +283,8 @@ class Backend(ABC):
 
     def node_id(self) -> str:
         """A unique name for this process on this back end. It changes after a fork and contains no "/"."""
-        pid = current_pid()
-        if self._node[0] != pid:
-            self._node = (pid, f"{pid}-{secrets.token_hex(6)}")
-        return self._node[1]
+        current_pid()  # a process forked by uWSGI begins anew here
+        return self._node_id
 
     def compare_clocks(self, where: str, server: float, asked: float) -> None:
         """Warns when the server's clock, by which leases end, was set since the last call.
@@ -317,8 +315,13 @@ class Backend(ABC):
 _in_process: weakref.WeakSet[Backend] = weakref.WeakSet()
 
 
+def _new_node_id() -> str:
+    return f"{current_pid()}-{secrets.token_hex(6)}"
+
+
 def _after_fork() -> None:
     for backend in list(_in_process):
+        backend._node_id = _new_node_id()
         backend.after_fork()
 
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import secrets
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 from typing import Any
 
 import psycopg
@@ -13,7 +15,8 @@ import redis
 from asgiref.sync import async_to_sync
 
 from dref_django import Conflict, Counter, DRef
-from dref_django.backends import Backend
+from dref_django.backends import Backend, Params, base
+from dref_django.backends.memory import MemoryBackend
 from dref_django.backends.postgres import PostgresBackend
 from dref_django.backends.redis import RedisBackend
 from dref_django.refs import ref as refs
@@ -134,6 +137,18 @@ class TestManyWriters:
 
 
 class TestOneProcess:
+    def test_threads_that_begin_together_agree_on_where_wake_ups_go(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        backend, together = MemoryBackend(Params()), threading.Barrier(2)
+
+        def token_hex(size: int) -> str:
+            together.wait(PATIENCE)  # asking the system for random bytes lets other threads run
+            return secrets.token_bytes(size).hex()
+
+        monkeypatch.setattr(base, "secrets", SimpleNamespace(token_hex=token_hex))
+        found = set()
+        on_threads(2, lambda _: found.add(backend.node_id()))
+        assert found == {backend.node_id()}
+
     @pytest.mark.parametrize("served_backend", ["redis", "postgres"], indirect=True)
     def test_500_watchers_share_one_listening_connection(
         self, served_backend: Backend, request: pytest.FixtureRequest

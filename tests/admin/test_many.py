@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 import psycopg
 import pytest
 import redis
@@ -12,6 +10,7 @@ from django.test import Client
 
 from dref_django import DRef
 from dref_django.backends import Backend
+from dref_django.backends.base import Executed
 from dref_django.backends.postgres import PostgresBackend
 from dref_django.backends.redis.keys import Keys
 from tests.admin.conftest import ROOT
@@ -19,8 +18,6 @@ from tests.admin.conftest import ROOT
 pytestmark = [pytest.mark.django_db, pytest.mark.heavy]
 
 COUNT = 100_000
-LIMIT = 0.3
-"""Seconds for the first page."""
 
 
 ON_REDIS = """
@@ -51,18 +48,19 @@ def fill(backend: Backend) -> None:
 
 
 @pytest.mark.parametrize("served_backend", ["redis", "postgres"], indirect=True)
-def test_first_page_is_quick(served_backend: Backend, superuser: Client) -> None:
+def test_first_page_reads_few_of_them(
+    served_backend: Backend, superuser: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """How long it takes is shown by `python -m benchmarks admin`."""
     fill(served_backend)
     DRef("first", 0).delete()
-    took = []
-    for _ in range(5):
-        started = time.perf_counter()
-        page = superuser.get(ROOT)
-        took.append(time.perf_counter() - started)
-        stored = [row["ref"].name for row in page.context["rows"] if row["ref"].version]
-        assert stored[0] == "shop.n000000"
-        assert ("shop.", f"{ROOT}?q=shop.") in page.context["branches"]
-    assert min(took) < LIMIT, took  # the best of them: the rest is what else this machine does
+    batches: list[Executed] = []
+    monkeypatch.setattr(served_backend, "observers", (batches.append,))
+    page = superuser.get(ROOT)
+    stored = [row["ref"].name for row in page.context["rows"] if row["ref"].version]
+    assert stored[0] == "shop.n000000"
+    assert ("shop.", f"{ROOT}?q=shop.") in page.context["branches"]
+    assert len(stored) <= sum(len(reply.page) for batch in batches for reply in batch.replies) < COUNT / 100
     following = superuser.get(page.context["following"])
     assert following.context["rows"][0]["ref"].name == f"shop.n{len(stored):06}"
     leaf = superuser.get(ROOT, {"q": "shop.n09999"})

@@ -6,6 +6,7 @@ A test process has its own servers, also under pytest-xdist, unless ``DREF_TEST_
 """
 
 import asyncio
+import gc
 import os
 import secrets
 from collections.abc import Iterator
@@ -19,6 +20,7 @@ import pytest
 from django.conf import settings
 from django.core.cache import caches
 from django.db import connections
+from hypothesis import strategies
 from psycopg import sql
 
 from dref_django import migrations
@@ -42,6 +44,14 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     if config.option.markexpr == "heavy" and collection_path.suffix == ".py":
         return "pytest.mark.heavy" not in collection_path.read_text() or None
     return None
+
+
+def pytest_collection_finish() -> None:
+    """Hides the collected tests from the garbage collector, whose search through them would stop all threads."""
+    # At its first use Hypothesis asks the collector who refers to its random generator, and warns if that is hidden.
+    hypothesis.find(strategies.none(), lambda _: True, settings=hypothesis.settings(database=None))
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(scope="session")

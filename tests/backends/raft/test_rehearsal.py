@@ -120,11 +120,11 @@ def the_version_is_raised_while_some_do_not_know_it() -> AbstractContextManager[
 
 
 MISTAKES = {
-    leases_are_not_extended_by_a_new_leader: 5,
+    leases_are_not_extended_by_a_new_leader: 0,
     a_request_is_applied_as_often_as_it_comes: 5,
     a_retry_has_another_number: 5,
     a_dead_process_frees_what_others_hold: 0,
-    a_leader_answers_reads_without_asking_the_others: 3,
+    a_leader_answers_reads_without_asking_the_others: 1,
 }
 """Each a function so that its name says it, and the seed that caught it last, which is tried first."""
 FOCUS = {a_leader_answers_reads_without_asking_the_others: (Stage._pause, Stage._cut)}

@@ -284,20 +284,22 @@ class Listener:
             if connection is None:
                 raise psycopg.OperationalError("the connection has ended")
             connection.deadline = time.monotonic() + max(self._params.timeout, self._params.heartbeat)
+            loop, socket = asyncio.get_running_loop(), connection.fileno()
+            loop.remove_reader(socket)
             try:
                 cursor = await connection.execute(script, prepare=False)
                 while cursor.nextset():
                     pass
                 row = await cursor.fetchone() if cursor.description else ()
                 if connection is self._connection:
-                    asyncio.get_running_loop().add_reader(connection.fileno(), self._read)
-                    self._read()  # what came right behind the reply
+                    loop.add_reader(socket, self._read, socket)
+                    self._read(socket)  # what came right behind the reply
                 return row or ()
             finally:
                 if connection is not self._connection:
                     _close(connection)
 
-    def _read(self) -> None:
+    def _read(self, socket: int) -> None:
         """Something has come that nobody asked for: notifications, or the end."""
         if self._connection is None:
             return
@@ -307,6 +309,8 @@ class Listener:
             while (notification := pgconn.notifies()) is not None:
                 self._receive(notification.extra.decode())
         except psycopg.Error as error:
+            # libpq has closed the socket. If the loop still knew it, the next socket with this number would fail.
+            asyncio.get_running_loop().remove_reader(socket)
             self._end(str(error).strip())
 
     def _heed_notice(self, diagnostic: psycopg.errors.Diagnostic) -> None:

@@ -177,6 +177,16 @@ async def test_notices_survive_the_end_of_the_connection_that_sends_them(
         await until(lambda: [notice.data for notice in listening.heard.notices][-1] == 2)
 
 
+async def test_first_attempt_to_listen_again_succeeds(make_backend: MakeBackend, through: TcpProxy) -> None:
+    """The new socket gets the number of the old one, which the event loop must have forgotten."""
+    async with Listening(make_backend()) as listening:
+        for cuts in range(1, 6):
+            await listening.feed.subscribe([f"n{cuts}"], [])
+            through.cut()
+            await listening.ups(1 + cuts)
+            assert through.accepted == 1 + cuts
+
+
 def test_payloads_carry_every_kind_of_item_and_never_more_than_fits() -> None:
     notices = [
         Notice("n", 3, 2, Patch.FULL, -(2**63), None, 5),

@@ -37,6 +37,7 @@ BENCHMARKS: Final = (
     "fanout",
     "pixel",
     "admin",
+    "connections",
 )
 PACKAGES: Final = (
     "Django",

@@ -1,7 +1,7 @@
 """The connections of one process: a small pool for all threads and event loops, which shrinks when it is idle.
 
 psycopg_pool is not used: its asynchronous pool belongs to one loop, while `async_to_sync` makes a loop per call, and
-its synchronous one costs each operation a third more processor time.
+its synchronous one costs each operation more processor time (docs/benchmarks.md).
 
 An exception may strike a caller at any bytecode (Celery's `soft_time_limit`). So a connection comes back only by
 `give`, after all that was asked was answered; every other way loses it. A place is free again when its object is gone.

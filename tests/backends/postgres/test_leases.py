@@ -216,7 +216,7 @@ class TestEndOfTheSession:
         backend, other = make_backend(), make_backend()
         take(backend, "a")
         number = backend.listener.number
-        monkeypatch.setattr(backend.listener, "_read", lambda: None)
+        monkeypatch.setattr(backend.listener, "_read", lambda socket: None)
         terminate(database, backend, "a")
         assert take(backend, "b").status is Status.APPLIED
         assert number_of(database, backend, "b") != number

@@ -73,7 +73,7 @@ heavy-tests:
 
 # What needs no server: an answer in under a minute while one works.
 check: lint
-	$(BIN)/python -m pytest tests/core tests/streams tests/refs tests/locks tests/project -n 2 --dist worksteal -q \
+	$(BIN)/python -m pytest tests/core tests/streams tests/refs tests/locks tests/project -n 3 --dist worksteal -q \
 		-k "not redis and not postgres and not raft and not nodes and not cluster and not tutorial" $(PYTEST_ARGS)
 
 ecosystem: $(STAMP)

@@ -111,7 +111,8 @@ def schedule(
     longest = seconds("grace", grace, 0)
 
     def declare(job: F) -> F:
-        refuse_generator("schedule", job)
+        if not hasattr(type(job), "_get_current_object"):  # to inspect Celery's proxy would load its task too early
+            refuse_generator("schedule", job)
         called = check_name(name or _name_of(job))
         DECLARED.append(Schedule(called, job, expression, step, timezone, missed, overlap, retry, longest, using))
         return job

@@ -99,3 +99,11 @@ def test_task_of_a_celery_app_is_named_after_its_function() -> None:
     schedule(every=1)(Celery("shop", set_as_current=False).task(send))
     (declared,) = schedules()
     assert declared.name == f"{__name__}.{send.__qualname__}"
+
+
+def test_schedule_with_a_name_does_not_make_celery_load_its_tasks() -> None:
+    def send() -> None: ...
+
+    app = Celery("shop", set_as_current=False, autofinalize=False)  # it raises if a task is loaded too early
+    schedule(every=1, name="mail")(app.task(send, shared=False))
+    assert not app.finalized

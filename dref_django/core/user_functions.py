@@ -13,22 +13,22 @@ from asgiref.sync import iscoroutinefunction
 T = TypeVar("T")
 
 
-def refuse_generator(user: str, function: object) -> None:
-    """Raises TypeError for a generator function. `user` names what it was given to, such as "lock"."""
+def refuse_generator(decorator: str, function: object) -> None:
+    """Raises TypeError for a generator function. `decorator` names what it was given to, such as "lock"."""
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(
-            f"{user}: {function!r} is a generator, so its body runs only after the call has ended. "
+            f"{decorator}: {function!r} is a generator, so its body runs only after the call has ended. "
             "Use a function that iterates over it."
         )
 
 
-def checked_result(user: str, result: T) -> T:
+def checked_result(decorator: str, result: T) -> T:
     """The result of a blocking call. Raises TypeError for a coroutine, which then never runs."""
     if inspect.iscoroutine(result):
         result.close()
         raise TypeError(
-            f"{user}: {result.__qualname__}() was not run. It is async, and was called as a blocking function. "
-            f"Put @{user} directly above its `async def`, or use `async with` inside it."
+            f"{decorator}: {result.__qualname__}() was not run. It is async, and was called as a blocking function. "
+            f"Put @{decorator} directly above its `async def`, or use `async with` inside it."
         )
     return result
 

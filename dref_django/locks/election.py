@@ -82,7 +82,7 @@ class Election:
         self.metadata: dict[str, Any] = json.loads(json.dumps(dict(metadata or {})))
         self.ttl = ttl
         self.on_elected = None if on_elected is None else checked_callback("on_elected", on_elected)
-        self.on_lost = None if on_lost is None else checked_callback("on_lost", on_lost)
+        self.on_lost = on_lost
         self.using = using
         self._given_identity = identity
         self._random = secrets.token_hex(4)

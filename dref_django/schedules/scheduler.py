@@ -370,7 +370,7 @@ def _text_of(error: BaseException) -> str:
 
 def _call(job: Any) -> None:
     result = (enqueuer(job) or job)()
-    if inspect.isawaitable(result):  # the function itself does not tell: a plain decorator hides that it is async
+    if inspect.isawaitable(result):  # iscoroutinefunction() would miss an async function inside a sync decorator
         asyncio.run(_await(result))  # not async_to_sync(): the process could not end before the job
 
 

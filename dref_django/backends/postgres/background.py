@@ -160,7 +160,7 @@ class Background:
         self._unsent += self._channels.messages(notices)
         if len(self._unsent) > MOST_NOTICES:
             self._unsent = self._channels.messages([None])
-        if messages := self._unsent:
+        if messages := self._unsent:  # read once: `close` may replace it from another thread
             self._next = time.monotonic() + (LOADED_GAP if len(notices) >= LOADED else GAP)
             self.pool.execute(NOTIFY, tuple(map(list, zip(*messages, strict=True))), deadline)
             self._unsent = []

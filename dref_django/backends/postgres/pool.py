@@ -46,6 +46,9 @@ SILENT: Final = 2.0
 """The same while one is being opened: a busy server is slow with that, and each process must not ask it for more."""
 RECHECK: Final = 0.25
 """Seconds after which somebody who waits for a place looks again, should a wake-up be lost."""
+OVERTAKING: Final = 0.01
+"""Seconds for which a waiter lets new callers take an idle connection first. In strict order every statement would cost
+a switch of threads (a lock convoy); without a bound a waiter could starve. Go's `sync.Mutex` does the same."""
 
 SHARE_IN_USE: Final = load("share_in_use")
 Kind: TypeAlias = type[Connection | AsyncConnection]
@@ -93,6 +96,7 @@ class _Waiter(Waker):
     def __init__(self, deadline: float) -> None:
         super().__init__()
         self.deadline = deadline
+        self.overtaken_until = time.monotonic() + OVERTAKING
 
 
 class Pool:
@@ -195,8 +199,13 @@ class Pool:
     def _find(self, kind: Kind, waiter: _Waiter | None, reserve: int) -> Place | None:
         """An idle place of this kind, or a new one. None: it is not the caller's turn, who waits in the queue then."""
         with self._mutex:
-            first = self._first()
-            if first is None or first is waiter or (reserve and not self._idle):  # nobody waits for the reserve
+            first = self._first() if self._queue else None
+            if (
+                first is None
+                or first is waiter
+                or (waiter is None and time.monotonic() < first.overtaken_until)
+                or (reserve and not self._idle)  # nobody waits for the reserve
+            ):
                 place = self._free_place(kind, reserve)
                 if place is not None:
                     if first is not None and first is waiter:
@@ -208,10 +217,11 @@ class Pool:
 
     def _free_place(self, kind: Kind, reserve: int) -> Place | None:
         now = time.monotonic()
-        for number in range(len(self._idle) - 1, -1, -1):
-            if self._idle[number].kind is kind:
+        for place in reversed(self._idle):
+            if place.kind is kind:
                 self._moved_at = now
-                return self._idle.pop(number)
+                self._idle.remove(place)
+                return place
         ours = [place for place in self._places if place.kind is kind]
         is_stuck = now - self._moved_at > (STUCK if all(place.is_open() for place in ours) else SILENT)
         if len(ours) >= self._allowed + reserve and not is_stuck:

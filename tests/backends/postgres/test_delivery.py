@@ -233,6 +233,27 @@ async def test_caller_that_gave_up_does_not_hold_up_the_next(make_backend: MakeB
     assert isinstance(kept[0], asyncio.CancelledError)
 
 
+@pytest.mark.parametrize(("overtaking", "expected"), [(3600, ["new", "waiting"]), (0, ["waiting", "new"])])
+async def test_new_caller_overtakes_a_waiter_for_a_limited_time(
+    make_backend: MakeBackend, monkeypatch: pytest.MonkeyPatch, overtaking: float, expected: list[str]
+) -> None:
+    monkeypatch.setattr(pool, "OVERTAKING", overtaking)
+    single, deadline = make_backend(POOL_SIZE=1).pool, time.monotonic() + 30
+    served = []
+
+    async def use(who: str) -> None:
+        single.give(await single.atake(deadline))
+        served.append(who)
+
+    place = await single.atake(deadline)
+    waiting = asyncio.ensure_future(use("waiting"))
+    await asyncio.sleep(0)
+    single.give(place)
+    await use("new")
+    await waiting
+    assert served == expected
+
+
 def test_batches_in_opposite_order_never_deadlock(make_backend: MakeBackend, database: Database) -> None:
     backend = make_backend()
     rounds = 60

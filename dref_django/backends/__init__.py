@@ -30,7 +30,8 @@ _backends: dict[str, Backend] = {}
 
 def get_backend(alias: str = DEFAULT_ALIAS) -> Backend:
     """The back end of an alias. Raises ImproperlyConfigured when the settings are wrong; connects to nothing."""
-    lifecycle.current_pid()  # a process forked by uWSGI begins anew here
+    if not lifecycle.same_process[0]:
+        lifecycle.current_pid()  # a process forked by uWSGI begins anew here
     backend = _backends.get(alias)
     if backend is not None:
         return backend

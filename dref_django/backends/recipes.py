@@ -103,7 +103,7 @@ def drive(backend: Executor, flow: Flow[R], *, in_loop: bool = False) -> R:
 
     `in_loop` allows it there, for recipes that block for a moment at most.
     """
-    if not in_loop:
+    if not in_loop and is_in_loop():
         refuse_running_loop()
     return run(flow, partial(_perform, backend))
 
@@ -126,6 +126,8 @@ def refuse_running_loop() -> None:
 
 
 def _perform(backend: Executor, step: Step) -> Any:
+    if not isinstance(step, tuple):  # commands first: they are nearly all steps
+        return backend.execute(step) if isinstance(step, list) else backend.execute([step])[0]  # type: ignore[list-item]
     match step:
         case Call(function, args):
             return function(*args)
@@ -139,13 +141,13 @@ def _perform(backend: Executor, step: Step) -> Any:
                 raise _late(backend, step) from None
         case Within(seconds, command):
             return cast("Backend", backend).execute([command], timeout=seconds)[0]
-        case list() | tuple():
-            return backend.execute(step)
         case _:
-            return backend.execute([step])[0]  # type: ignore[list-item]
+            return backend.execute(step)
 
 
 async def _aperform(backend: Executor, step: Step) -> Any:
+    if not isinstance(step, tuple):
+        return await backend.aexecute(step) if isinstance(step, list) else (await backend.aexecute([step]))[0]  # type: ignore[list-item]
     match step:
         case Call(function, args):
             result = function(*args)
@@ -160,10 +162,8 @@ async def _aperform(backend: Executor, step: Step) -> Any:
                 raise _late(backend, step) from None
         case Within(seconds, command):
             return (await cast("Backend", backend).aexecute([command], timeout=seconds))[0]
-        case list() | tuple():
-            return await backend.aexecute(step)
         case _:
-            return (await backend.aexecute([step]))[0]  # type: ignore[list-item]
+            return await backend.aexecute(step)
 
 
 def _late(backend: Executor, step: Await) -> Unavailable:

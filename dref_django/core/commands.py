@@ -10,6 +10,7 @@ Versions, times and `ttl` are integers in microseconds; the public API takes sec
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
@@ -23,6 +24,7 @@ T = TypeVar("T")
 INT_MIN: Final = -(2**63)
 INT_MAX: Final = 2**63 - 1
 MAX_NAME_LENGTH: Final = 200
+_NOT_IN_NAMES: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 OP_ID_SIZE: Final = 8
 RING_SIZE: Final = 8
 """How many idempotency keys an entry remembers. They prove that a change whose reply was lost was applied."""
@@ -342,6 +344,8 @@ def notice_of(command: Write | Add | Delete | Expire, reply: Reply, base: int, n
     """The notice of a change. `base`: the version before it; `number`: the new value, if that is an integer."""
     name, version, left = command.name, reply.version, reply.left
     match command:
+        case Add():
+            return Notice(name, version, base, Patch.FULL, number, None, left)
         case Delete():
             return Notice(name, version, base, Patch.GONE)
         case Write(data=Splice() as splice):
@@ -417,7 +421,6 @@ def check_name(name: object) -> str:
         raise InvalidName(f"a name must be a str, not {type(name).__name__}: {name!r}")
     if not 1 <= len(name) <= MAX_NAME_LENGTH:
         raise InvalidName(f"a name has 1 to {MAX_NAME_LENGTH} characters, this one has {len(name)}: {name[:60]!r}")
-    for character in name:
-        if character < " " or "\x7f" <= character < "\xa0" or "\ud800" <= character <= "\udfff":
-            raise InvalidName(f"control characters and lone surrogates are not allowed in a name: {name!r}")
+    if _NOT_IN_NAMES.search(name):
+        raise InvalidName(f"control characters and lone surrogates are not allowed in a name: {name!r}")
     return name

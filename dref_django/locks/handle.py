@@ -99,7 +99,8 @@ class LockHandle:
         left = self._deadline - self._clock()
         if left <= 0:
             self.mark_lost(self._too_late())
-        return max(left, 0.0)
+            return 0.0
+        return left
 
     def check(self) -> None:
         """Raises `LockLost` unless it is proven that the lease is held now. No I/O."""
@@ -213,7 +214,7 @@ class LockHandle:
 def hold(backend: Backend, name: str, grant: Grant, ttl: float) -> LockHandle:
     """The grant as a handle that is renewed from now on."""
     handle = LockHandle(backend, name, grant, ttl)
-    renewer_of(backend).add(handle)
+    handle._renewer.add(handle)
     return handle
 
 

@@ -13,7 +13,8 @@ import asyncio
 import itertools
 import threading
 from collections.abc import Iterable, Sequence
-from typing import Final, NamedTuple
+from dataclasses import dataclass
+from typing import Final
 
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Flow, Pause
@@ -42,7 +43,8 @@ _numbers = itertools.count(1)
 # --- acquiring ----------------------------------------------------------------------------------------------------
 
 
-class Grant(NamedTuple):
+@dataclass(slots=True)
+class Grant:
     """What the server answered to the owner who got the lease."""
 
     lease: str

@@ -14,10 +14,11 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Literal, ParamSpec, Typed
 
 from dref_django import backends
 from dref_django.backends import settings as conf
+from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Flow, adrive, drive
 from dref_django.core import transaction_hooks
 from dref_django.core.clock import Duration, clock, seconds
-from dref_django.core.commands import Reply, check_name
+from dref_django.core.commands import Release, Reply, check_name
 from dref_django.core.lifecycle import current_pid
 from dref_django.core.user_functions import checked_callback
 from dref_django.exceptions import DRefError, LockLost, LockTimeout
@@ -166,7 +167,7 @@ class Lock(Generic[OtherwiseT]):
         grant: Grant | None = None
         try:
             for name in names or self._names():
-                grant = yield from self._grant(name, max(deadline - clock(), 0))
+                grant = yield from self._grant(backend, name, max(deadline - clock(), 0))
                 taken.append(hold(backend, name, grant, self.ttl))
             if self.on_lost is not None:
                 notify = notify_lost(self.on_lost)
@@ -186,24 +187,27 @@ class Lock(Generic[OtherwiseT]):
             raise
         return tuple(taken)
 
-    def _grant(self, name: str, timeout: float) -> Flow[Grant]:
+    def _grant(self, backend: Backend, name: str, timeout: float) -> Flow[Grant]:
         """The lease that makes the caller a holder. What other kinds of locks do in their own way."""
-        return self._acquire_lease(self.lease(name), timeout)
+        return self._acquire_lease(backend, self.lease(name), timeout)
 
     def _acquired(self, handle: LockHandle) -> Flow[None]:
         """What other kinds of locks do before the block begins. If it raises, the lock is released."""
         yield from ()
 
-    def _acquire_lease(self, lease: str, timeout: float, owner: str = "") -> Flow[Grant]:
+    def _acquire_lease(self, backend: Backend, lease: str, timeout: float, owner: str = "") -> Flow[Grant]:
         meta, name_holder = self._meta(), self.otherwise == "raise"
         return acquire_lease(
-            self._backend(), lease, ttl=self.ttl, timeout=timeout, meta=meta, owner=owner, name_holder=name_holder
+            backend, lease, ttl=self.ttl, timeout=timeout, meta=meta, owner=owner, name_holder=name_holder
         )
 
     def _release(self, handles: Sequence[LockHandle], *, strict: bool) -> Flow[None]:
         """Releases all in one step. Unless `strict`, a server out of reach is only logged."""
+        releases: dict[LockHandle, Release] = {}
         try:
-            releases = {handle: release for handle in handles if (release := handle.start_release()) is not None}
+            for handle in handles:
+                if (release := handle.start_release()) is not None:
+                    releases[handle] = release
             replies: list[Reply] = (yield [*releases.values()]) if releases else []
         except DRefError as error:
             if strict:
@@ -213,10 +217,12 @@ class Lock(Generic[OtherwiseT]):
         except BaseException:
             self._release_soon(handles)
             raise
-        kept = {handle for handle, reply in zip(releases, replies, strict=True) if handle.finish_release(reply.existed)}
-        for handle in handles:
-            if handle not in kept:
-                raise handle.error()
+        lost = list(handles)
+        for place, handle in enumerate(releases):
+            if handle.finish_release(replies[place].existed):
+                lost.remove(handle)
+        if lost:
+            raise lost[0].error()
 
     def _release_soon(self, handles: Sequence[LockHandle]) -> None:
         for handle in handles:
@@ -340,7 +346,7 @@ class Lock(Generic[OtherwiseT]):
         """What inspection shows of the holder."""
         return this_holder_json(current_pid(), threading.current_thread().name)
 
-    def _backend(self) -> backends.Backend:
+    def _backend(self) -> Backend:
         return backends.get_backend(self.using)
 
     def _names(self) -> tuple[str, ...]:

@@ -22,6 +22,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from dref_django import backends
 from dref_django.backends import settings as conf
+from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Flow, adrive, drive, new_idempotency_key
 from dref_django.core import names as naming
 from dref_django.core import transaction_hooks
@@ -217,7 +218,7 @@ class Once:
     async def __aexit__(self, kind: Any, error: BaseException | None, traceback: Any) -> None:
         await self._blocks.leave(self).__aexit__(kind, error, traceback)
 
-    def _backend(self) -> backends.Backend:
+    def _backend(self) -> Backend:
         return backends.get_backend(self._options["using"])
 
     def _guard(self) -> _Guard:
@@ -272,10 +273,10 @@ class _Guard(Lock[Any]):
         """Whether it was done before in the transaction that keeps the lock."""
         return held in _successes and _successes[held].counts()
 
-    def _grant(self, name: str, timeout: float) -> Flow[Grant]:
+    def _grant(self, backend: Backend, name: str, timeout: float) -> Flow[Grant]:
         if (yield from self.is_done()):
             raise _DoneAlready
-        return (yield from super()._grant(name, timeout))
+        return (yield from super()._grant(backend, name, timeout))
 
     def _acquired(self, handle: LockHandle) -> Flow[None]:
         if (yield from self.is_done()):  # by the one that we waited for

@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final, Unpack
 
+from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Flow
 from dref_django.core.clock import clock
 from dref_django.core.commands import Acquire, Command, Release, Renew, Reply, Status
@@ -57,10 +58,10 @@ class WriteLock(Lock[OtherwiseT]):
 
     kind = "rwlock"
 
-    def _grant(self, name: str, timeout: float) -> Flow[Grant]:
-        backend, gate, deadline = self._backend(), self.lease(name), clock() + timeout
+    def _grant(self, backend: Backend, name: str, timeout: float) -> Flow[Grant]:
+        gate, deadline = self.lease(name), clock() + timeout
         while True:
-            grant = yield from self._acquire_lease(gate, max(deadline - clock(), 0))
+            grant = yield from self._acquire_lease(backend, gate, max(deadline - clock(), 0))
             try:
                 with renewed(backend, name, grant, self.ttl):
                     alone = yield from self._readers_gone(gate, grant.owner, deadline)
@@ -68,7 +69,7 @@ class WriteLock(Lock[OtherwiseT]):
                     sent = backend.clock.monotonic()
                     reply: Reply = yield Renew(gate, grant.owner, grant.token, int(self.ttl * 1e6))
                     if reply.status is Status.APPLIED and is_trusted(backend, sent, self.ttl):
-                        return grant._replace(sent=sent)
+                        return Grant(gate, grant.owner, grant.token, sent)
                 yield Release(gate, grant.owner)
             except BaseException:
                 release_all_soon(backend, [gate], grant.owner)
@@ -115,8 +116,8 @@ class ReadLock(Lock[OtherwiseT]):
     def lease(self, name: str) -> str:
         return self._writer.lease(name) + GROUP_SEPARATOR
 
-    def _grant(self, name: str, timeout: float) -> Flow[Grant]:
-        backend, gate, deadline = self._backend(), self._writer.lease(name), clock() + timeout
+    def _grant(self, backend: Backend, name: str, timeout: float) -> Flow[Grant]:
+        gate, deadline = self._writer.lease(name), clock() + timeout
         owner, ttl, meta = new_owner(backend), int(self.ttl * 1e6), self._meta()
         tried: list[int] = []
         own: list[str] = []
@@ -130,7 +131,7 @@ class ReadLock(Lock[OtherwiseT]):
                 through, mine, _ = yield [Acquire(gate, owner, ttl, 0, meta), *enter]
                 if through.status is not Status.APPLIED:
                     yield Release(own[-1], owner)  # or the writer would wait for it
-                    grant = yield from self._acquire_lease(gate, max(deadline - clock(), 0), owner)
+                    grant = yield from self._acquire_lease(backend, gate, max(deadline - clock(), 0), owner)
                     sent, passed = backend.clock.monotonic(), grant.sent
                     mine, _ = yield enter
                 if mine.status is Status.APPLIED and is_trusted(backend, passed, self.ttl):

@@ -10,6 +10,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final, Unpack
 
+from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Flow
 from dref_django.core.chance import chance
 from dref_django.core.clock import clock
@@ -47,8 +48,8 @@ class Semaphore(Lock[OtherwiseT]):
         super().__init__(name, **options)
         self.permits = permits
 
-    def _grant(self, name: str, timeout: float) -> Flow[Grant]:
-        backend, deadline = self._backend(), clock() + timeout
+    def _grant(self, backend: Backend, name: str, timeout: float) -> Flow[Grant]:
+        deadline = clock() + timeout
         owner = new_owner(backend)
         queue = self.lease(name)
         permits = [f"{queue}{GROUP_SEPARATOR}{number}" for number in range(self.permits)]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, Final
 
@@ -14,8 +14,7 @@ from django.core.exceptions import ImproperlyConfigured
 from dref_django.backends.base import Backend, Params, Sink
 from dref_django.backends.retry import NotSent, ReplyLost
 from dref_django.core import event_loop
-from dref_django.core.commands import LEASE_COMMANDS, Acquire, Command, Notice, Reply, Status, Wake, named
-from dref_django.core.runner import arun, run
+from dref_django.core.commands import LEASE_COMMANDS, Acquire, Command, Notice, Reply, Status, named
 from dref_django.core.store import Event
 from dref_django.exceptions import DRefError, Unavailable
 
@@ -27,7 +26,7 @@ from .connections import MISSING, Unusable, missing_tables
 from .join import Joining
 from .listener import Listener, PostgresFeed
 from .pool import DEFAULT_SIZE
-from .statements import Request, Rows, Session, requests
+from .statements import Session, requests
 
 if TYPE_CHECKING:
     from django.core.checks import CheckMessage
@@ -99,11 +98,14 @@ class PostgresBackend(Backend):
             except TimeoutError:
                 proof.cancel()
                 raise NotSent("no listening connection within the time limit") from None
-        reserve = isinstance(commands[0], LEASE_COMMANDS)
-        return run(
-            self._batch(commands, now),
-            lambda asked: self.pool.execute(asked.sql, asked.params, deadline, reserve=reserve),
-        )
+        session = self._session() if isinstance(commands[0], LEASE_COMMANDS) else None
+        try:
+            for asked in requests(self.params.key_prefix, commands, now, session):
+                if rows := self.pool.execute(asked.sql, asked.params, deadline, reserve=session is not None):
+                    break
+        except psycopg.Error as error:
+            raise self._meaning(error, commands, session) from error
+        return self._finish(commands, session, *asked.read(rows))
 
     async def asend(self, commands: Sequence[Command], now: int | None, timeout: float) -> list[Reply]:
         deadline = time.monotonic() + timeout
@@ -118,11 +120,14 @@ class PostgresBackend(Backend):
                     await asyncio.wrap_future(event_loop.submit(self.listener.prove_life()))
             except TimeoutError:
                 raise NotSent("no listening connection within the time limit") from None
-        reserve = isinstance(commands[0], LEASE_COMMANDS)
-        return await arun(
-            self._batch(commands, now),
-            lambda asked: self.pool.aexecute(asked.sql, asked.params, deadline, reserve=reserve),
-        )
+        session = self._session() if isinstance(commands[0], LEASE_COMMANDS) else None
+        try:
+            for asked in requests(self.params.key_prefix, commands, now, session):
+                if rows := await self.pool.aexecute(asked.sql, asked.params, deadline, reserve=session is not None):
+                    break
+        except psycopg.Error as error:
+            raise self._meaning(error, commands, session) from error
+        return self._finish(commands, session, *asked.read(rows))
 
     def _needs_number(self, commands: Sequence[Command]) -> bool:
         """Whether a lease is to be taken, and this process has not proven yet that it lives."""
@@ -133,21 +138,14 @@ class PostgresBackend(Backend):
             and any(isinstance(command, Acquire) for command in commands)
         )
 
-    def _batch(self, commands: Sequence[Command], now: int | None) -> Generator[Request, Rows, list[Reply]]:
-        """Yields the statements of a batch, for their rows, until one returns some."""
-        number, session = 0, None
-        if isinstance(commands[0], LEASE_COMMANDS):
-            number = self.listener.number if self.has_sessions else 0
-            session = Session(number, f"{self.node_id()}/", self.channels.nodes)
-        try:
-            for asked in requests(self.params.key_prefix, commands, now, session):
-                rows = yield asked
-                if rows:
-                    break
-        except psycopg.Error as error:
-            raise self._meaning(error, commands, number) from error
-        replies, events = asked.read(rows)
-        if number and number != self.listener.number and _has_grant(commands, replies):
+    def _session(self) -> Session:
+        return Session(self.listener.number if self.has_sessions else 0, f"{self._node_id}/", self.channels.nodes)
+
+    def _finish(
+        self, commands: Sequence[Command], session: Session | None, replies: list[Reply], events: list[Event]
+    ) -> list[Reply]:
+        """Announces what the batch has changed, and returns its replies."""
+        if session is not None and session.number not in (0, self.listener.number) and _has_grant(commands, replies):
             raise ReplyLost("the listening connection ended while the lease was granted")
         if events:
             self.announce(events)
@@ -155,14 +153,16 @@ class PostgresBackend(Backend):
 
     def announce(self, events: Sequence[Event]) -> None:
         """Tells other processes of changes, and waiters of this one that it is their turn."""
-        notices = [event for event in events if isinstance(event, Notice)]
+        notices = []
+        for event in events:
+            if isinstance(event, Notice):
+                notices.append(event)
+            elif event.owner.startswith(f"{self._node_id}/"):
+                self.listener.wake(event)
         if notices:
             self.background.post(notices)
-        for event in events:
-            if isinstance(event, Wake) and event.owner.startswith(f"{self.node_id()}/"):
-                self.listener.wake(event)
 
-    def _meaning(self, error: psycopg.Error, commands: Sequence[Command], number: int) -> Exception:
+    def _meaning(self, error: psycopg.Error, commands: Sequence[Command], session: Session | None) -> Exception:
         """A plain error of the server proves that nothing was changed, and so does the message with which it shuts a
         session down: it comes in the place of the commit. Any other end of a connection proves nothing."""
         state = error.sqlstate
@@ -179,7 +179,7 @@ class PostgresBackend(Backend):
             return missing_tables(self.address.alias)
         if state == READ_ONLY:
             self.pool.close()  # a fail-over: whatever is connected to the old primary stays there
-        if state == SESSION_ENDED and number == self.listener.number:
+        if state == SESSION_ENDED and session is not None and session.number == self.listener.number:
             self.listener.close(str(error).strip())
         if state.startswith(AGAIN):
             return NotSent(str(error).strip())

@@ -23,7 +23,7 @@ if letter == 'A' or letter == 'L' then
   elseif letter == 'L' then
     if fields[4] == owner and deadline > now and (ARGV[5] == '0' or ARGV[5] == token) and ARGV[6] == '0' then
       -- The key's expiry stays: it is later than it had to be, and only collects garbage.
-      redis.call('HSET', key, 'o', '', 'm', '', 'd', 0)
+      redis.call('HSET', key, 'o', '', 'm', '', 'd', '0')
       return '0 ' .. token .. ' - 1 t'
     end
   elseif deadline > now then

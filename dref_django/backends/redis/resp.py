@@ -33,7 +33,10 @@ _heads: Final = _Heads({size: _Heads()[size] for size in range(256)})
 
 def bulk_strings(*parts: bytes) -> bytes:
     """Parts of a command as they are sent, after the line before them and without the end of their last line."""
-    return b"".join([piece for part in parts for piece in (_heads[len(part)], part)])
+    pieces: list[bytes] = []
+    for part in parts:
+        pieces += _heads[len(part)], part
+    return b"".join(pieces)
 
 
 def pack(*parts: bytes) -> bytes:

@@ -109,8 +109,7 @@ class Call:
         """As it is sent. The source travels along to a server that does not know the script yet."""
         script = self._encoder.script.without_memory if without_memory else self._encoder.script
         size, parts = self._parts()
-        head = b"*%d%b" % (size + 4, script.by_source if with_source else script.by_name)
-        return head + parts + self._encoder.end
+        return b"*%d%b%b%b" % (size + 4, script.by_source if with_source else script.by_name, parts, self._encoder.end)
 
     def _parts(self) -> tuple[int, bytes]:
         """Number of keys, keys, `now`, and of each command its letter, name and fields: how many, and packed."""

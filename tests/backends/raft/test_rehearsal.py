@@ -15,6 +15,7 @@ import pytest
 from dref_django.backends.raft.client.caller import Call, Caller
 from dref_django.backends.raft.core.leader import Leader
 from dref_django.backends.raft.encoding import decode_commands
+from dref_django.backends.raft.node import relay
 from dref_django.backends.raft.node.driver import Driver
 from dref_django.backends.raft.node.sessions import Session
 from dref_django.backends.raft.node.state_machine import CannotApply, StateMachine
@@ -52,6 +53,12 @@ FLOORS = {
 
 rehearsed = cache(rehearse)
 """The first run of a seed, for all tests of this process."""
+
+
+@pytest.fixture(autouse=True)
+def conditional_reads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Followers treat the small values of these runs as large ones."""
+    monkeypatch.setattr(relay, "LARGE", 0)
 
 
 def test_what_clients_are_promised_holds_under_every_fault(capsys: pytest.CaptureFixture[str]) -> None:

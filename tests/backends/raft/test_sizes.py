@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from dref_django.backends import Params
 from dref_django.backends.raft.backend import RaftBackend
-from dref_django.core.commands import INT_MAX, Add, Command, Read, Scan, Write
+from dref_django.core.commands import INT_MAX, Add, Command, Read, Reply, Scan, Status, Write
 from dref_django.exceptions import ValueTooLarge
 from dref_django.testing.conformance import Listener
 from tests.backends.raft.one_process import SPACE, Nodes
+from tests.support.processes import wait_until
 
 MEGABYTE = 1024 * 1024
 MANY = 18
@@ -51,7 +53,19 @@ def test_values_that_do_not_fit_into_one_answer_are_read_in_several(nodes: list[
     assert [reply.data for reply in replies] == [bytes([number]) * MEGABYTE for number in range(MANY)]
 
 
-async def test_the_same_on_an_event_loop(nodes: list[RaftBackend]) -> None:
+def test_value_that_a_follower_has_is_not_sent_to_it_again(tmp_path: Path) -> None:
+    with Nodes(tmp_path, {}, {}, {}).start_all() as nodes:
+        follower = nodes.backends[(nodes.numbers()[nodes.status()["node"]] + 1) % 3]
+        (written,) = follower.execute([Write("large", bytes(MEGABYTE))])
+        commit = nodes.status()["commit"]
+        wait_until(lambda: sum(node["applied"] >= commit for node in nodes.statuses().values()) == 3, "copies", 20)
+        before = nodes.status()["sent_bytes"]
+        (read,) = follower.execute([Read("large")])
+        assert read == Reply(Status.APPLIED, bytes(MEGABYTE), written.version, None, True)
+        assert nodes.status()["sent_bytes"] - before < MEGABYTE
+
+
+async def test_values_are_read_in_several_answers_on_an_event_loop(nodes: list[RaftBackend]) -> None:
     replies = await nodes[3].aexecute([Read(f"large-{number:02}") for number in range(MANY)])
     assert [len(reply.data) for reply in replies if isinstance(reply.data, bytes)] == [MEGABYTE] * MANY
 

@@ -26,7 +26,7 @@ from dref_django.backends.raft.requests import Answer, Answered, Ask, Question, 
 from dref_django.backends.raft.transport import Back
 
 from .driver import Driver
-from .relay import Relay
+from .relay import Relay, conditional
 from .state_machine import Kind
 
 logger = logging.getLogger("dref_django")
@@ -85,7 +85,9 @@ class Node:
             self._lead(question, answered)
         elif self.driver.leader:
             if question.ask is Ask.QUERY:
-                question = Question(Ask.QUERY, (*question.body[:-1], self.driver.raft.term))
+                space, now, commands, _ = question.body
+                commands, answered = conditional(self.driver.machine, space, commands, answered)
+                question = Question(Ask.QUERY, (space, now, commands, self.driver.raft.term))
             self._relay.ask(self.driver.leader, question, answered)
         else:
             answered(Answer.LATER, b"")

@@ -11,15 +11,29 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 import msgpack
 
+from dref_django.backends.raft.encoding import (
+    MAX_BATCH,
+    WireError,
+    decode_commands,
+    decode_replies,
+    encode_commands,
+    encode_replies,
+)
 from dref_django.backends.raft.requests import Answer, Answered, Question, pack_question
+from dref_django.core.commands import Read, Status
+
+from .state_machine import StateMachine
 
 PATIENCE: Final = 1.0
 """Seconds."""
 MAX_RELAYED: Final = 10_000
+LARGE: Final = 1024
+"""Bytes of a value from which on the leader is not to send it to a follower that has it."""
 
 
 class Relay:
@@ -56,3 +70,30 @@ class Relay:
         late = time.monotonic() - PATIENCE
         while self._asked and self._asked[number := next(iter(self._asked))][0] < late:
             self._asked.pop(number)[1](Answer.LOST, b"")
+
+
+def conditional(machine: StateMachine, space: str, encoded: bytes, answered: Answered) -> tuple[bytes, Answered]:
+    """Turns the read of one large value into a conditional one, like If-None-Match in HTTP. Leaves other queries alone.
+
+    The follower names the version that it has. If the leader confirms it, the client gets the follower's bytes. Only
+    the leader decides which version is current, so the read stays linearizable.
+    """
+    try:
+        commands = decode_commands(encoded)
+    except WireError:
+        return encoded, answered  # the leader explains why it refuses them
+    if len(commands) != 1 or not isinstance(read := commands[0], Read) or read.known is not None:
+        return encoded, answered
+    (own,) = machine.query(space, commands, machine.now)
+    if not isinstance(own.data, bytes) or not LARGE <= len(own.data) < MAX_BATCH:
+        return encoded, answered
+
+    def complete(answer: Answer, body: bytes) -> None:
+        if answer is Answer.DONE:
+            with suppress(ValueError):  # the client reports a damaged answer
+                (reply,) = decode_replies(body)
+                if reply.status is Status.UNCHANGED:
+                    body = encode_replies([reply._replace(status=Status.APPLIED, data=own.data)])
+        answered(answer, body)
+
+    return encode_commands([Read(read.name, own.version)]), complete

@@ -13,8 +13,9 @@ import pytest
 from dref_django import Counter, DRef, OutcomeUnknown, Unavailable
 from dref_django.backends import get_backend
 from dref_django.core.commands import Write
-from tests.faults.labs import Lab
+from tests.faults.labs import Lab, RaftLab
 from tests.support.callers import Caller
+from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.heavy
 
@@ -153,3 +154,7 @@ def test_request_larger_than_the_buffers_of_a_socket_ends_in_time(lab: Lab, call
         recover(lab)
         assert isinstance(result, OutcomeUnknown), result
         assert seconds < 10 * TIMEOUT
+        # The server may still apply the large write. The next test must not be the one that waits for it.
+        backend.execute([Write("text", b"small", op=b"the end.")], timeout=30)
+        if isinstance(lab, RaftLab):
+            wait_until(lambda: lab.server.cluster.has_caught_up(3), "all nodes to have the write", 30)

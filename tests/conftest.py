@@ -31,11 +31,18 @@ from dref_django.schedules import declared
 from tests.backends.raft.clusters import ClusterServer
 from tests.settings import postgres_alias
 from tests.support.callers import Caller
+from tests.support.effort import repeats
 from tests.support.kinds import KINDS, SERVED, installed, make
 from tests.support.servers import GivenServer, HasUrl, PostgresServer, RedisCluster, RedisServer
 
 # A shared machine has slow moments; what fails must be printed so that it can be replayed.
-hypothesis.settings.register_profile("dref", deadline=None, print_blob=True)
+hypothesis.settings.register_profile(
+    "dref",
+    deadline=None,
+    suppress_health_check=[hypothesis.HealthCheck.too_slow],
+    print_blob=True,
+    max_examples=repeats(100),
+)
 hypothesis.settings.load_profile("dref")
 
 

@@ -21,6 +21,7 @@ from dref_django.backends.postgres import PostgresBackend
 from dref_django.backends.redis import RedisBackend
 from dref_django.refs import ref as refs
 from tests.support.crowd import Crowd, on_threads, update
+from tests.support.effort import repeats
 from tests.support.scripted import PATIENCE
 
 
@@ -162,11 +163,11 @@ class TestOneProcess:
         assert listeners(served_backend, url(served_backend, request)) - before == 1
 
     @pytest.mark.usefixtures("any_backend")
-    def test_a_loop_a_call_works_a_thousand_times(self) -> None:
+    def test_one_loop_per_call_works_again_and_again(self) -> None:
         counter = Counter("n")
-        for _ in range(1000):
+        for _ in range(repeats(1000)):
             async_to_sync(counter.aincrement)()
-        assert counter.get() == 1000
+        assert counter.get() == repeats(1000)
 
     @pytest.mark.usefixtures("any_backend")
     def test_threads_and_loops_work_at_once(self) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from tests.deployments.servers import COMMANDS, Site
+from tests.support.effort import repeats
 from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.heavy
@@ -42,11 +43,11 @@ def test_site(site: Site) -> None:
     workers_that_see(site, True)
 
     with ThreadPoolExecutor(8) as pool:
-        list(pool.map(site.get, ["/increment/?times=20"] * 50))
+        list(pool.map(site.get, [f"/increment/?times={repeats(20)}"] * 50))
         list(pool.map(site.get, ["/critical/"] * 40))
         list(pool.map(site.get, ["/long_lock/"] * 4))
         list(pool.map(site.get, ["/query/"] * 16))
-    assert site.get("/count/")["visits"] == 1000
+    assert site.get("/count/")["visits"] == 50 * repeats(20)
 
     site.get("/switch/?on=0")
     workers_that_see(site, False)

@@ -14,10 +14,11 @@ from asgiref.sync import async_to_sync
 
 from dref_django import Counter, DRef, DRefError
 from tests.faults.labs import Lab
+from tests.support.effort import repeats
 from tests.support.processes import wait_until
 
 SEED = 7
-CALLS = 1000
+CALLS = repeats(1000)
 
 
 def test_a_loop_a_call_leaves_no_more_than_one_connection(lab: Lab) -> None:
@@ -96,7 +97,7 @@ def test_a_cancelled_operation_never_leaves_its_reply_to_another(lab: Lab, pool:
         for number, text in enumerate(texts):
             await text.aset(f"{number}" * 1000)
         acked = tried = 0
-        for _ in range(250):
+        for _ in range(repeats(250)):
             number = dice.randrange(4)
             steps, seconds = dice.randrange(12), dice.choice((0, 0, 0.0002, 0.001))
             tried += 1

@@ -18,6 +18,7 @@ from dref_django.core.commands import Inspect, Status
 from dref_django.locks.inspection import lock_info
 from tests.lock_faults.conftest import Site, url_of
 from tests.lock_faults.holders import Holder
+from tests.support.effort import repeats
 from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.heavy
@@ -101,12 +102,12 @@ class TestProcesses:
 
 class TestRaces:
     @pytest.mark.timeout(200)  # each of the cluster's answers takes three processes
-    def test_no_expiry_rises_after_any_of_five_thousand_releases(self, site: Site) -> None:
+    def test_no_expiry_rises_after_any_of_many_releases(self, site: Site) -> None:
         """Two processes release while their own renewal is on its way; the server is watched by a third."""
         holders = [site.holder() for _ in range(2)]
         names = [f"race{number}" for number in range(5)]
         for holder, name in itertools.product(holders, names):
-            holder.tell("race", name, name=name, count=500)
+            holder.tell("race", name, name=name, count=repeats(500))
         for holder, name in itertools.product(holders, names):
             holder.expect("done", name, timeout=180)
         backend = backends.get_backend()

@@ -21,11 +21,12 @@ from dref_django import LockLost, LockTimeout, lock
 from dref_django.backends import Backend
 from dref_django.core import lifecycle
 from dref_django.locks.inspection import locks
+from tests.support.effort import repeats
 from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.heavy
 
-LIMITS = 300
+LIMITS = repeats(300)
 LONGEST = 0.003
 """Seconds after which a time limit strikes at the latest: within the operations of a lock, nearly always."""
 

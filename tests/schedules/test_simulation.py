@@ -1,6 +1,5 @@
 """A simulated year: no occurrence is started twice, and none is forgotten."""
 
-import os
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 
@@ -9,8 +8,9 @@ import pytest
 from dref_django.schedules.declared import Schedule
 from dref_django.schedules.timetable import Timetable
 from tests.schedules.simulation import Simulation
+from tests.support.effort import IN_CI
 
-PARTS = 8 if os.environ.get("CI") else 1
+PARTS = 8 if IN_CI else 1
 """Of a year. The first one has clock changes of both kinds."""
 DAYS = 46
 FAULTS = 1_500

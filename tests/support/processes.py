@@ -44,7 +44,8 @@ def no_threads() -> Iterator[None]:
 def _stat(pid: int) -> tuple[str, int] | None:
     """State letter and parent of a process, None when there is none."""
     try:
-        text = Path(f"/proc/{pid}/stat").read_text()
+        with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:  # noqa: PTH123 -- pathlib would take most of the time
+            text = file.read().decode(errors="replace")
     except (FileNotFoundError, ProcessLookupError):
         return None
     state, parent = text.rpartition(")")[2].split()[:2]  # the name before it may hold spaces and parentheses
@@ -66,13 +67,8 @@ def children(pid: int) -> list[int]:
         listing = subprocess.run(["ps", "-axo", "pid=,ppid="], capture_output=True, text=True, check=True).stdout
         pairs = (line.split() for line in listing.splitlines())
         return [int(child) for child, parent in pairs if int(parent) == pid]
-    found = []
-    for entry in Path("/proc").iterdir():
-        if entry.name.isdecimal():
-            stat = _stat(int(entry.name))
-            if stat is not None and stat[1] == pid:
-                found.append(int(entry.name))
-    return found
+    everybody = [int(entry.name) for entry in os.scandir("/proc") if entry.name.isdecimal()]
+    return [other for other in everybody if (stat := _stat(other)) is not None and stat[1] == pid]
 
 
 def running(pid: int) -> bool:

@@ -7,10 +7,11 @@ import pytest
 from dref_django import backends, lock
 from dref_django.backends.postgres import PostgresBackend
 from tests.support.children import Child
+from tests.support.effort import repeats
 
 pytestmark = pytest.mark.heavy
 
-LIMITS = 300
+LIMITS = repeats(300)
 
 BY_SIGNAL = """
 import signal

@@ -1,14 +1,14 @@
 """Thousands of clusters under faults: what Raft promises holds after every step, and the faults really happened."""
 
-import os
-
 import pytest
+
+from tests.support.effort import IN_CI
 
 from .simulation.mutations import MUTATIONS, first_caught, focused
 from .simulation.sweep import missed, report, sweep
 from .simulation.world import World
 
-SEEDS = 2000 if os.environ.get("CI") else 100
+SEEDS = 2000 if IN_CI else 100
 BATCH = min(SEEDS, 250)
 CAUGHT_WITHIN = 200
 """Seeds."""

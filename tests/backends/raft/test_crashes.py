@@ -14,11 +14,12 @@ from dref_django.backends.raft.backend import RaftBackend
 from dref_django.core.commands import Read, Write
 from tests.backends.raft.clusters import Cluster
 from tests.backends.raft.crews import Crew, client_options
+from tests.support.effort import repeats
 from tests.support.processes import wait_until
 
 pytestmark = [pytest.mark.heavy, pytest.mark.timeout(180)]
 
-RESTARTS = 20
+RESTARTS = repeats(20)
 BURST = 30
 PATIENCE = 30.0
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections import Counter
 from collections.abc import Callable
 from contextlib import AbstractContextManager
@@ -20,13 +19,13 @@ from dref_django.backends.raft.node.driver import Driver
 from dref_django.backends.raft.node.sessions import Session
 from dref_django.backends.raft.node.state_machine import CannotApply, StateMachine
 from dref_django.core.store import Store
+from tests.support.effort import IN_CI
 
 from .rehearsal.run import rehearse, rehearse_deploy
 from .rehearsal.stage import FAULTS, Stage
 
 pytestmark = pytest.mark.timeout(1200)  # minutes of computing on a busy machine, and never a wait
 
-IN_CI = bool(os.environ.get("CI"))
 SEEDS = range(8) if IN_CI else (3, 4, 7)
 """The three meet every fault between them."""
 DEPLOYS = 4 if IN_CI else 1
@@ -84,7 +83,7 @@ def test_nothing_is_lost_while_two_releases_run_side_by_side() -> None:
 
 
 def test_a_seed_replays_its_run() -> None:
-    assert rehearse(1) == rehearsed(1)
+    assert rehearse(3) == rehearsed(3)
 
 
 # --- what the checks are worth ------------------------------------------------------------------------------------

@@ -70,11 +70,9 @@ class _Selector(selectors.DefaultSelector):
         self.now = 1000.0
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        ready = super().select(0)
-        if not ready:
-            assert timeout is not None, "nothing will ever happen again"
-            self.now += max(0.0, timeout)
-        return ready
+        assert timeout is not None, "nothing will ever happen again"
+        self.now += max(0.0, timeout)
+        return []
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
@@ -88,6 +86,9 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         return self._virtual.now
 
     # What asyncio keeps of its own, in every version of it: what is ready, what is scheduled.
+
+    def _write_to_self(self) -> None:
+        """There is no other thread, so nothing has to wake the loop."""
 
     def run_soon(self, handles: Iterable[asyncio.Handle]) -> None:
         self._ready.extend(handles)  # type: ignore[attr-defined]

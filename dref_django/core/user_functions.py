@@ -6,11 +6,13 @@ Calling a generator or an async function only makes an object. Its body runs lat
 from __future__ import annotations
 
 import inspect
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from asgiref.sync import iscoroutinefunction
 
 T = TypeVar("T")
+
+_ADVICE: Final = "Use a plain function; in it, asyncio.run_coroutine_threadsafe() hands work to your event loop."
 
 
 def refuse_generator(decorator: str, function: object) -> None:
@@ -38,8 +40,12 @@ def checked_callback(option: str, callback: T) -> T:
     if not callable(callback):
         raise TypeError(f"{option} takes a callable, not {callback!r}")
     if iscoroutinefunction(callback):
-        raise TypeError(
-            f"{option} is called on a thread, where nothing awaits the async {callback!r}. Give it a plain function; "
-            "asyncio.run_coroutine_threadsafe() hands work to your event loop from there."
-        )
+        raise TypeError(f"{option} is called on a thread, where nothing awaits the async {callback!r}. {_ADVICE}")
     return callback
+
+
+def check_callback_result(result: object) -> None:
+    """Raises TypeError for a coroutine: `checked_callback` cannot see an async function behind a lambda or wrapper."""
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError(f"{result.__qualname__}() was not run: nothing awaits what a callback returns. {_ADVICE}")

@@ -19,7 +19,7 @@ from dref_django.backends.base import Backend
 from dref_django.core import lifecycle
 from dref_django.core.futures import Future
 from dref_django.core.job_thread import Worker
-from dref_django.core.user_functions import checked_callback
+from dref_django.core.user_functions import check_callback_result, checked_callback
 
 from .buffer import DEFAULT_BUFFER, Buffer
 from .change import Change, Decode
@@ -114,7 +114,7 @@ class Subscription(Generic[T]):
             if raw.first:
                 continue  # the snapshot is not a change
             try:
-                self.callback(Change(raw, self._decode, raw.gap))
+                check_callback_result(self.callback(Change(raw, self._decode, raw.gap)))
             except BaseException:  # also SystemExit: it must not end the thread that all callbacks share
                 logger.exception("dref: a callback on changes of %r raised", raw.name)
         self._schedule()
@@ -124,7 +124,7 @@ def run_job(job: Callable[[], Any]) -> None:
     """Runs a user's code between requests; Django closes database connections that are too old."""
     close_old_connections()
     try:
-        job()
+        check_callback_result(job())
     finally:
         close_old_connections()
 

@@ -9,6 +9,7 @@ import pytest
 
 from dref_django import Counter, Election, Partitions, Semaphore, lock, once, schedule, transaction
 from dref_django.testing import isolate
+from tests.support.processes import wait_until
 
 GUARDS: dict[str, Callable[[Any], Any]] = {
     "lock": lock("report"),
@@ -69,3 +70,25 @@ def test_generator_cannot_be_scheduled() -> None:
 def test_callback_that_would_never_run_is_refused(option: str, callback: object) -> None:
     with pytest.raises(TypeError, match=option.partition(" ")[0]):
         CALLBACKS[option](callback)
+
+
+def test_change_callback_that_returns_a_coroutine_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+    counter = Counter("watched")
+    counter.get()
+    with counter.on_change(lambda change: report()) as subscription:
+        assert subscription.started is not None
+        subscription.started.result(10)
+        counter.increment()
+        wait_until(lambda: "report() was not run" in caplog.text, "the log line", 10)
+
+
+def test_partition_is_not_kept_for_a_worker_that_never_started(caplog: pytest.LogCaptureFixture) -> None:
+    tokens = []
+
+    def on_gained(partition: int, term: Any) -> object:
+        tokens.append(term.token)
+        return report()
+
+    with Partitions("queues", 1, on_gained=on_gained):
+        wait_until(lambda: len(set(tokens)) > 1, "the partition to be released and taken again", 10)
+    assert "report() was not run" in caplog.text

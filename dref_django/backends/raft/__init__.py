@@ -1,15 +1,15 @@
 """The embedded Raft back end: the project's own processes keep the state, replicated over their hosts.
 
-    backend.py      what the rest of dref_django sees
+    backend.py      the interface for the rest of dref_django
     client/         in each process: hosts the node of its machine, or connects to the process that does
     node/           a member: applies the log, answers clients, relays to the leader
     core/           consensus, without I/O and clocks; its docstring explains it
-    disk/           what a node keeps
+    disk/           a node's durable state
     transport/      authenticated connections
-    cluster/        finding the others, founding, changes of members, diagnosis
-    requests.py, encoding.py, feeds.py, options.py      what these share
+    cluster/        discovery, founding, membership changes, diagnosis
+    requests.py, encoding.py, feeds.py, options.py      shared by these packages
 
-The way of an increment: backend.py -> client/caller.py -> [client/host_connection.py -> node/local_clients.py] ->
+The path of an increment: backend.py -> client/caller.py -> [client/host_connection.py -> node/local_clients.py] ->
 node/node.py [-> node/relay.py -> the leader] -> node/driver.py -> core/, disk/storage.py -> node/state_machine.py.
-To read it in order begin with `node/state_machine.py`: it is what is replicated.
+Start reading at `node/state_machine.py`, which defines the replicated state.
 """

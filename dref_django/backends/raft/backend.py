@@ -44,8 +44,8 @@ class RaftBackend(Backend):
         self._attachment: attachment.Attachment | None = None
 
     def attach(self) -> attachment.Attachment:
-        """This process's part in the cluster, made at the first use. Returns at once."""
-        lifecycle.current_pid()  # a process forked by uWSGI begins anew here
+        """Returns this process's attachment to the cluster, and creates it at the first use. Does not block."""
+        lifecycle.current_pid()  # detects a fork by uWSGI and resets the state
         found = self._attachment
         if found is None:
             with self._mutex:
@@ -61,7 +61,7 @@ class RaftBackend(Backend):
             return [reply for half in halves for reply in self.send(half, now, _time_left(call))]
         except concurrent.futures.TimeoutError:
             raise caller.give_up(call) from self._trouble()
-        except BaseException:  # a time limit of a task queue: what is not sent yet must not be sent later
+        except BaseException:  # e.g. a task queue's time limit: an unsent call must not be sent later
             caller.give_up(call)
             raise
 
@@ -136,7 +136,7 @@ class RaftBackend(Backend):
 
 
 def _halves(commands: Sequence[Command]) -> tuple[Sequence[Command], Sequence[Command]]:
-    """Of a batch that only reads, whose answer was too large."""
+    """Splits a read-only batch whose answer was too large."""
     if len(commands) < 2:
         raise ValueTooLarge(f"The answer to {commands[0]!r:.200} is larger than the Raft back end can send.")
     middle = len(commands) // 2

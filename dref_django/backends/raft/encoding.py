@@ -1,11 +1,11 @@
 """Encodes and decodes what nodes and clients send to each other: msgpack arrays whose every field is checked.
 
-A message of the core is `[number of its kind, term, field ...]`, a batch of commands a list of the same, replies and
-events likewise; the numbers are places in the tables below and never change their meaning. The last fields of a reply
-are left out when they have their defaults. Whatever the bytes, decoding ends in a value of the expected type or in
-`WireError`, and costs memory in proportion to their length.
+A message of the core is `[number of its kind, term, field ...]`. A batch of commands is a list of `[number of its kind,
+field ...]`; replies and events are lists of fields. The numbers are positions in the tables below and never change
+their meaning. Trailing fields of a reply are omitted when they have their defaults. For any input, decoding returns a
+value of the expected type or raises `WireError`, and uses memory in proportion to the input's length.
 
-Two releases speak with each other during a deploy. So a message, command or reply never changes its fields: new kinds
+Two releases run side by side during a deploy. So a message, command or reply never changes its fields: new kinds
 are added at the end of their table, and sent only once all nodes know them (`store.VERSION`).
 """
 
@@ -37,10 +37,10 @@ from .core import messages
 from .core.messages import Entry, EntryKind, Members, Message
 
 MAX_SIZE: Final = 64 * 1024 * 1024
-"""Bytes of anything that is decoded."""
+"""Maximum bytes of any input to be decoded."""
 MAX_BATCH: Final = 16 * 1024 * 1024
-"""Bytes of an encoded batch of commands, or of its replies. Far less than a frame may have: heartbeats wait behind it,
-and on a slow network a larger one would cost the leader its office each time that it is sent."""
+"""Maximum bytes of an encoded batch of commands, or of its replies. Far below the frame limit, because heartbeats wait
+behind the batch: on a slow network, the leader would lose its leadership each time it sent a larger batch."""
 MAX_TEXT: Final = 64 * 1024
 """Characters of a name, an owner, or the text about a lease's holder."""
 MAX_OP_ID: Final = 64
@@ -50,14 +50,14 @@ T = TypeVar("T")
 
 
 class WireError(ValueError):
-    """These bytes are not what was to be decoded. The sender is broken, of another version, or hostile."""
+    """The bytes do not have the expected format. The sender is broken, of another version, or hostile."""
 
 
 class UnknownKind(WireError):
     """A message or a command that a later release has added."""
 
 
-# --- checks of single fields: the value as it is to be used, or WireError ------------------------------------------
+# --- checks of single fields: each returns the decoded value or raises WireError -----------------------------------
 
 
 def _only(type_: type[Any], what: str, is_allowed: Callable[[Any], bool] = lambda value: True) -> Check:
@@ -137,13 +137,13 @@ def _members(value: Any) -> Members:
         raise WireError(str(error)) from None
 
 
-# --- what each kind is made of -------------------------------------------------------------------------------------
+# --- the fields of each kind ---------------------------------------------------------------------------------------
 
 _ENTRY = (_number, _one_of(EntryKind), _blob)
-"""Of an Append, whose entries follow `prev_index`."""
+"""An entry in an Append. It needs no index, because the entries follow `prev_index`."""
 
 # The order of both tables is part of the format: only ever add at the end. The fields of a message begin with its term,
-# as the connection knows who sent it to whom.
+# because the connection identifies sender and receiver.
 _MESSAGES: Final[dict[type[Message], tuple[Check, ...]]] = {
     messages.PreVote: (_number, _number, _number),
     messages.PreVoteReply: (_number, _flag),
@@ -179,7 +179,7 @@ _COMMAND_KINDS: Final = list(_COMMANDS.items())
 
 
 def _getters(kinds: Iterable[Any]) -> dict[type[Any], tuple[int, Callable[[Any], tuple[Any, ...]]]]:
-    """The number of each kind, and what reads its fields. The first one is read twice: so it is always a tuple."""
+    """Maps each kind to its number and a getter of its fields, which repeats the first to always return a tuple."""
     names = {kind: [field.name for field in fields(kind)] for kind in kinds}
     return {kind: (number, attrgetter(found[0], *found)) for number, (kind, found) in enumerate(names.items())}
 
@@ -200,7 +200,7 @@ _REPLY: Final[tuple[Check, ...]] = (
     _text, _maybe(_LEASE),
 )  # fmt: skip
 _DEFAULTS: Final = (None, *(Reply._field_defaults[field] for field in Reply._fields[1:]))
-"""Of a reply's fields; the status has none."""
+"""The defaults of a reply's fields; the status has none."""
 _NOTICE = _record(
     Notice, _text, _integer, _integer, _one_of(Patch), _maybe(_data), _maybe(_splice), _maybe_integer
 )  # fmt: skip
@@ -211,14 +211,14 @@ _WAKE = _record(Wake, _text, _text)
 
 
 def encode_message(message: Message) -> bytes:
-    """A message of the core, without its `sender` and `to`, half of a small one: the connection tells."""
+    """Omits `sender` and `to`: the connection identifies them, and they would be half of a small message."""
     number, get = _MESSAGE_GETTERS[type(message)]
     _, _sender, _to, *rest = get(message)
     return _packed([number, *rest])
 
 
 def decode_message(data: bytes, sender: str, to: str) -> Message:
-    """What came over a connection with the node `sender` to this node, `to`. Raises `WireError`."""
+    """Decodes a message that this node (`to`) received from the node `sender`. Raises `WireError`."""
     kind, shape, values = _kind(_unpacked(data), _MESSAGE_KINDS)
     checked = _fields(values, shape)
     if kind is messages.Append:
@@ -229,7 +229,7 @@ def decode_message(data: bytes, sender: str, to: str) -> Message:
 
 
 def encode_commands(commands: Sequence[Command]) -> bytes:
-    """A batch. Deterministic: equal commands are equal bytes."""
+    """Encodes a batch. Deterministic: equal commands give equal bytes."""
     encoded = []
     for command in commands:
         number, get = _COMMAND_GETTERS[type(command)]
@@ -238,7 +238,7 @@ def encode_commands(commands: Sequence[Command]) -> bytes:
 
 
 def decode_commands(data: bytes) -> list[Command]:
-    """Raises `WireError`. Whether the commands may stand in one batch is the store's to check."""
+    """Raises `WireError`. The store, not this function, checks whether the commands may share a batch."""
     return [_command(item) for item in _list(data)]
 
 
@@ -275,7 +275,7 @@ def _reply(value: Any) -> Reply:
 
 
 def _plain(value: object) -> object:
-    """For what msgpack does not know."""
+    """Converts the types that msgpack cannot encode."""
     if type(value) is Entry:
         return value.term, value.kind, value.data
     if type(value) is Members:

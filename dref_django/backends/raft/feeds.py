@@ -1,8 +1,8 @@
 """Notifies the subscribers of a node of changes, and feeds them to the process's hub.
 
 Every node applies every entry, so each process learns of changes from the node on its own host, in the log's order.
-After changes were missed (a snapshot replaced entries, the node had no leader) subscribers are told `up` again, and the
-hub reads all that it watches.
+After changes were missed (a snapshot replaced entries, or the node had no leader), subscribers get `up` again, and the
+hub re-reads all watched values.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from dref_django.core.commands import Wake
 from dref_django.core.store import Event
 
 MAX_QUEUED: Final = 10_000
-"""Deliveries that wait for the background loop; what comes then is dropped, and all that is watched is read again."""
+"""Maximum deliveries that wait for the background loop. Further ones are dropped, and a resync follows."""
 
 if TYPE_CHECKING:
     from .client.attachment import Attachment
@@ -27,11 +27,11 @@ if TYPE_CHECKING:
 
 @dataclass(eq=False)
 class Subscriber:
-    """One listener: what it wants, and where that goes. `up`, `down` and `events` are called on the raft loop."""
+    """The subscriptions and callbacks of one feed. `up`, `down` and `events` are called on the raft loop."""
 
     space: str
     owner: str
-    """Wakes of its waiters come without a subscription."""
+    """`Wake` events for this owner's waiters are delivered without a subscription."""
     up: Callable[[str], None]
     down: Callable[[str], None]
     events: Callable[[Sequence[Event]], None]
@@ -76,7 +76,7 @@ class Notifier:
                 subscriber.events(wanted)
 
     def up(self, epoch: str) -> None:
-        """Also when it was up: something was missed."""
+        """Notifies the subscribers even if it is up already; the call then means that changes were missed."""
         self._epoch, self.is_up = epoch, True
         for subscriber in self._subscribers:
             subscriber.up(epoch)
@@ -102,7 +102,7 @@ class RaftFeed:
 
     @cached_property
     def _attachment(self) -> Attachment:
-        """The same one all the time, also when the back end has been closed meanwhile."""
+        """Cached, so that the feed keeps its attachment even after the back end is closed."""
         return self._attach()
 
     async def run(self) -> None:
@@ -137,7 +137,7 @@ class RaftFeed:
         self._deliver(lambda: hand_over(self._sink, events))
 
     def _deliver(self, call: Callable[[], None]) -> None:
-        """One wake-up of the background loop takes all that has come by then."""
+        """Queues `call` for the background loop, which runs all queued calls in one wake-up."""
         if len(self._queue) >= MAX_QUEUED:
             self._is_overrun = True
             return
@@ -151,7 +151,7 @@ class RaftFeed:
                 try:
                     self._queue[0]()
                 finally:
-                    self._queue.popleft()  # only now: meanwhile whoever adds another need not wake this loop
+                    self._queue.popleft()  # only now, so that `_deliver` does not wake this loop during the call
             if self._is_overrun and not self._queue:
                 self._is_overrun = False
                 self._sink.up(self._epoch)
@@ -163,5 +163,5 @@ class RaftFeed:
 def _soon(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:
     try:
         loop.call_soon_threadsafe(callback)
-    except RuntimeError:  # it is closed: nobody listens any more
+    except RuntimeError:  # the loop is closed, so no receiver is left
         return

@@ -1,8 +1,8 @@
 """Reads and checks `OPTIONS` of the Raft back end.
 
-With none at all the back end is a cluster of one host: nothing listens on the network, the data lies in `dref-data`
-beside the project. What is not in OPTIONS may come from the environment: DREF_NODE_ADDRESSES, DREF_NODE_SERVICES (lists
-with commas), DREF_PORT, DREF_DATA_DIR.
+Without options the back end is a cluster of one host: it opens no network port, and keeps its data in `dref-data` in
+BASE_DIR. Options that are not set may come from the environment: DREF_NODE_ADDRESSES, DREF_NODE_SERVICES (both
+comma-separated), DREF_PORT, DREF_DATA_DIR.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ DEFAULT_PORT: Final = 8082
 DEFAULT_CLUSTER: Final = "dref"
 DEFAULT_VOTERS: Final = 5
 DEFAULT_EXPECT: Final = 3
-"""Nodes that found the cluster when they are found by name (SERVICES)."""
+"""The number of founding nodes when nodes are discovered through DNS (SERVICES)."""
 DEFAULT_DIRECTORY: Final = "dref-data"
 SHORTEST_SECRET: Final = 16
 MAX_CLUSTER_NAME: Final = 100
@@ -49,23 +49,23 @@ TLS_KEYS: Final = ("CERTIFICATE", "KEY", "CA")
 
 class Role(Enum):
     AUTO = "auto"
-    """Has the log; votes while there are fewer than VOTERS."""
+    """Keeps the log, and becomes a voter if there are fewer than VOTERS."""
     VOTER = "voter"
-    """Has the log, and votes: before AUTO ones, and in place of one when VOTERS vote already."""
+    """Keeps the log and votes. Is promoted before AUTO nodes, and replaces one if there are VOTERS voters already."""
     CLIENT = "client"
-    """Has no log and no data: asks the members over the network."""
+    """Keeps no log and no data; sends its requests to the members over the network."""
 
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """Files in PEM. Both ends show a certificate of the CA; host names are not compared, nodes are found by address."""
+    """PEM files. Both ends need a certificate of the CA. Host names are not checked, as nodes are found by address."""
 
     certificate: Path
     key: Path
     ca: Path
 
     def context(self, purpose: ssl.Purpose) -> ssl.SSLContext:
-        """For accepting (CLIENT_AUTH) or for dialling (SERVER_AUTH). Raises OSError, also for files that do not fit."""
+        """A context for accepting (CLIENT_AUTH) or dialling (SERVER_AUTH). Raises OSError, also for invalid files."""
         context = ssl.create_default_context(purpose, cafile=str(self.ca))
         context.check_hostname = False
         context.verify_mode = ssl.CERT_REQUIRED
@@ -85,7 +85,7 @@ class Options:
     port: int
     bind: str
     advertise: str
-    """"host:port" at which others reach this node; "": as it sees itself (see `discovery.own_address`)."""
+    """"host:port" at which others reach this node; "": detect it (see `discovery.own_address`)."""
     bootstrap_expect: int
     voters: int
     role: Role
@@ -93,27 +93,27 @@ class Options:
 
     @property
     def listen_tls(self) -> ssl.SSLContext | None:
-        """A new context for accepting connections. Raises OSError when the files do not fit."""
+        """A new context for accepting connections. Raises OSError for invalid files."""
         return None if self.tls is None else self.tls.context(ssl.Purpose.CLIENT_AUTH)
 
     @property
     def dial_tls(self) -> ssl.SSLContext | None:
-        """A new context for making connections. Raises OSError when the files do not fit."""
+        """A new context for making connections. Raises OSError for invalid files."""
         return None if self.tls is None else self.tls.context(ssl.Purpose.SERVER_AUTH)
 
     @property
     def is_alone(self) -> bool:
-        """A cluster of this one host: nothing to listen for, nobody to look for."""
+        """Whether the cluster is only this host, which then needs neither a port nor discovery."""
         return not self.nodes and not self.services
 
     @property
     def has_priority(self) -> bool:
-        """This node is to vote, whoever else would."""
+        """Whether this node is preferred as a voter."""
         return self.role is Role.VOTER
 
     @property
     def place(self) -> tuple[object, ...]:
-        """Equal for options that share a node (or, of clients, their connections)."""
+        """A key that is equal for options that share a node (or, with the role `client`, a connection)."""
         if self.role is Role.CLIENT:
             return (self.cluster, self.nodes, self.services)
         return (self.data_dir,)
@@ -204,7 +204,7 @@ class _Reader:
         base = getattr(settings, "BASE_DIR", None)
         value = self._given.get("DATA_DIR", DEFAULT_DIRECTORY if base else None)
         if value is None and self._role() is Role.CLIENT:
-            return Path()  # it has no data
+            return Path()  # a client stores no data
         if value is None:
             raise self._wrong("DATA_DIR", "is missing (and there is no BASE_DIR to put the data beside)")
         if not isinstance(value, (str, Path)) or not str(value):
@@ -246,12 +246,12 @@ class _Reader:
 
 
 def _founders(nodes: int, voters: int) -> int:
-    """As many as may vote, and more than half of all: no two groups found a cluster each."""
+    """As many founders as may vote, but more than half of all nodes, so that two groups cannot both found a cluster."""
     return max(min(voters, nodes), nodes // 2 + 1)
 
 
 def is_loopback(address: str) -> bool:
-    """Whether a host, or "host:port", certainly is this machine alone."""
+    """Whether a host, or "host:port", is certainly a loopback address."""
     try:
         host, _ = split_address(address, DEFAULT_PORT)
     except ValueError:

@@ -3,8 +3,8 @@
     client (caller.py) --Question--> the host's node (node.py) --relayed when it does not lead--> the leader
                        <--Answer----
 
-A question is answered once. `Answer.LATER` says that nothing was done for it; `Answer.LOST` that it may have been: the
-client puts the same question again, with the same number, and the session makes that harmless.
+A question is answered once. `Answer.LATER` means that it was not applied; `Answer.LOST` that it may have been. The
+client then retries with the same request number, and the session prevents a second application.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class Request(NamedTuple):
     space: str
     commands: bytes
     now: int | None = None
-    """In place of the leader's clock; in tests only."""
+    """Overrides the leader's clock; in tests only."""
 
 
 class Ask(IntEnum):
@@ -35,21 +35,21 @@ class Ask(IntEnum):
     QUERY = 1
     """body: (space, now or None, commands, term of the follower that relays it; 0 from a client)."""
     OPEN = 2
-    """A new session; its id is the answer."""
+    """Opens a session; the answer is its id."""
     CLOSE = 3
     """body: (session,)."""
     STATUS = 4
-    """The node that is asked describes itself; with the body ("leader",) the leader does."""
+    """Returns the status of the receiving node or, with the body ("leader",), of the leader."""
     CHANGE = 5
     """body: (operation, node id): add, promote, remove, transfer."""
     SUBSCRIBE = 6
-    """body: (subscriber, space, owner, names, prefixes): adds to what a feed of the client wants. Never relayed."""
+    """body: (subscriber, space, owner, names, prefixes). Adds subscriptions to a feed of the client. Never relayed."""
     UNSUBSCRIBE = 7
-    """body: (subscriber, names, prefixes): takes away from it."""
+    """body: (subscriber, names, prefixes). Removes subscriptions from the feed."""
     REMOVE_SUBSCRIBER = 8
-    """body: (subscriber,): ends it."""
+    """body: (subscriber,). Ends the feed."""
     UNKNOWN = 255
-    """What a later release asks; it is refused."""
+    """Any question that a later release has added; it is refused."""
 
     @classmethod
     def _missing_(cls, value: object) -> Ask | None:
@@ -62,13 +62,13 @@ class Answer(IntEnum):
     LATER = 1
     LOST = 2
     EXPIRED = 3
-    """There is no such session (any more): this changed nothing, an earlier request of that number may have."""
+    """The session does not exist (any more). This attempt changed nothing; an earlier attempt may have."""
     FORGOTTEN = 4
-    """Done before, and the result is no longer known."""
+    """The request was applied earlier, and its result is no longer stored."""
     REFUSED = 5
-    """The body says why, in UTF-8."""
+    """The body is the reason, in UTF-8."""
     TOO_LARGE = 6
-    """The answer does not fit into a frame. Of a BATCH: it was applied."""
+    """The answer does not fit into a frame. A BATCH was applied nevertheless."""
 
     @classmethod
     def _missing_(cls, value: object) -> Answer | None:
@@ -85,14 +85,14 @@ Answered: TypeAlias = Callable[[Answer, bytes], None]
 
 
 def ignore(answer: Answer, body: bytes) -> None:
-    """For what nobody waits for."""
+    """The callback for questions whose answer is not needed."""
 
 
 class Responder(Protocol):
-    """Where a client's questions go. All on the loop of the client."""
+    """Answers a client's questions. Runs on the client's loop."""
 
     def ask(self, question: Question, answered: Answered) -> None:
-        """Answers exactly once, now or later; with LOST when the way to the node breaks."""
+        """Calls `answered` exactly once, now or later; with LOST if the connection to the node breaks."""
 
 
 def pack_question(number: int, question: Question) -> bytes:
@@ -101,7 +101,7 @@ def pack_question(number: int, question: Question) -> bytes:
 
 
 def unpack_question(data: bytes) -> tuple[int, Question]:
-    """Raises ValueError when the bytes are no question."""
+    """Raises ValueError if the bytes are not a valid question."""
     try:
         number, ask, *body = msgpack.unpackb(data, use_list=False)
         question = Question(Ask(ask), tuple(body))

@@ -1,10 +1,10 @@
 """Hosts the node of this machine in this process, or connects to the process that does.
 
-One node a `DATA_DIR`. Whoever has the lock on `node.lock` there hosts the node, on a thread and event loop of its own,
-and serves the other processes of the machine at `node.sock`. When it ends, however it ends, the system frees the lock,
-the others see their connection close, and one of them goes on with the same data. Commands and shells wait a while for
-somebody else to host before they do it themselves. With the role `client` a process has no `DATA_DIR`: it talks to
-members over the network.
+There is one node per `DATA_DIR`. The process that holds the lock on `node.lock` there hosts the node, on a separate
+thread and event loop, and serves the machine's other processes at `node.sock`. When the host ends, for any reason, the
+system releases the lock, the others see their connection close, and one of them takes over with the same data.
+Management commands and shells wait briefly for another host before they host themselves. With the role `client` a
+process has no `DATA_DIR`: it connects to members over the network.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ logger = logging.getLogger("dref_django")
 PAUSE: Final = 0.03
 """Seconds between two attempts to find or become a host."""
 LONG_PAUSE: Final = 1.0
-"""The same after a failure that another attempt will not mend at once."""
+"""Seconds between two attempts after a failure that an immediate retry would not fix."""
 SHORT_LIVED_WAIT: Final = 1.5
 """Seconds for which a command or a shell leaves hosting to others."""
 STOP_TIMEOUT: Final = 5.0
@@ -49,18 +49,18 @@ LONG_LIVED_COMMANDS: Final = frozenset(
 
 
 class Attachment:
-    """Started by `acquire`; its methods but `post`, `start` and `stop` run on its own loop."""
+    """Started by `acquire`. All methods except `post`, `start` and `stop` run on the attachment's own loop."""
 
     def __init__(self, options: Options) -> None:
         self.options = options
         self.trouble = ""
-        """Why this process is not served, in words."""
+        """Why no node serves this process; used in error messages."""
         self.users = 0
         self.selector = native_selector()
         self._loop = asyncio.SelectorEventLoop(self.selector)
         self._stopping = asyncio.Event()
         self._service: Host | HostConnection | None = None
-        self._last_place = ""  # of the node that this client was connected to
+        self._last_place = ""  # address of the node that this client was last connected to
         self._subscribers: list[Subscriber] = []
         self._may_host_at = time.monotonic() + (SHORT_LIVED_WAIT if is_short_lived() else 0)
         self._outdated = ""  # why this process cannot host any more
@@ -79,14 +79,14 @@ class Attachment:
         return isinstance(self._service, Host)
 
     def post(self, callback: Callable[[], None]) -> None:
-        """Runs `callback` on the loop; forgets it when the loop has ended."""
+        """Runs `callback` on the loop; does nothing if the loop is closed."""
         try:
             self._loop.call_soon_threadsafe(callback)
         except RuntimeError:
             logger.debug("dref: ignored a call after the node of this process was stopped")
 
     def stop(self) -> None:
-        """Leaves the cluster's service in good order: leadership is handed over first. Bounded by `STOP_TIMEOUT`."""
+        """Shuts down gracefully, and transfers leadership first. Waits at most `STOP_TIMEOUT`."""
         self.post(self._stopping.set)
         if asyncio._get_running_loop() is not self._loop:
             self._ended.wait(STOP_TIMEOUT)
@@ -96,7 +96,7 @@ class Attachment:
     def subscribe(
         self, subscriber: Subscriber, names: Iterable[str], prefixes: Iterable[str], done: Callable[[], None]
     ) -> None:
-        """Adds the subscriber, if it is new, and what it wants. Without a node it is done at once: `up` follows."""
+        """Adds the subscriber and its subscriptions. Without a node, `done` is called at once and `up` follows."""
         if subscriber not in self._subscribers:
             self._subscribers.append(subscriber)
         subscriber.subscribe(names, prefixes)
@@ -109,7 +109,7 @@ class Attachment:
         self, subscriber: Subscriber, names: Iterable[str], prefixes: Iterable[str], done: Callable[[], None]
     ) -> None:
         subscriber.unsubscribe(names, prefixes)
-        if isinstance(self._service, HostConnection):  # a host asks the subscriber itself
+        if isinstance(self._service, HostConnection):  # a host reads the subscriber's sets directly
             self._service.unsubscribe(subscriber, names, prefixes)
         done()
 
@@ -144,7 +144,7 @@ class Attachment:
             except CannotApply as error:
                 logger.error("dref: %s", error)
                 self.trouble = self._outdated = str(error)
-                self._may_host_at = math.inf  # a process does not become newer; those of a later release may host
+                self._may_host_at = math.inf  # a retry would fail too; a process of a later release may host
             except Exception as error:
                 if str(error) != self.trouble:
                     logger.exception("dref: the Raft node of this process stopped, and is started again: %s", error)
@@ -188,10 +188,10 @@ class Attachment:
 
 
 def is_short_lived() -> bool:
-    """True for management commands, but for those that serve, and for interactive interpreters."""
+    """True for interactive interpreters, and for management commands other than `LONG_LIVED_COMMANDS`."""
     if hasattr(sys, "ps1") or sys.flags.interactive:
         return True
-    program = os.path.basename(sys.argv[0]) if sys.argv else ""  # noqa: PTH119 -- of a text, not of a file
+    program = os.path.basename(sys.argv[0]) if sys.argv else ""  # noqa: PTH119 -- only a string, no file access
     arguments = sys.argv[1:]
     if program == "__main__.py" and "django" in os.path.dirname(sys.argv[0]):  # noqa: PTH120
         program = "django-admin"
@@ -200,16 +200,16 @@ def is_short_lived() -> bool:
     return not {" ".join(arguments[:1]), " ".join(arguments[:2])} & LONG_LIVED_COMMANDS
 
 
-# --- of the process -----------------------------------------------------------------------------------------------
+# --- process-wide state -------------------------------------------------------------------------------------------
 
 _mutex = threading.Lock()
 _attachments: dict[object, Attachment] = {}
 _of_the_parent: list[object] = []
-"""What a forked child inherited and must neither close nor collect: the database, sockets, the lock."""
+"""Objects that a forked child inherited and must neither close nor garbage-collect: database, sockets, lock."""
 
 
 def acquire(options: Options) -> Attachment:
-    """The attachment of this process with these options; to be given back with `release`."""
+    """Returns this process's attachment for these options. Each call needs a matching `release`."""
     with _mutex:
         found = _attachments.get(options.place)
         if found is None:
@@ -239,10 +239,10 @@ def _stop_all() -> None:
 
 
 def _forget() -> None:
-    """In a forked child: lets go of the parent's lock, port and connections, so that they end when the parent does.
+    """In a forked child: drops the parent's lock, port and connections, so that they close when the parent ends.
 
-    What was the parent's socket becomes /dev/null here: its number is not used again while objects know it, and the
-    parent's epoll, which both share, is not told.
+    Each descriptor is redirected to /dev/null. So its number is not reused while objects still refer to it, and the
+    epoll instance, which parent and child share, stays unchanged.
     """
     global _mutex
     nowhere = os.open(os.devnull, os.O_RDWR)

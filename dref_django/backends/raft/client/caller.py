@@ -1,8 +1,8 @@
 """Sends a process's batches of commands to the node that serves it, each exactly once.
 
-It keeps a session, numbers what may change something, and asks again when an answer is lost or nobody leads; all of it
-on the loop of the process's `Attachment`. A caller waits for its future and no longer than its deadline: whether the
-call may have been applied by then is known (`Call.is_doubtful`), so the outcome is told truly.
+`Caller` keeps a session, numbers the batches that write, and retries when an answer is lost or there is no leader. It
+runs on the loop of the process's `Attachment`. The calling code waits for a future, at most until its deadline.
+`Call.is_doubtful` records whether the call may have been applied by then, so that the right error is raised.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ from dref_django.exceptions import DRefError
 MAX_WAITING: Final = 10_000
 """Calls of one process that wait for a node; more are refused at once."""
 PAUSE: Final = 0.02
-"""Seconds until a question is put again that nobody could answer."""
+"""Seconds before a question is retried after LATER or LOST."""
 
 
 class Stopped(NotSent):
-    """This process takes no part in the cluster any more."""
+    """This process has left the cluster."""
 
 
 class ReplyTooLarge(Exception):
-    """What was asked for does not fit into one answer."""
+    """The requested data does not fit into one answer."""
 
 
 class Call:
@@ -71,14 +71,14 @@ class Caller:
         self._is_scheduled = self._is_closed = False
         # On the loop only:
         self._responder: Responder | None = None
-        self._parked: deque[Call] = deque()  # for want of a node, a session, or room in its window
+        self._parked: deque[Call] = deque()  # calls that wait for a node, a session, or room in its window
         self.session = 0  # 0: there is none
         self.on_session: Callable[[int], None] = lambda session: None
-        """Called with each new one."""
+        """Called with the id of each new session."""
         self._is_opening = False
         self._next_number = 1
         self._outstanding: dict[int, Call] = {}  # by number, the lowest first
-        self._unanswered: list[Call] = []  # to be asked again in a moment
+        self._unanswered: list[Call] = []  # calls to retry after PAUSE
 
     # --- from any thread ----------------------------------------------------------------------------------------
 
@@ -103,7 +103,7 @@ class Caller:
             raise
 
     def put(self, question: Question) -> Future[tuple[Answer, bytes]]:
-        """Any other question, once; LATER while no node serves this process."""
+        """Sends a question other than a batch, without retries. The answer is LATER if no node serves this process."""
         future: Future[tuple[Answer, bytes]] = Future()
 
         def ask() -> None:
@@ -116,7 +116,7 @@ class Caller:
         return future
 
     def give_up(self, call: Call) -> NotSent | ReplyLost:
-        """Ends a call whose time is over; what it returns is to be raised."""
+        """Abandons a call, and returns the exception to raise."""
         with self._mutex:
             call.is_over = True
             doubtful = call.is_doubtful
@@ -127,13 +127,13 @@ class Caller:
     # --- on the loop --------------------------------------------------------------------------------------------
 
     def attach(self, responder: Responder | None) -> None:
-        """From now on this node serves; None: none does."""
+        """Sets the node that serves this process; None if there is none."""
         self._responder = responder
         if responder is not None:
             self._unpark()
 
     def close(self) -> None:
-        """Nothing more is served: who waits is told so."""
+        """Refuses new calls, and fails all waiting calls."""
         with self._mutex:
             self._is_closed = True
             waiting = [*self._inbox, *self._parked, *self._unanswered, *self._outstanding.values()]
@@ -154,7 +154,7 @@ class Caller:
                     self._parked.append(call)
 
     def _begin(self, call: Call) -> bool:
-        """Puts the question, if there is somebody to ask and room for it."""
+        """Sends the call. Returns False if it must wait for a node, a session, or room in the window."""
         if self._responder is None or not (call.only_reads or self._number(call)):
             return False
         self._put(call, self._responder)
@@ -181,7 +181,7 @@ class Caller:
     def _put(self, call: Call, responder: Responder) -> None:
         with self._mutex:
             is_over = call.is_over or time.monotonic() > call.deadline
-            call.is_doubtful |= not is_over  # it stays so if an earlier answer was lost
+            call.is_doubtful |= not is_over  # stays True if an earlier answer was lost
         if is_over:
             self._end(call)
             return
@@ -229,7 +229,7 @@ class Caller:
             if self._begin(call):
                 continue
             if call.number:
-                self._parked.appendleft(call)  # those behind it may wait for its place in the window
+                self._parked.appendleft(call)  # first, as other calls may wait for its slot in the window
             else:
                 self._parked.append(call)
 
@@ -239,7 +239,7 @@ class Caller:
             if call.is_over:
                 self._end(call)
             elif not self._begin(call):
-                self._parked.appendleft(call)  # and those behind it have no more luck
+                self._parked.appendleft(call)  # the calls behind it wait too
                 return
 
     def _end(self, call: Call) -> None:
@@ -259,7 +259,7 @@ class Caller:
     def _opened(self, answer: Answer, body: bytes) -> None:
         self._is_opening = False
         if answer is Answer.DONE:
-            self.session = msgpack.unpackb(body)  # numbers go on: those of an ended session may still be under way
+            self.session = msgpack.unpackb(body)  # numbering continues: old requests may still be in flight
             self.on_session(self.session)
             self._unpark()
         else:

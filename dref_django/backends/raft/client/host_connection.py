@@ -25,7 +25,7 @@ from dref_django.backends.raft.transport import Channel, TransportError, dial
 from dref_django.core.chance import chance
 
 PATIENCE: Final = 1.5
-"""Seconds in which a node says something to what it is asked."""
+"""Seconds within which a node must send something while a question is open."""
 MAX_NAMES: Final = 10_000
 """Names in one frame."""
 NO_LEADER_TIMEOUT: Final = 5.0
@@ -33,11 +33,11 @@ NO_LEADER_TIMEOUT: Final = 5.0
 
 
 class NoHost(Exception):
-    """There is nobody to connect to (yet)."""
+    """There is no node to connect to (yet)."""
 
 
 class ToClient(IntEnum):
-    """What a node tells a client."""
+    """The kinds of frames from a node to a client."""
 
     ANSWER = 0
     EVENTS = 1
@@ -46,22 +46,22 @@ class ToClient(IntEnum):
 
 
 class HostConnection:
-    """Takes questions and subscribers. All on the loop of the process's attachment."""
+    """Forwards questions and subscriptions to a node. Runs on the loop of the process's attachment."""
 
     def __init__(self, channel: Channel, place: str = "") -> None:
-        """`place`: the address of one node of several; "": there is no other to go to when it does not answer."""
+        """`place`: the address of a remote node; "" for this machine's node, which has no alternative."""
         self.place = place
         self._channel = channel
-        self._heard = 0.0
-        self._unserved_since: float | None = None  # when it first had no answer for us after it last had one
+        self._received_at = 0.0
+        self._unserved_since: float | None = None  # time of the first LATER or LOST since the last other answer
         self._numbers = 0
         self._asked: dict[int, Answered] = {}
         self._subscribers: dict[int, Subscriber] = {}
 
     @classmethod
     async def open(cls, options: Options, last: str = "") -> Self:
-        """To the process that hosts this machine's node; with the role `client` to any node, to the one at `last` only
-        if there is no other. Raises `NoHost`."""
+        """Connects to the process that hosts this machine's node. With the role `client`, connects to any node, and
+        tries the address `last` only after all others. Raises `NoHost`."""
         hello, secrets = {"role": CLIENT}, options.secrets
         if options.role is not Role.CLIENT:
             try:
@@ -96,7 +96,7 @@ class HostConnection:
     def subscribe(
         self, subscriber: Subscriber, names: Iterable[str], prefixes: Iterable[str], done: Callable[[], None]
     ) -> None:
-        """Done as well when the connection breaks: then the next one asks for everything anew."""
+        """Also calls `done` if the connection breaks: the next connection repeats all subscriptions."""
         self._subscribers[id(subscriber)] = subscriber
         first, rest = tuple(names)[:MAX_NAMES], tuple(names)[MAX_NAMES:]
         body = (id(subscriber), subscriber.space, subscriber.owner, first, tuple(prefixes))
@@ -110,7 +110,7 @@ class HostConnection:
     # --- the connection -----------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Until the connection ends."""
+        """Receives frames until the connection ends, then raises `NoHost`."""
         watching = asyncio.ensure_future(self._watch()) if self.place else None
         self._channel.deliver_to(self._receive)
         try:
@@ -121,27 +121,27 @@ class HostConnection:
                 watching.cancel()
 
     async def _watch(self) -> None:
-        """Leaves a node that is frozen, which keeps its connections but says nothing to what was asked, and one that
-        is cut off from the others, which says time and again that it knows no leader."""
+        """Disconnects from a frozen node, which keeps its connections but does not answer, and from a node that is cut
+        off from the others, which keeps answering LATER or LOST."""
         asked: set[int] = set()
         while True:
             await asyncio.sleep(PATIENCE)
             now = time.monotonic()
-            is_silent = asked & self._asked.keys() and now - self._heard > PATIENCE
+            is_silent = asked & self._asked.keys() and now - self._received_at > PATIENCE
             if is_silent or (self._unserved_since is not None and now - self._unserved_since > NO_LEADER_TIMEOUT):
                 self._channel.abort()
             asked = set(self._asked)
 
     def _receive(self, frame: bytes) -> None:
-        self._heard = time.monotonic()
+        self._received_at = time.monotonic()
         try:
-            told, number, *rest = msgpack.unpackb(frame)
-            self._take(ToClient(told), number, rest)
+            kind, number, *rest = msgpack.unpackb(frame)
+            self._take(ToClient(kind), number, rest)
         except (WireError, ValueError, TypeError, msgpack.UnpackException) as error:
             raise ValueError(f"invalid message from the node: {error}") from error
 
-    def _take(self, told: ToClient, number: int, rest: list[Any]) -> None:
-        if told is ToClient.ANSWER:
+    def _take(self, kind: ToClient, number: int, rest: list[Any]) -> None:
+        if kind is ToClient.ANSWER:
             answered, answer = self._asked.pop(number, ignore), Answer(rest[0])
             if answer not in (Answer.LATER, Answer.LOST):
                 self._unserved_since = None
@@ -149,7 +149,7 @@ class HostConnection:
                 self._unserved_since = time.monotonic()
             answered(answer, rest[1])
         elif (subscriber := self._subscribers.get(number)) is not None:
-            match told:
+            match kind:
                 case ToClient.EVENTS:
                     subscriber.events(decode_events(rest[0]))
                 case ToClient.UP:

@@ -1,4 +1,4 @@
-"""Reports how the cluster is: for `manage.py check --deploy`, `dref cluster`, `dref doctor` and metrics."""
+"""Reports the cluster's status for `manage.py check --deploy`, `dref cluster`, `dref doctor` and metrics."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ EVEN: Final = "dref.W061"
 RETRY: Final = 0.05
 """Seconds between two attempts to ask."""
 TIMEOUT: Final = 2.0
-"""Seconds that a node gets to say how it is."""
+"""Seconds to wait for a node's status."""
 GAUGES_TIMEOUT: Final = 0.5
-"""The same for metrics, of the node on this machine: a scrape must not hang on it."""
+"""Seconds to wait for the status of this machine's node for metrics: a scrape must not hang."""
 
 
 class Refused(DRefError):
@@ -36,7 +36,7 @@ class Refused(DRefError):
 
 
 def ask(backend: RaftBackend, question: Question) -> Any:
-    """The decoded answer, once somebody can give it. Raises `Unavailable` when nobody can in time, and `Refused`."""
+    """Retries until it can return the decoded answer. Raises `Unavailable` after the timeout, and `Refused`."""
     deadline = time.monotonic() + backend.params.timeout
     attachment = backend.attach()
     while (left := deadline - time.monotonic()) > 0:
@@ -55,26 +55,26 @@ def ask(backend: RaftBackend, question: Question) -> Any:
 
 
 def leader_status(backend: RaftBackend) -> dict[str, Any]:
-    """What the leader says of itself and of the other members. Raises `Unavailable`."""
+    """The leader's status, including its view of the other members. Raises `Unavailable`."""
     status: dict[str, Any] = ask(backend, Question(Ask.STATUS, ("leader",)))
     return status
 
 
 def node_statuses(backend: RaftBackend, addresses: Mapping[str, str]) -> dict[str, dict[str, Any]]:
-    """What each node at these addresses says of itself, by node; nothing of those that do not answer in `TIMEOUT`."""
+    """The status of each node at these addresses, by node id. Omits nodes that do not answer within `TIMEOUT`."""
 
     async def ask_all() -> list[dict[str, Any]]:
         answers = await asyncio.gather(*(_ask_node(backend, address) for address in addresses.values()))
-        return [said for said in answers if said is not None]
+        return [status for status in answers if status is not None]
 
-    return {said["node"]: said for said in asyncio.run(ask_all())}
+    return {status["node"]: status for status in asyncio.run(ask_all())}
 
 
-def members(status: dict[str, Any], said: dict[str, dict[str, Any]]) -> list[dict[str, Any]]:
-    """A row a member, from what the leader says of itself and of the others, and from what each `said` of itself.
+def members(status: dict[str, Any], statuses: dict[str, dict[str, Any]]) -> list[dict[str, Any]]:
+    """Returns one row per member, from the leader's `status` and the nodes' own `statuses`.
 
-    `lag` is how many entries of the leader's log a member is known not to have, None while nothing is known; `version`
-    the latest version of the rules that it knows, None while it is not connected.
+    `lag` is the number of the leader's entries that the member has not acknowledged; None if unknown. `version` is the
+    latest version of the rules that the member knows; None while it is not connected.
     """
     rows = []
     for node in [*status["voters"], *status["learners"]]:
@@ -84,11 +84,11 @@ def members(status: dict[str, Any], said: dict[str, dict[str, Any]]) -> list[dic
         if node == status["node"]:
             row["role"] = "leader"
         elif (peer := status["peers"].get(node)) is not None:
-            match = peer["match"]  # 0: not heard of since this leader was elected
+            match = peer["match"]  # 0: no acknowledgement since this leader was elected
             row |= {"last": match, "lag": status["last"] - match if match else None, "silent": round(peer["silent"], 1)}
             row["state"] = peer["state"]
         row["version"] = {**status["known_versions"], status["node"]: status["known_version"]}.get(node)
-        row["refused"] = said[node]["refused"] if node in said else None
+        row["refused"] = statuses[node]["refused"] if node in statuses else None
         rows.append(row)
     return rows
 
@@ -107,8 +107,8 @@ async def _ask_node(backend: RaftBackend, address: str) -> dict[str, Any] | None
                 channel.close()
     except (OSError, EOFError, TransportError):  # a timeout is an OSError
         return None
-    said: dict[str, Any] = msgpack.unpackb(body)
-    return said
+    status: dict[str, Any] = msgpack.unpackb(body)
+    return status
 
 
 def facts(backend: RaftBackend) -> dict[str, Any]:
@@ -123,10 +123,10 @@ def facts(backend: RaftBackend) -> dict[str, Any]:
 
 
 def gauges(attachment: Attachment) -> dict[str, float]:
-    """Nothing when the node does not answer. `raft_lag`: entries that the slowest voter lacks, known to the leader."""
+    """Empty if the node does not answer. Only the leader reports `raft_lag`: entries that the slowest peer lacks."""
     try:
         answer, body = attachment.caller.put(Question(Ask.STATUS)).result(GAUGES_TIMEOUT)
-    except (concurrent.futures.TimeoutError, RuntimeError):  # the latter: it has just been stopped
+    except (concurrent.futures.TimeoutError, RuntimeError):  # RuntimeError: the attachment has just stopped
         return {}
     if answer is not Answer.DONE:
         return {}

@@ -13,12 +13,12 @@ from dref_django.backends.raft.transport.resolver import join_address, resolve, 
 logger = logging.getLogger("dref_django")
 
 MAX_ADDRESSES: Final = 1000
-"""Addresses of one service that are looked at."""
+"""Maximum addresses used per service."""
 
 
 async def find_places(options: Options) -> frozenset[str]:
-    """Where nodes may live, as "host:port": NODES as they are written (a name is looked up at each dial), and all
-    addresses that SERVICES have now. This node's own may be among them."""
+    """Returns possible node addresses, as "host:port": NODES unchanged (a name is resolved at each dial), and all
+    current addresses of SERVICES. This node's own address may be among them."""
     found = set(options.nodes)
     for service in options.services:
         host, port = split_address(service)
@@ -30,13 +30,13 @@ async def find_places(options: Options) -> frozenset[str]:
 
 
 def own_address(options: Options, port: int, places: Iterable[str] = ()) -> str:
-    """Where others reach this node, "host:port": ADVERTISE, or BIND, or the address that it has towards `places`.
+    """Where others reach this node, "host:port": ADVERTISE, or BIND, or the source address of its route to `places`.
 
-    `port`: the one it listens on. Places are numbers; names among them are passed over.
+    `port` is the listening port. Only IP addresses in `places` are used; host names are skipped.
     """
     if options.advertise:
         return options.advertise
-    if options.bind not in ("0.0.0.0", "::"):  # noqa: S104 -- asks whether it is
+    if options.bind not in ("0.0.0.0", "::"):  # noqa: S104 -- only a comparison
         return join_address(options.bind, port)
     for place in sorted(places):
         host, other_port = split_address(place)

@@ -1,10 +1,10 @@
 """Decides how a node with an empty disk begins: it founds the cluster with others, or joins one.
 
-A cluster is founded once, by `expect` nodes that see each other and nobody with a state. Each promises to found with
-that very set, on disk and at most once in its life, and only when it has heard the same promise from all of them does
-it found: as no node promises twice, no node is among the founders of two clusters, and all of them begin with the same
-first entry. Whoever sees a node with a state joins instead. Of more founders than may vote the first do, by their ids,
-and the others begin as learners; so all of them must be told the same number of voters.
+A cluster is founded once, by `expect` nodes that reach each other and no node with state. Each node promises to found
+the cluster with exactly this set of nodes. It stores the promise on disk, never makes another, and founds only after it
+has received the same promise from all of them. So no node founds two clusters, and all founders begin with the same
+first entry. A node that reaches a node with state joins instead. If there are more founders than voters, the lowest ids
+vote and the others begin as learners; so all founders need the same VOTERS setting.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ NOBODY: frozenset[str] = frozenset()
 
 
 class News(NamedTuple):
-    """What a node tells the others while a cluster forms."""
+    """The announcement that a node sends to the others while a cluster forms."""
 
     has_state: bool
     sees: frozenset[str] = NOBODY
-    """The nodes without a state that it can talk to, itself included."""
+    """The nodes without state that the sender can reach, including itself."""
     promised: frozenset[str] = NOBODY
     voters: int = 0
-    """How many of them vote, as the settings of that node say."""
+    """The sender's VOTERS setting."""
 
     def encode(self) -> bytes:
         packed: bytes = msgpack.packb((self.has_state, sorted(self.sees), sorted(self.promised), self.voters))
@@ -47,18 +47,18 @@ class News(NamedTuple):
 class Step(Enum):
     WAIT = "wait"
     PROMISE = "promise"
-    """To these nodes; put it on disk before it is told."""
+    """Promise to found the cluster with `Decision.nodes`. Save the promise before announcing it."""
     FOUND = "found"
-    """With these nodes as the first members."""
+    """Found the cluster with `Decision.nodes` as its first members."""
     JOIN = "join"
-    """Start empty: the leader of the cluster that is there takes this node in."""
+    """Start empty: the leader of the existing cluster adds this node."""
 
 
 class Decision(NamedTuple):
     step: Step
     nodes: frozenset[str] = NOBODY
     why: str = ""
-    """What is waited for, in words."""
+    """The reason for waiting, for logs and errors."""
 
 
 def first_members(founders: frozenset[str], voters: int) -> Members:
@@ -67,14 +67,14 @@ def first_members(founders: frozenset[str], voters: int) -> Members:
 
 
 def decide(me: str, expect: int, voters: int, promised: frozenset[str], others: Mapping[str, News]) -> Decision:
-    """`others`: the latest news of each node that can be talked to now; `promised`: by this node, or nobody."""
+    """`others`: the latest news of each reachable node. `promised`: this node's promise; empty if it has made none."""
     if any(news.has_state for news in others.values()):
         return Decision(Step.JOIN)
     if promised:
         return _with_promise(me, voters, promised, others)
     for news in others.values():
         if me in news.promised and news.promised <= {me, *others}:
-            return Decision(Step.PROMISE, news.promised)  # rather than a choice of its own, which may differ
+            return Decision(Step.PROMISE, news.promised)  # adopt the peer's set: this node's own choice may differ
     nodes = frozenset((me, *others))
     if len(nodes) < expect:
         return Decision(

@@ -9,20 +9,20 @@ from dref_django.backends.raft.core.messages import AddLearner, Change, Promote,
 from dref_django.backends.raft.core.ready import Role, Status
 
 FLOOR: Final = 3
-"""Voters below which nobody is removed for being silent."""
+"""Removing dead voters never reduces the number of voters below this."""
 
 
 def next_change(
     status: Status, reachable: Collection[str], *, voters: int, silent_ticks: int, preferred: Collection[str] = ()
 ) -> Change | None:
-    """`reachable`: connected nodes; `preferred`: those whose ROLE is "voter", perhaps this one too.
+    """`reachable`: connected nodes; `preferred`: nodes whose ROLE is "voter", which may include this node.
 
-    - A dead voter, silent for `silent_ticks`, goes, while more than `FLOOR` stay; a dead learner always.
-    - A node that is there and no member becomes a learner.
-    - A learner that has caught up becomes a voter, while fewer than `voters` live: it takes the place of a dead one
-      even where nobody may go before (the node that lost its disk, and comes back under a new id).
-    - A preferred one comes first, and takes the place of a voter that is none: it becomes a voter, the other goes, and
-      is soon a learner again. So a majority is never smaller meanwhile. The leader itself is the last to go.
+    - A dead voter (no reply for `silent_ticks`) is removed if at least `FLOOR` remain. A dead learner always is.
+    - A reachable node that is not a member becomes a learner.
+    - A learner that has caught up is promoted while fewer than `voters` voters are alive. So it can replace a dead
+      voter that `FLOOR` protects from removal (a node that lost its disk, and comes back under a new id).
+    - A preferred learner has priority, and replaces a voter that is not preferred. It is promoted first, so the
+      majority never shrinks; the other is then removed, and rejoins as a learner. The leader is replaced last.
     """
     if status.role is not Role.LEADER or status.pending_change or status.transferring_to is not None:
         return None

@@ -1,7 +1,7 @@
 """Connects a node to the others: listens, looks them up at the configured addresses, and founds the cluster.
 
-Addresses say where nodes may live; who lives there is learned by asking. A node tells whom it dials where it can be
-dialled itself, so one that joins is soon known to all. Names are looked up again and again: nodes move.
+The settings give only addresses; a probe finds out which node runs at each. A node sends its own address to every node
+that it dials, so all nodes soon know a new one. Host names are resolved repeatedly, because nodes move.
 """
 
 from __future__ import annotations
@@ -28,24 +28,24 @@ from .founding import NOBODY, News, Step, decide, first_members
 logger = logging.getLogger("dref_django")
 
 NODE, CLIENT, PROBE = "node", "client", "probe"
-"""What an end of a connection is, in its hello."""
+"""The roles that an end of a connection can declare in its hello."""
 ROUND: Final = 0.1
 """Seconds between two rounds of news while the cluster is founded."""
 GRACE: Final = 2.0
-"""Seconds for which whoever was found may be silent before a cluster is founded without a word of it."""
+"""Seconds to wait for news from every discovered node before founding proceeds without it."""
 FOUNDERS: Final = "founders"
 NEWS: Final = 3
 """The first byte of a frame with news; see `node.py` for the others."""
 
 
 class Network:
-    """All on one loop. `receive` is where frames of other nodes go. Where there are none nothing listens."""
+    """Runs on one loop, and passes frames from other nodes to `receive`. A single-host cluster opens no port."""
 
     def __init__(self, options: Options, node_id: str) -> None:
         self.node_id = node_id
         self.receive: Callable[[str, bytes, Back], None] = self._receive_news
         self.serve: Callable[[Channel], Awaitable[None]] | None = None
-        """For clients; until there is a node to serve them they are sent away."""
+        """Serves a client. While it is None (the node has not started), clients are disconnected."""
         self._options = options
         self._here = ""  # where this node can be dialled
         self._secrets = options.secrets
@@ -53,11 +53,11 @@ class Network:
         self._connections = PeerConnections(self._secrets, self._hello, self._take, tls=self._tls)
         self._acceptor = Acceptor(self._secrets, self._hello, self._welcome, tls=options.listen_tls)
         self._own: set[str] = set()
-        self._found_at: dict[str, str] = {}  # a place may have several names: not only the one that a link dials
+        self._found_at: dict[str, str] = {}  # node id by address; a node may have more than the dialled address
         self._news: dict[str, News] = {}
-        self._came = asyncio.Event()
-        self._told, self._told_at = News(True), 0.0  # the last news of this node, and when
-        self._looked = asyncio.Event()  # at every place, once
+        self._news_arrived = asyncio.Event()
+        self._sent, self._sent_at = News(True), 0.0  # the last news that this node sent, and when
+        self._probed = asyncio.Event()  # set once every address has been probed
         self._finding: asyncio.Task[None] | None = None
 
     async def open(self) -> None:
@@ -92,12 +92,12 @@ class Network:
         return {node: int(self._connections.hello(node).get("version", 1)) for node in nodes}
 
     def preferred(self) -> set[str]:
-        """This node and those with a connection, if their ROLE is "voter"."""
+        """The nodes whose ROLE is "voter", among this node and the connected nodes."""
         hellos = {node: self._connections.hello(node) for node in self._connections.addresses()}
         return {node for node, hello in [*hellos.items(), (self.node_id, self._hello())] if hello.get("has_priority")}
 
     def status(self) -> dict[str, Any]:
-        """Its part of `Node.status`, since this node runs. `refused`: connections that were turned away, by reason."""
+        """The network's part of `Node.status`, counted since the start. `refused`: refused connections by reason."""
         return {
             "known_versions": self.versions(),
             "addresses": {**self._connections.addresses(), self.node_id: self._here},
@@ -106,12 +106,12 @@ class Network:
         }
 
     def forget_all_but(self, members: Collection[str]) -> None:
-        """Dials no longer those that are gone and belong to the cluster no more."""
+        """Stops dialling nodes that are neither connected nor members."""
         for node in self._connections.addresses():
             if node not in members and not self._connections.is_up(node):
                 self._connections.forget(node)
 
-    # --- who lives where ----------------------------------------------------------------------------------------
+    # --- discovery ----------------------------------------------------------------------------------------------
 
     def _hello(self) -> Hello:
         return {
@@ -130,7 +130,7 @@ class Network:
             case "client":
                 if self.serve is not None:
                     await self.serve(channel)
-            case _:  # it has what it wanted to know
+            case _:  # a probe, which only needs the hello
                 channel.deliver_to(lambda frame: None)
                 await channel.closed()
 
@@ -145,13 +145,13 @@ class Network:
             known = {place for place, node in self._found_at.items() if self._connections.is_up(node)}
             places = await find_places(self._options)
             unknown = places - known - self._own
-            await asyncio.gather(*(self._ask_who(address) for address in unknown))
-            self._looked.set()
+            await asyncio.gather(*(self._probe(address) for address in unknown))
+            self._probed.set()
             if not unknown <= self._own:
                 backoff.reset()
             await asyncio.sleep(backoff.next())
 
-    async def _ask_who(self, address: str) -> None:
+    async def _probe(self, address: str) -> None:
         hello = {**self._hello(), "role": PROBE}
         try:
             channel = await dial(address, self._secrets, hello, tls=self._tls)
@@ -169,7 +169,7 @@ class Network:
     # --- founding -----------------------------------------------------------------------------------------------
 
     async def found(self, storage: Storage, disk: Disk, report: Callable[[str], None]) -> Members:
-        """The founders, this node among them, when the cluster begins now; nobody, when there is one to join."""
+        """Returns the founders, including this node, if it founds a cluster now; no members if it should join one."""
         if self._options.is_alone:
             return Members(frozenset({self.node_id}))
         voters = self._options.voters
@@ -195,8 +195,8 @@ class Network:
             await self._next_news()
 
     async def _wait_for_everybody(self, promised: frozenset[str]) -> None:
-        """A node that is to found a cluster with few others, or alone, would do so beside one that is there already."""
-        await self._looked.wait()
+        """Waits for news from all discovered nodes. Otherwise a few founders could overlook an existing cluster."""
+        await self._probed.wait()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(GRACE):
                 while not self._news.keys() >= set(self._found_at.values()):
@@ -204,27 +204,27 @@ class Network:
                     await self._next_news()
 
     def _send_all(self, news: News) -> None:
-        """What was told a moment ago waits for the next round: each node tells when it hears something."""
+        """Sends unchanged news at most once per `ROUND`, because each node sends whenever it receives."""
         now = asyncio.get_running_loop().time()
-        if news == self._told and now < self._told_at + ROUND:
+        if news == self._sent and now < self._sent_at + ROUND:
             return
-        self._told, self._told_at = news, now
+        self._sent, self._sent_at = news, now
         for node in self._connections.addresses():
             self.send(node, bytes((NEWS,)) + news.encode())
 
     async def _next_news(self) -> None:
-        """When it comes, or soon."""
-        self._came.clear()
+        """Waits until news arrives, at most for `ROUND`."""
+        self._news_arrived.clear()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(ROUND):
-                await self._came.wait()
+                await self._news_arrived.wait()
 
     def _receive_news(self, node: str, frame: bytes, back: Back) -> None:
         if frame[:1] != bytes((NEWS,)):
-            self._news[node] = News(True)  # only a node with a state speaks of other things
+            self._news[node] = News(True)  # only a node with state sends other frames
         else:
             try:
                 self._news[node] = News.decode(frame[1:])
             except ValueError as error:
                 logger.warning("dref: ignored an invalid announcement of node %s: %s", node, error)
-        self._came.set()
+        self._news_arrived.set()

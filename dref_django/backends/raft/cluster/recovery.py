@@ -1,4 +1,4 @@
-"""Makes a cluster of one out of a node whose majority is lost for good."""
+"""Turns a surviving node into a single-node cluster after the majority is permanently lost."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class NotRecovered(DRefError):
 
 
 def recover(options: Options) -> str:
-    """Makes this machine's node the only member, with all that its log has, under a new cluster id.
+    """Makes this machine's node the only member, with its whole log, under a new cluster id.
 
     The node must not run. Returns a sentence about what was done; raises `NotRecovered`, `StorageError`.
     """

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Candidate:
-    """Campaigns in the replica's term; with `pre` asks about the next one and changes nothing yet."""
+    """Campaigns in the replica's term. With `pre` it asks for pre-votes for the next term, and changes nothing yet."""
 
     leader: str | None = None
 
@@ -48,11 +48,11 @@ class Candidate:
         if self._elapsed >= self._timeout:
             self._replica.campaign(pre=True)
 
-    def is_loyal(self) -> bool:
+    def has_active_leader(self) -> bool:
         return False
 
     def _on_reply(self, message: PreVoteReply | VoteReply) -> None:
-        # A granted pre-vote is of the term asked about; an answer to an earlier question is of an earlier term.
+        # A granted pre-vote carries the requested term; a grant with an earlier term answers an earlier request.
         if not self._pre or not message.granted or message.term == self._replica.term + 1:
             self._count(message.sender, message.granted)
 

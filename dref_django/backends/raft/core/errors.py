@@ -1,4 +1,4 @@
-"""What the core raises at its caller. Messages of peers never make it raise: they are answered, or dropped."""
+"""The core's exceptions. Messages from peers never cause one: they are answered or dropped."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ class RaftError(Exception):
 
 
 class NotLeader(RaftError):
-    """Only a leader that is not handing over can do this. `leader` is the one to ask, or None while none is known."""
+    """Requires a leader that is not transferring leadership. `leader` is the node to ask, or None if unknown."""
 
     def __init__(self, leader: str | None) -> None:
         super().__init__(f"not the leader; it is {leader}" if leader else "not the leader; none is known")

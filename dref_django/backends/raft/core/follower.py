@@ -32,7 +32,7 @@ class Follower:
         self._timeout = replica.config.election_ticks + replica.random.randrange(replica.config.election_ticks)
         self._incoming_index = 0
         self._incoming = bytearray()
-        """What is here of the leader's snapshot at `_incoming_index`."""
+        """The bytes received so far of the leader's snapshot at `_incoming_index`."""
         self.handlers: dict[type[Message], Callable[[Any], None]] = {
             Append: self._on_append,
             Heartbeat: self._on_heartbeat,
@@ -52,9 +52,9 @@ class Follower:
                 self._elapsed = 0
                 self.leader = None
 
-    def is_loyal(self) -> bool:
-        """Whether this node has heard from its leader lately. While it has, it votes for nobody else, unless that
-        leader hands over."""
+    def has_active_leader(self) -> bool:
+        """Whether the leader has sent a message within the election time-out. If so, this node votes for no other node,
+        except in a leadership transfer."""
         return self.leader is not None and self._elapsed < self._replica.config.election_ticks
 
     def _note_leader(self, leader: str) -> None:
@@ -67,7 +67,7 @@ class Follower:
         self._note_leader(message.sender)
         replica, log = self._replica, self._replica.log
         if message.prev_index < log.commit:
-            # Delayed, or sent by a leader that does not know yet how much is here. What is committed matches.
+            # The message is delayed, or the leader does not know this log's length yet. Committed entries always match.
             self._acknowledge(message, log.commit)
         elif log.term_at(message.prev_index) == message.prev_term:
             last = message.prev_index + len(message.entries)
@@ -81,8 +81,8 @@ class Follower:
             )
 
     def _merge(self, message: Append) -> None:
-        """Append what is new. Truncate only where an entry conflicts: what follows a match may have been acknowledged,
-        and a delayed or repeated message must not take it away."""
+        """Appends the new entries. Truncates only at a conflict: entries after a match may have been acknowledged, and
+        a delayed or repeated message must not remove them."""
         replica, log = self._replica, self._replica.log
         entries = message.entries
         if message.prev_index == log.last_index:
@@ -97,7 +97,7 @@ class Follower:
                 return
 
     def _acknowledge(self, message: Append | SnapshotChunk, index: int) -> None:
-        """Sent after everything up to now is on disk, as all of the outbox."""
+        """Uses the outbox, so the reply is sent only after all changes so far are on disk."""
         replica = self._replica
         replica.outbox.append(AppendReply(replica.node_id, message.sender, replica.term, True, index, 0, 0))
 
@@ -116,17 +116,17 @@ class Follower:
         if message.index <= log.commit:
             self._acknowledge(message, log.commit)
         elif log.term_at(message.index) == message.snapshot_term:
-            # The log has all that the snapshot covers; what follows it in the log stays.
+            # The log has all entries that the snapshot covers; later entries are kept.
             replica.commit_to(message.index)
             self._acknowledge(message, message.index)
         else:
             self._collect(message)
 
     def _collect(self, message: SnapshotChunk) -> None:
-        """Bytes of a snapshot prove nothing about the log until all of them are here."""
+        """Buffers a chunk. The snapshot is installed and acknowledged only when it is complete."""
         replica = self._replica
         if message.index < self._incoming_index:
-            return  # delayed: the leader has sent a later one meanwhile
+            return  # delayed: the leader has sent a newer snapshot meanwhile
         if message.index > self._incoming_index:
             self._incoming_index, self._incoming = message.index, bytearray()
         if message.offset == len(self._incoming):

@@ -48,7 +48,7 @@ class Leader:
         self._asked: list[object] = []
         """Contexts of reads for which no round has begun."""
         self._confirming: deque[tuple[int, int, list[object]]] = deque()
-        """Of the others: their round, the commit index when it began, and the contexts."""
+        """Reads that wait for a round: the round, the commit index when it began, and the contexts."""
         self.handlers: dict[type[Message], Callable[[Any], None]] = {
             AppendReply: self._on_append_reply,
             HeartbeatReply: self._on_heartbeat_reply,
@@ -56,13 +56,13 @@ class Leader:
         }
 
     def start(self) -> None:
-        """The first entry of the term tells what is committed: nothing of an earlier term is, until it is."""
+        """Appends an empty entry: entries of earlier terms can be committed only together with one of this term."""
         self._term_start = self._replica.log.last_index + 1
         self._follow_members()
         self._append([(EntryKind.NOOP, b"")])
 
     def _append(self, items: Sequence[tuple[EntryKind, bytes]]) -> int:
-        """Returns the index of the first."""
+        """Returns the index of the first new entry."""
         replica = self._replica
         first = replica.log.last_index + 1
         replica.append([Entry(index, replica.term, kind, data) for index, (kind, data) in enumerate(items, first)])
@@ -70,7 +70,7 @@ class Leader:
         return first
 
     def _follow_members(self) -> None:
-        """Replicate to the members in force."""
+        """Starts replication to new members, and schedules its end for removed members."""
         members, me = self._replica.members, self._replica.node_id
         for peer in sorted((members.voters | members.learners) - {me}):
             progress = self.progress.setdefault(peer, Progress(self._replica, peer, self.now))
@@ -79,7 +79,7 @@ class Leader:
             if peer not in members and progress.leaving_at is None:
                 progress.leaving_at = self.now + REMOVED_TIMEOUTS * self._replica.config.election_ticks
 
-    # Asked by the driver
+    # Called by the driver
 
     def propose(self, commands: Sequence[bytes]) -> int:
         self._check_not_handing_over()
@@ -91,7 +91,7 @@ class Leader:
         if replica.history.index > replica.log.commit:
             raise RaftError("another change of members is not committed yet")
         if not self._knows_commit():
-            # Else a change that an earlier leader left behind could meet this one without an overlap of quorums.
+            # Otherwise the quorums of this change and of an earlier leader's uncommitted change might not overlap.
             raise RaftError("this leader has not committed an entry of its term yet")
         members = changed(replica.members, change)
         if isinstance(change, Promote) and not self._has_caught_up(self.progress[change.node]):
@@ -100,11 +100,11 @@ class Leader:
             raise RaftError("no majority of the voters would be alive")
         index = self._append([(EntryKind.MEMBERS, members.encode())])
         self._follow_members()
-        self._count_commit()  # of fewer voters a smaller quorum may have what came before
+        self._count_commit()  # with fewer voters, earlier entries may have a quorum now
         return index
 
     def read(self, context: object, witness: str) -> None:
-        """`witness`: a node that was in this term after the read had been asked for; "": none."""
+        """`witness`: a node that was still in this term after the read was requested; "" if there is none."""
         if witness and self._is_quorum_with(witness) and self._knows_commit():
             self._replica.reads.append((self._replica.log.commit, context))
         else:
@@ -130,7 +130,7 @@ class Leader:
             raise NotLeader(None)
 
     def _hand_over(self) -> None:
-        """Once the chosen node has everything, it may campaign at once."""
+        """Asks the target of the transfer to campaign at once, if it has the whole log."""
         replica, to = self._replica, self.transfer_to
         if to is not None and self.progress[to].match == replica.log.last_index:
             replica.early.append(TimeoutNow(replica.node_id, to, replica.term))
@@ -151,20 +151,20 @@ class Leader:
         self._hand_over()
 
     def _has_quorum(self, voters: frozenset[str]) -> bool:
-        """A leader that is cut off must know it: its clients ask elsewhere then."""
+        """Check-quorum: a leader that is cut off must step down, so that its clients try another node."""
         return sum(map(self._is_alive, voters)) >= quorum(voters)
 
     def _is_alive(self, node: str) -> bool:
         if node == self._replica.node_id:
             return True
         progress = self.progress.get(node)
-        return progress is not None and self.now - progress.heard < self._replica.config.election_ticks
+        return progress is not None and self.now - progress.replied_at < self._replica.config.election_ticks
 
     def _has_caught_up(self, progress: Progress) -> bool:
-        """It has what was committed a heartbeat ago: to the last entry it could never catch up under load."""
+        """Compares with the commit index of the last heartbeat: under load a peer never reaches the last entry."""
         return progress.state is State.REPLICATE and progress.match >= self._commit_at_heartbeat
 
-    def is_loyal(self) -> bool:
+    def has_active_leader(self) -> bool:
         return True
 
     # Answers
@@ -172,7 +172,7 @@ class Leader:
     def _note_alive(self, peer: str) -> Progress | None:
         progress = self.progress.get(peer)
         if progress is not None:
-            progress.heard = self.now
+            progress.replied_at = self.now
         return progress
 
     def _on_append_reply(self, message: AppendReply) -> None:
@@ -208,7 +208,7 @@ class Leader:
     # Commit
 
     def on_persisted(self) -> None:
-        """More of this node's own log is on disk."""
+        """Called when more of this node's own log is on disk."""
         if self._replica.log.persisted > self._replica.log.commit:
             self._count_commit()
 
@@ -230,7 +230,7 @@ class Leader:
         return self._replica.log.persisted if voter == self._replica.node_id else self.progress[voter].match
 
     def _resign(self) -> None:
-        """This node is removed, and everyone may know: spread the commit, and name a successor."""
+        """Steps down once this node's removal is committed: sends the commit index, and chooses a successor."""
         replica = self._replica
         self.flush()
         successor = max(sorted(replica.members.voters), key=self._match)
@@ -238,19 +238,19 @@ class Leader:
         replica.follow(replica.term, None)
 
     def _knows_commit(self) -> bool:
-        """Once an entry of this term is committed, everything that earlier leaders committed is known to be."""
+        """Whether an entry of this term is committed. Only then does `commit` cover all commits of earlier leaders."""
         return self._replica.log.commit >= self._term_start
 
     # Reads
 
     def _is_quorum_with(self, peer: str) -> bool:
-        """That a node of this term relays a read proves as much as its answer to a heartbeat: after the read was asked
-        for it had voted for nobody of a later term. With three voters the two are a quorum, and no round is needed."""
+        """A read that `peer` relays in this term proves as much as a heartbeat reply: when the read was requested, the
+        peer had not voted in a later term. With three voters, leader and peer are a quorum, so no round is needed."""
         voters = self._replica.members.voters
         return len({self._replica.node_id, peer} & voters) >= quorum(voters)
 
     def _confirm_reads(self) -> None:
-        """Those whose round of heartbeats, or a later one, a quorum has answered."""
+        """Confirms each read for which a quorum has answered its round of heartbeats, or a later round."""
         voters = self._replica.members.voters
         answered = reached_by_quorum((self._answered_round(voter) for voter in voters), voters)
         while self._confirming and self._confirming[0][0] <= answered:
@@ -261,21 +261,21 @@ class Leader:
         return self._round if voter == self._replica.node_id else self.progress[voter].round
 
     def fail_reads(self) -> None:
-        """This node does not lead any more."""
+        """Fails all unconfirmed reads. Called when this node stops leading."""
         for contexts in (self._asked, *(contexts for _, _, contexts in self._confirming)):
             self._replica.failed_reads.extend(contexts)
 
     # Messages
 
     def flush(self) -> None:
-        """Turn what was asked for since the last flush into messages."""
+        """Turns the proposals and reads since the last flush into messages."""
         self.dirty = False
         if self._asked and self._knows_commit():
             self._round += 1
             self._confirming.append((self._round, self._replica.log.commit, self._asked))
             self._asked = []
             self._send_heartbeats()
-            self._confirm_reads()  # alone, this node is the quorum
+            self._confirm_reads()  # a single voter is its own quorum
         for progress in self.progress.values():
             progress.send(self.now)
 
@@ -291,6 +291,6 @@ class Leader:
 
     def peers(self) -> dict[str, PeerStatus]:
         return {
-            peer: PeerStatus(each.state.value, each.match, self.now - each.heard, self._has_caught_up(each))
+            peer: PeerStatus(each.state.value, each.match, self.now - each.replied_at, self._has_caught_up(each))
             for peer, each in self.progress.items()
         }

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from .messages import Entry, Snapshot
 
 ENTRY_OVERHEAD = 16
-"""What an entry counts for beyond its data, in bytes: an empty entry is not free."""
+"""Bytes that each entry counts in addition to its data, so that limits also apply to empty entries."""
 
 
 class Log:
@@ -20,8 +20,8 @@ class Log:
     def __init__(self, snapshot: Snapshot | None, entries: Sequence[Entry], commit: int) -> None:
         at = snapshot.index if snapshot else 0
         if entries and entries[0].index <= at:
-            # Entries that the snapshot covers were kept for slow followers. The oldest one only tells its term: what
-            # it follows is not known any more.
+            # Entries that the snapshot covers were kept for slow followers. The oldest becomes the base, because the
+            # term of its predecessor is no longer known.
             self.base, self.base_term = entries[0].index, entries[0].term
             self.entries = list(entries[1:])
         else:
@@ -30,13 +30,13 @@ class Log:
         last = self.last_index
         self.commit = max(commit, at)
         self.applied = at
-        """Handed out to be applied; the state machine itself may be one batch behind."""
+        """The last index given to the driver to apply; the state machine itself may be one batch behind."""
         self.persisted = last
-        """Durable up to here."""
+        """The last durable index."""
         self.offered = last
-        """Handed out to be written."""
+        """The last index given to the driver to write."""
         self.truncated: int | None = None
-        """Entries from here on that the disk may have are void."""
+        """Entries from this index on must be deleted from the disk."""
 
     @property
     def last_index(self) -> int:
@@ -47,7 +47,7 @@ class Log:
         return self.entries[-1].term if self.entries else self.base_term
 
     def term_at(self, index: int) -> int | None:
-        """None for what is not in the log; the last entry that was compacted away still has its term."""
+        """None if the index is not in the log. The term of the last compacted entry is still known."""
         at = index - self.base
         if at > 0:
             return self.entries[at - 1].term if at <= len(self.entries) else None
@@ -57,7 +57,7 @@ class Log:
         self.entries.extend(entries)
 
     def truncate(self, index: int) -> None:
-        """Void entries from `index` on."""
+        """Removes the entries from `index` on."""
         if index <= self.commit:
             raise AssertionError(f"entry {index} is committed (up to {self.commit}) and cannot be truncated")
         del self.entries[index - self.base - 1 :]
@@ -67,7 +67,7 @@ class Log:
             self.persisted = min(self.persisted, index - 1)
 
     def slice(self, first: int, max_bytes: int) -> tuple[Entry, ...]:
-        """Entries from `first` on, at least one if there is one, in all at most `max_bytes`."""
+        """Entries from `first` on, up to `max_bytes` in total. The first entry is included even if it is larger."""
         entries = self.entries
         start = end = first - self.base - 1
         size = 0
@@ -83,15 +83,15 @@ class Log:
         return tuple(self.entries[after - self.base : until - self.base])
 
     def last_agreement(self, index: int, term: int) -> tuple[int, int]:
-        """The last place up to `index` whose term is not above `term`: beyond it a log that has `term` at `index` must
-        differ from this one. (0, 0) or (base, its term) when there is none."""
+        """The last (index, term) up to `index` whose term is at most `term`. After it, a log with `term` at `index`
+        must differ from this log. If there is none, returns the base, or (index, 0) for an index before the base."""
         index = min(index, self.last_index)
         while index > self.base and self.entries[index - self.base - 1].term > term:
             index -= 1
         return (index, self.term_at(index) or 0) if index >= self.base else (index, 0)
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
-        """Whether a log that ends so has everything that this one might have committed (section 3.6.1)."""
+        """Whether a log with this last index and term is at least as up to date as this log (section 3.6.1)."""
         own = self.last_term
         return last_term > own or (last_term == own and last_index >= self.last_index)
 
@@ -103,7 +103,7 @@ class Log:
             self.base = index
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Nothing but what the snapshot covers; durable once the driver says so."""
+        """Replaces the whole log with the snapshot, which counts as durable only after the driver confirms it."""
         self.entries.clear()
         self.base, self.base_term = snapshot.index, snapshot.term
         self.commit = self.applied = self.offered = snapshot.index

@@ -1,7 +1,7 @@
-"""Who is a member: quorums, single-server changes, and the members that the log says are in force.
+"""Membership: quorums, single-server changes, and the current members according to the log.
 
-Members are in force from the entry that names them, committed or not (section 4.1 of the dissertation), and a
-truncated entry takes its members along.
+A membership change takes effect when its entry is appended, committed or not (section 4.1 of the dissertation).
+Truncating the entry reverts the change.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ def quorum(voters: frozenset[str]) -> int:
 
 
 def reached_by_quorum(values: Iterable[int], voters: frozenset[str]) -> int:
-    """The largest number that a majority of the voters has reached; one value a voter."""
+    """The largest number that a majority of the voters has reached; one value per voter."""
     return sorted(values, reverse=True)[quorum(voters) - 1]
 
 
@@ -46,7 +46,7 @@ def changed(members: Members, change: Change) -> Members:
 
 
 class History:
-    """The members in force, and those before as long as the log may go back to them."""
+    """The current members, and earlier memberships for as long as the log may return to them."""
 
     def __init__(self, snapshot: Snapshot | None, log: Log) -> None:
         self._entries: list[tuple[int, Members]] = [(0, Members())]
@@ -60,7 +60,7 @@ class History:
 
     @property
     def index(self) -> int:
-        """The entry that put the current members in force."""
+        """The index of the entry that set the current members."""
         return self._entries[-1][0]
 
     def as_of(self, index: int) -> Members:
@@ -76,7 +76,7 @@ class History:
             self._entries.pop()
 
     def compact(self, index: int) -> None:
-        """What was in force before `index` will not be asked for any more."""
+        """Drops the memberships that were replaced at or before `index`."""
         while len(self._entries) > 1 and self._entries[1][0] <= index:
             del self._entries[0]
 

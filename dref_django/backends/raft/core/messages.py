@@ -1,10 +1,10 @@
 """The core's data types: log entries, what is kept on disk, and the messages between nodes.
 
-Everything here is a frozen value. Node ids are non-empty
-strings. Indexes and terms count from 1; 0 is "before the first".
+Everything here is a frozen value. Node ids are non-empty strings. Indexes and terms count from 1; 0 is "before the
+first".
 
 Every message begins with `sender`, `to` and `term`. The term is the sender's, with one exception: a PreVote and the
-PreVoteReply that grants it carry the term that the sender *would* campaign in, and move no one's term.
+PreVoteReply that grants it carry the term that the candidate *would* campaign in, and change no node's term.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ import msgpack
 
 class EntryKind(IntEnum):
     NOOP = 0
-    """The first entry of a leader's term; means nothing to the state machine but "a new leader"."""
+    """The first entry of a leader's term; it only marks a new leader."""
     COMMAND = 1
-    """Bytes of the state machine's."""
+    """Opaque bytes for the state machine."""
     MEMBERS = 2
     """The encoded Members that are in force from this entry on, committed or not."""
 
@@ -61,7 +61,7 @@ class Members:
 
     @classmethod
     def decode(cls, data: bytes) -> Members:
-        """Raises ValueError for what is no encoding of members."""
+        """Raises ValueError if `data` is not a valid encoding of members."""
         try:
             voters, learners = msgpack.unpackb(data)
             members = cls(node_ids(voters), node_ids(learners))
@@ -73,7 +73,7 @@ class Members:
 
 
 def node_ids(names: object) -> frozenset[str]:
-    """Of what was decoded. Raises ValueError."""
+    """Validates a decoded list of node ids. Raises ValueError."""
     if not isinstance(names, list) or not all(isinstance(name, str) and name for name in names):
         raise ValueError("node ids are non-empty strings")
     return frozenset(names)
@@ -100,7 +100,7 @@ class Message:
 
 @dataclass(frozen=True, slots=True)
 class PreVote(Message):
-    """Would you vote for me in `term`? Asked before campaigning, so that a cut-off node disturbs no one."""
+    """Asks whether `to` would vote in `term`. Sent before a campaign, so that a cut-off node disturbs no one."""
 
     last_index: int
     last_term: int
@@ -108,14 +108,14 @@ class PreVote(Message):
 
 @dataclass(frozen=True, slots=True)
 class PreVoteReply(Message):
-    """Granted: `term` is the one asked about. Refused: the sender's own."""
+    """`term` is the requested term if granted, otherwise the sender's own."""
 
     granted: bool
 
 
 @dataclass(frozen=True, slots=True)
 class Vote(Message):
-    """Vote for me in `term`. `forced` when the leader asked for this campaign: it overrides loyalty to that leader."""
+    """Requests a vote in `term`. `forced` marks a leadership transfer: nodes vote although their leader is active."""
 
     last_index: int
     last_term: int
@@ -139,10 +139,10 @@ class Append(Message):
 
 @dataclass(frozen=True, slots=True)
 class AppendReply(Message):
-    """`success`: everything up to `index` is on disk here and matches the leader of `term`.
+    """`success`: all entries up to `index` are on the sender's disk and match the log of the leader of `term`.
 
-    Otherwise `index` is the refused prev_index, and (hint_index, hint_term) the last place of this log at which the
-    two might still agree (hint_term 0: unknown).
+    Otherwise `index` is the refused prev_index, and (hint_index, hint_term) is the last entry of the sender's log at
+    which the two logs might still agree (hint_term 0: unknown).
     """
 
     success: bool
@@ -155,8 +155,8 @@ class AppendReply(Message):
 class Heartbeat(Message):
     """The leader is alive. `commit` never goes beyond what `to` has acknowledged to this leader.
 
-    `round` counts up in a term; an answer repeats it, and proves that the sender was still loyal after the round
-    began. Round 0 only spreads the commit index and is not answered.
+    `round` counts up within a term. A reply repeats it, which proves that the follower still accepted this leader after
+    the round began. Round 0 only carries the commit index and is not answered.
     """
 
     commit: int
@@ -170,7 +170,7 @@ class HeartbeatReply(Message):
 
 @dataclass(frozen=True, slots=True)
 class SnapshotChunk(Message):
-    """The bytes from `offset` on of the snapshot at (index, snapshot_term) whose data is `total` bytes long."""
+    """A part of the snapshot at (index, snapshot_term), starting at `offset`. The whole snapshot has `total` bytes."""
 
     index: int
     snapshot_term: int
@@ -182,7 +182,7 @@ class SnapshotChunk(Message):
 
 @dataclass(frozen=True, slots=True)
 class SnapshotReply(Message):
-    """Of the snapshot at `index` the first `offset` bytes are here. Once it is installed, an AppendReply says so."""
+    """The sender has the first `offset` bytes of the snapshot at `index`. An AppendReply confirms the last chunk."""
 
     index: int
     offset: int
@@ -190,7 +190,7 @@ class SnapshotReply(Message):
 
 @dataclass(frozen=True, slots=True)
 class TimeoutNow(Message):
-    """The leader hands over: campaign at once."""
+    """Leadership transfer: the receiver must campaign at once."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,7 +209,7 @@ class Promote:
 
 @dataclass(frozen=True, slots=True)
 class Remove:
-    """`node` is no longer a member, whatever it was."""
+    """`node`, a voter or a learner, is no longer a member."""
 
     node: str
 

@@ -11,11 +11,11 @@ from .ready import Config, Dice, Ready, Role, Status
 from .replica import Replica
 
 MAX_COMMITTED = 4096
-"""Entries to apply in one turn, at most: a restart with a long log does not hold up everything else."""
+"""Maximum entries to apply per turn, so that a restart with a long log does not block other work."""
 
 
 def bootstrap(members: Members) -> tuple[HardState, tuple[Entry, ...]]:
-    """What every founding node has to have on disk before its first start: the log that founds the cluster.
+    """Returns the hard state and the log that every founding node must have on disk before its first start.
 
     Raises ValueError for members without voters. A node that joins later starts with an empty disk instead.
     """
@@ -25,7 +25,7 @@ def bootstrap(members: Members) -> tuple[HardState, tuple[Entry, ...]]:
 
 
 class Raft:
-    """One node of a cluster. Not for several threads at a time. See the package for the protocol of use."""
+    """One node of a cluster. Not thread-safe. The package's docstring shows how to use it."""
 
     def __init__(
         self,
@@ -38,35 +38,35 @@ class Raft:
     ) -> None:
         """Starts as a follower from what was on disk; the state machine starts from `snapshot`, or empty.
 
-        That these fit together is for the disk to check.
+        The storage must check that hard state, snapshot and entries are consistent.
         """
         self._replica = replica = Replica(config, hard_state, snapshot, entries, random)
         self._durable = HardState(replica.term, replica.vote, replica.log.commit)
         self._applied = replica.log.applied
         self._inflight: Ready | None = None
-        self._told: tuple[Role, int, str | None] = (Role.FOLLOWER, replica.term, None)
+        self._reported: tuple[Role, int, str | None] = (Role.FOLLOWER, replica.term, None)
 
     # Input
 
     def tick(self) -> None:
-        """The driver's clock went on by one tick."""
+        """Advances time by one tick."""
         self._replica.role.tick()
 
     def step(self, message: Message) -> None:
-        """A message arrived; one to another node is dropped."""
+        """Handles a received message. Drops it if it is addressed to another node."""
         if message.to == self._replica.node_id:
             self._replica.step(message)
 
     def propose(self, commands: Sequence[bytes]) -> tuple[int, int]:
-        """Append commands. Returns (term, index of the first): if an entry with just these is committed, it is
-        that command; once another one is committed at its index, it never will be. Raises NotLeader."""
+        """Appends commands and returns (term, index of the first). A committed entry with this term and index is that
+        command; if an entry of another term is committed there, the command is lost. Raises NotLeader."""
         return self._replica.term, self._leader().propose(commands)
 
     def propose_members(self, change: Change) -> tuple[int, int]:
-        """Append a change of members; in force at once, done when committed. Returns (term, index).
+        """Appends a membership change, which takes effect at once and is final when committed. Returns (term, index).
 
-        Raises NotLeader, or another RaftError: one change at a time, none before this leader has committed an entry of
-        its term, a promotion only when the learner has caught up, none that would leave no living majority.
+        Raises NotLeader. Raises RaftError if another change is pending, this leader has not committed an entry of its
+        term, the learner to promote has not caught up, or no majority of the new voters is alive.
         """
         return self._replica.term, self._leader().propose_members(change)
 
@@ -75,11 +75,11 @@ class Raft:
         return self._replica.term
 
     def read(self, context: object, witness: tuple[str, int] = ("", 0)) -> None:
-        """Ask the leader for a linearizable read. The context, which means nothing here, comes back in
+        """Requests a linearizable read. `context` is opaque to the core, and comes back in
         `Ready.reads`, or in `Ready.failed_reads` when this node does not lead (any more).
 
-        `witness`: a node that relays the read, and the term in which it was after the read had been asked of it. When
-        that is this leader's, it saves the question whether that node still follows."""
+        `witness`: the node that relayed the read, and its term after it received the read. If this is the leader's
+        term, no heartbeat is needed to confirm that the node still follows."""
         role, (node, term) = self._replica.role, witness
         if isinstance(role, Leader):
             role.read(context, node if term == self._replica.term else "")
@@ -87,12 +87,12 @@ class Raft:
             self._replica.failed_reads.append(context)
 
     def transfer(self, to: str | None = None) -> None:
-        """Hand leadership to `to`, or to the most advanced voter. Meanwhile nothing can be proposed; after an election
-        time-out without a new leader this one goes on. Raises NotLeader, RaftError."""
+        """Transfers leadership to `to`, or to the most advanced voter. Proposals are refused meanwhile. Without a new
+        leader after an election time-out, this node continues to lead. Raises NotLeader, RaftError."""
         self._leader().transfer(to)
 
     def report_unreachable(self, peer: str) -> None:
-        """Messages to this peer were dropped: find out what it has before more is sent."""
+        """Reports that messages to `peer` were dropped. The leader probes the peer's log before it sends more."""
         role = self._replica.role
         if isinstance(role, Leader):
             role.report_unreachable(peer)
@@ -101,8 +101,8 @@ class Raft:
         """`data` is the state machine after applying `index`; the log up to it is not needed any more, but `keep`
         entries stay for followers that are a little behind.
 
-        Returns the snapshot, to be put on disk, or None when there is one as new already. Raises ValueError for an
-        index that is not applied yet (or whose Ready has not been advanced).
+        Returns the snapshot to put on disk, or None if the current snapshot already covers `index`. Raises ValueError
+        for an index that is not applied yet (or whose Ready has not been advanced).
         """
         replica = self._replica
         if index > self._applied:
@@ -124,7 +124,7 @@ class Raft:
     # Output
 
     def has_ready(self) -> bool:
-        """There is work for the driver, and none of it under way."""
+        """Whether there is work for the driver. False until the last Ready has been advanced."""
         if self._inflight is not None:
             return False
         replica, log = self._replica, self._replica.log
@@ -139,7 +139,7 @@ class Raft:
             or self._must_vote_sync()
             or replica.received is not None
             or log.truncated is not None
-            or self._told != (replica.role.name, replica.term, replica.role.leader)
+            or self._reported != (replica.role.name, replica.term, replica.role.leader)
         )
 
     def _flush(self) -> None:
@@ -151,7 +151,7 @@ class Raft:
         return self._replica.term != self._durable.term or self._replica.vote != self._durable.vote
 
     def ready(self) -> Ready:
-        """The work of a turn. Raises RuntimeError while an earlier one has not been advanced."""
+        """Returns the work of one turn. Raises RuntimeError if the last Ready has not been advanced."""
         if self._inflight is not None:
             raise RuntimeError("the last Ready has not been advanced yet")
         replica, log = self._replica, self._replica.log
@@ -163,7 +163,7 @@ class Raft:
         applied = committed[-1].index if committed else log.applied
         early, late = tuple(replica.early), tuple(replica.outbox)
         if self._must_vote_sync():
-            early, late = (), (*late, *early)  # a term that a crash could take back must not be heard of
+            early, late = (), (*late, *early)  # do not send a term that a crash could still undo
         ready = Ready(
             hard_state if hard_state != self._durable else None,
             must_sync,
@@ -183,7 +183,7 @@ class Raft:
         return ready
 
     def _take(self, ready: Ready) -> None:
-        """What was handed out is not handed out again."""
+        """Marks the work in `ready` as taken, so that it is not returned again."""
         replica, log = self._replica, self._replica.log
         replica.early.clear()
         replica.outbox.clear()
@@ -194,11 +194,11 @@ class Raft:
         if ready.committed:
             log.applied = ready.committed[-1].index
         replica.reads = [(index, context) for index, context in replica.reads if index > log.applied]
-        self._told = (ready.role, ready.term, ready.leader)
+        self._reported = (ready.role, ready.term, ready.leader)
         self._inflight = ready
 
     def advance(self, ready: Ready) -> None:
-        """Everything in this Ready is done. Raises RuntimeError for another one than the last."""
+        """Reports that all work in `ready` is done. Raises RuntimeError if it is not the latest Ready."""
         if ready is not self._inflight:
             raise RuntimeError("this is not the Ready under way")
         self._inflight = None
@@ -210,7 +210,7 @@ class Raft:
         if ready.committed:
             self._applied = ready.committed[-1].index
         written = ready.entries[-1].index if ready.entries else ready.snapshot.index if ready.snapshot else 0
-        # What was truncated meanwhile is not there any more, though it was written.
+        # Entries that were truncated meanwhile do not count, although they were written.
         log.persisted = max(log.persisted, min(written, log.offered))
         if ready.entries and isinstance(replica.role, Leader):
             replica.role.on_persisted()
@@ -226,7 +226,7 @@ class Raft:
         replica.early.clear()
         return early
 
-    # How it stands
+    # Status
 
     def status(self) -> Status:
         replica, log, role = self._replica, self._replica.log, self._replica.role

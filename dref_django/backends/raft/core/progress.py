@@ -15,15 +15,15 @@ if TYPE_CHECKING:
 
 class State(Enum):
     PROBE = "probe"
-    """Where the logs agree is not known: one append at a time, the next after its answer or a heartbeat's."""
+    """The match index is unknown. The leader sends one append, and the next after its reply or a heartbeat reply."""
     REPLICATE = "replicate"
-    """They agree up to `match`: appends are sent one after another without waiting, `next` runs ahead."""
+    """The logs agree up to `match`. The leader sends appends without waiting for replies, so `next` runs ahead."""
     SNAPSHOT = "snapshot"
-    """What the follower needs is no longer in the log: it is sent a snapshot, and no entries meanwhile."""
+    """The follower needs entries that were compacted. The leader sends a snapshot, and no entries meanwhile."""
 
 
 class Progress:
-    """Of one follower of one leader, in one term.
+    """The replication state of one follower, kept by the leader for one term.
 
     Invariants: match < next; match never goes back; outside REPLICATE nothing is in flight but the one probe.
     """
@@ -31,30 +31,30 @@ class Progress:
     def __init__(self, replica: Replica, peer: str, now: int) -> None:
         self.state = State.PROBE
         self.match = 0
-        """Known to be on its disk, and equal to this leader's log up to there."""
-        self.heard = now
-        """The leader's tick of its last sign of life; a new leader gives everyone the benefit of the doubt."""
+        """Up to this index, the follower's log is known to be on disk and equal to the leader's."""
+        self.replied_at = now
+        """The leader's tick at the follower's last reply. A new leader assumes that all followers are alive."""
         self.round = 0
-        """The latest heartbeat round that it answered."""
+        """The latest heartbeat round that the follower answered."""
         self.leaving_at: int | None = None
-        """No longer a member; at this tick it is forgotten. Until then it still hears that it was removed."""
+        """For a removed member: the tick at which replication ends. Until then it can learn of its removal."""
         self._replica = replica
         self._peer = peer
         self._next = replica.log.last_index + 1
         self._probing = False
         """In PROBE: an append is under way."""
-        self._told = 0
-        """The commit index that was last sent to it."""
+        self._sent_commit = 0
+        """The commit index that was last sent to the follower."""
         self._last_match = -1
-        """`match` at its last answer to a heartbeat: no change since then means that something was lost."""
+        """`match` at the last heartbeat reply. If it has not changed since, an append may have been lost."""
         self._snapshot: Snapshot | None = None
-        """In SNAPSHOT: what is being sent; one that was begun is finished, even when there is a newer one."""
+        """In SNAPSHOT: the snapshot being sent. Its transfer is completed even if a newer snapshot exists."""
         self._offset = 0
-        """Bytes of it that the follower has, by its last answer. The chunk that begins there is under way."""
+        """Bytes of the snapshot that the follower has confirmed. The chunk that begins there is in flight."""
         self._resend_at = 0
         """The tick at which that chunk counts as lost."""
-        self._patience = 0
-        """Ticks until then. Each chunk doubles them, each answer halves them: copies must not fill a slow network."""
+        self._resend_ticks = 0
+        """The resend timeout. Each chunk doubles it and each reply halves it, so resends cannot fill a slow network."""
         self._inflight: deque[tuple[int, int]] = deque()  # last index and bytes of each append
         self._flight_bytes = 0
 
@@ -64,18 +64,18 @@ class Progress:
         self._probing = False
         self._snapshot = None
         self._offset = self._resend_at = 0
-        self._patience = self._replica.config.election_ticks
+        self._resend_ticks = self._replica.config.election_ticks
         self._inflight.clear()
         self._flight_bytes = 0
 
     def probe(self) -> None:
-        """Messages were dropped: find out what it has."""
+        """Returns to PROBE after messages were dropped."""
         self._enter(State.PROBE, self.match + 1)
 
-    # What it is sent
+    # Messages to the follower
 
     def send(self, now: int) -> None:
-        """Whatever may be sent now; else at least the commit index, if that is new."""
+        """Sends the entries or the chunk that may be sent now; otherwise the commit index, if it is new."""
         log, config = self._replica.log, self._replica.config
         if self._next <= log.base and not self._probing and self.state is not State.SNAPSHOT:
             self._enter(State.SNAPSHOT, self._next)
@@ -93,7 +93,7 @@ class Progress:
             self._next = entries[-1].index + 1
             self._inflight.append((entries[-1].index, size))
             self._flight_bytes += size
-        if self._told < min(self.match, log.commit):
+        if self._sent_commit < min(self.match, log.commit):
             self.heartbeat(0)
 
     def _has_room(self) -> bool:
@@ -102,32 +102,32 @@ class Progress:
 
     def _append(self, entries: tuple[Entry, ...]) -> None:
         replica, log, previous = self._replica, self._replica.log, self._next - 1
-        self._told = log.commit
+        self._sent_commit = log.commit
         term = log.term_at(previous) or 0
         replica.early.append(Append(replica.node_id, self._peer, replica.term, previous, term, log.commit, entries))
 
     def heartbeat(self, number: int) -> None:
         replica = self._replica
         # Beyond its match the follower's log may hold entries of other leaders.
-        self._told = min(self.match, replica.log.commit)
-        replica.early.append(Heartbeat(replica.node_id, self._peer, replica.term, self._told, number))
+        self._sent_commit = min(self.match, replica.log.commit)
+        replica.early.append(Heartbeat(replica.node_id, self._peer, replica.term, self._sent_commit, number))
 
     def _send_chunk(self, now: int) -> None:
-        """The next part of the snapshot, once the follower has answered the last one."""
+        """Sends the next chunk once the follower has answered the last one; resends after a timeout."""
         replica, snapshot, offset = self._replica, self._snapshot, self._offset
-        is_silent = now - self.heard >= replica.config.election_ticks
+        is_silent = now - self.replied_at >= replica.config.election_ticks
         if snapshot is None or is_silent or now < self._resend_at:
             return
-        self._resend_at = now + self._patience
-        self._patience *= 2
+        self._resend_at = now + self._resend_ticks
+        self._resend_ticks *= 2
         data = snapshot.data[offset : offset + replica.config.chunk_bytes]
         place, total = (snapshot.index, snapshot.term, snapshot.members), len(snapshot.data)
         replica.early.append(SnapshotChunk(replica.node_id, self._peer, replica.term, *place, total, offset, data))
 
-    # What it answers
+    # Replies from the follower
 
     def acknowledged(self, index: int) -> None:
-        """Everything up to `index` matches and is on its disk."""
+        """Records that all entries up to `index` match and are on the follower's disk."""
         self.match = max(self.match, index)
         self._next = max(self._next, self.match + 1)
         while self._inflight and self._inflight[0][0] <= index:
@@ -142,9 +142,9 @@ class Progress:
         return self.match >= min(self._snapshot.index, self._replica.log.base)
 
     def refused(self, message: AppendReply) -> None:
-        """Its log has no entry at `message.index` with that term. Its hint is the last place at which it could agree
-        with a log that has; this log in turn may skip what the hint rules out (section 5.3 of the Raft paper, in both
-        directions), so that each round trip skips at least one whole term."""
+        """Handles a refused append: the follower has no matching entry at `message.index`. Its hint is the last entry
+        at which the logs could agree. The leader then skips its own entries that the hint rules out (section 5.3 of the
+        Raft paper, in both directions), so that each round trip skips at least one whole term."""
         if message.index <= self.match or self.state is State.SNAPSHOT:
             return  # an old answer
         if self.state is State.PROBE and message.index != self._next - 1:
@@ -155,7 +155,7 @@ class Progress:
         self._enter(State.PROBE, min(message.index, index + 1))
 
     def heartbeat_answered(self, number: int) -> None:
-        """It lives: ask again what may have been lost."""
+        """The follower is alive, so appends that may have been lost are retried."""
         self.round = max(self.round, number)
         self._probing = False
         if self.state is State.REPLICATE and self._inflight and self._last_match == self.match:
@@ -163,9 +163,9 @@ class Progress:
         self._last_match = self.match
 
     def chunk_answered(self, message: SnapshotReply) -> None:
-        """Goes on where the follower is; if it was restarted, that is before what it had."""
+        """Continues at the follower's offset, which goes back if the follower was restarted."""
         if self._snapshot is None or self._snapshot.index != message.index:
             return
-        if message.offset != self._offset:  # else the answer came twice, and so would all that follow
+        if message.offset != self._offset:  # ignore a duplicate reply: it would duplicate all later chunks
             self._offset, self._resend_at = message.offset, 0
-            self._patience = max(self._patience // 2, self._replica.config.election_ticks)
+            self._resend_ticks = max(self._resend_ticks // 2, self._replica.config.election_ticks)

@@ -22,16 +22,16 @@ class Config:
 
     node_id: str
     election_ticks: int = 10
-    """A follower that hears nothing for this long, and up to twice as long (drawn anew each time), asks for votes. A
+    """A follower campaigns after this long, up to twice as long (random each time), without a message from a leader. A
     leader sends a heartbeat at each tick, and steps down when no quorum has answered for this long."""
     max_inflight: int = 256
-    """Appends to one follower without an answer, at most."""
+    """Maximum unanswered appends per follower."""
     max_inflight_bytes: int = 8 << 20
-    """Their entries' bytes, at most; one append beyond is let through."""
+    """Maximum bytes of entries in those appends; the last append may exceed the limit."""
     max_batch_bytes: int = 1 << 20
-    """Entries of one append, at most; a single larger entry travels alone."""
+    """Maximum bytes of entries per append; a larger entry is sent alone."""
     chunk_bytes: int = 1 << 20
-    """One chunk of a snapshot; the next one is sent when the follower has answered it."""
+    """Bytes per snapshot chunk. The next chunk is sent when the follower has answered the last."""
 
 
 class Role(Enum):
@@ -51,7 +51,7 @@ class Ready(NamedTuple):
     """
 
     hard_state: HardState | None
-    """To keep; None: unchanged."""
+    """The state to save; None if unchanged."""
     must_sync: bool
     """False: there is nothing to write, or only a new `commit`, which may wait for the next write, or be lost."""
     truncate_from: int | None
@@ -59,16 +59,16 @@ class Ready(NamedTuple):
     entries: tuple[Entry, ...]
     """To be appended to the log on disk."""
     snapshot: Snapshot | None
-    """Received from the leader: replaces the state machine, the log up to its index, and the snapshot on disk. (The
-    whole log is void then; `truncate_from` deletes the part beyond it.)"""
+    """A snapshot from the leader. It replaces the state machine, the log up to its index, and the snapshot on disk.
+    (The whole log is invalid then; `truncate_from` deletes the part after the snapshot.)"""
     early_messages: tuple[Message, ...]
     """May be sent at once, in parallel to the disk."""
     messages: tuple[Message, ...]
-    """To be sent only when what comes before is durable."""
+    """To be sent only after the state in the fields above is durable."""
     committed: tuple[Entry, ...]
-    """To be applied in this order; each entry is handed out once in the life of this object."""
+    """To be applied in this order. A `Raft` instance returns each entry once."""
     reads: tuple[Any, ...]
-    """Contexts of confirmed reads, to be served from the state that is reached now."""
+    """Contexts of confirmed reads, to be served after `committed` is applied."""
     failed_reads: tuple[Any, ...]
     """Contexts of reads that will not be confirmed (no leader, or a change of leader): ask again."""
     role: Role
@@ -82,11 +82,11 @@ class PeerStatus(NamedTuple):
     state: str
     """"probe", "replicate" or "snapshot"."""
     match: int
-    """Known to be on that node's disk."""
+    """The last index known to be on the peer's disk."""
     silent_ticks: int
-    """Since anything was last heard of it."""
+    """Ticks since the peer's last reply."""
     caught_up: bool
-    """Could be promoted."""
+    """Whether the peer has enough of the log to be promoted."""
 
 
 class Status(NamedTuple):
@@ -105,4 +105,4 @@ class Status(NamedTuple):
     """A change of members is in the log and not yet committed."""
     transferring_to: str | None
     peers: Mapping[str, PeerStatus]
-    """On a leader; elsewhere empty."""
+    """Empty unless this node leads."""

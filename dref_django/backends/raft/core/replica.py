@@ -41,27 +41,27 @@ class Replica:
         self.log = Log(snapshot, entries, hard_state.commit)
         self.history = History(snapshot, self.log)
         self.snapshot = snapshot
-        """The latest one, for followers whose entries are gone."""
+        """The latest snapshot, for followers that need compacted entries."""
         self.received: Snapshot | None = None
-        """Installed, and not yet handed out."""
+        """A snapshot from the leader that is installed, but not yet given to the driver."""
         self.outbox: list[Message] = []
         """To be sent once everything up to now is on disk."""
         self.early: list[Message] = []
         """To be sent at once."""
         self.reads: list[tuple[int, object]] = []
-        """Confirmed ones: the index that has to be applied before, and the context."""
+        """Confirmed reads: the index that must be applied first, and the context."""
         self.failed_reads: list[object] = []
         self.role: Follower | Candidate | Leader = Follower(self, None)
-        """Lives until the next change of role, and keeps what only it needs. Its `handlers` are for the messages of the
-        current term that mean something to it; the others are dropped."""
+        """Holds the state of the current role, and is replaced at each change of role. Its `handlers` take the messages
+        of the current term that concern the role; others, except requests for votes, are dropped."""
 
     @property
     def members(self) -> Members:
         return self.history.current
 
     def is_electable(self) -> bool:
-        """A voter; or one that a change not yet committed removes, since the others may not have that change and
-        then cannot elect anyone else (section 4.2.2 of the dissertation)."""
+        """Whether this node may campaign: it is a voter, or its removal as a voter is not committed yet. The others may
+        lack that entry, and then cannot elect anyone else (section 4.2.2 of the dissertation)."""
         if self.node_id in self.members.voters:
             return True
         return self.history.index > self.log.commit and self.node_id in self.history.as_of(self.log.commit).voters
@@ -80,19 +80,19 @@ class Replica:
             self._on_vote(message)
 
     def _is_of_this_term(self, message: Message) -> bool:
-        """After moving to the message's term, if there is reason to. An old term's message is refused or dropped."""
+        """Whether to handle a message of another term. Adopts a higher term where required; refuses a lower term."""
         if message.term < self.term:
             self._refuse_outdated(message)
             return False
         if isinstance(message, PreVote) or (isinstance(message, PreVoteReply) and message.granted):
             return True
-        if isinstance(message, Vote) and not message.forced and self.role.is_loyal():
+        if isinstance(message, Vote) and not message.forced and self.role.has_active_leader():
             return False
         self.follow(message.term, message.sender if isinstance(message, FROM_LEADER) else None)
         return True
 
     def _refuse_outdated(self, message: Message) -> None:
-        """Tell its sender the term, so that it stops leading, or catches up and can be elected; drop the rest."""
+        """Answers a request with the current term, so that its sender steps down, or catches up and can be elected."""
         to, term = message.sender, self.term
         if isinstance(message, FROM_LEADER):
             self.outbox.append(AppendReply(self.node_id, to, term, False, 0, 0, 0))
@@ -104,7 +104,7 @@ class Replica:
     def _on_pre_vote(self, message: PreVote) -> None:
         granted = (
             message.term > self.term
-            and not self.role.is_loyal()
+            and not self.role.has_active_leader()
             and self.log.is_up_to_date(message.last_index, message.last_term)
         )
         term = message.term if granted else self.term
@@ -114,11 +114,11 @@ class Replica:
         granted = self.may_vote(message.sender) and self.log.is_up_to_date(message.last_index, message.last_term)
         if granted and not self.vote:
             self.vote = message.sender
-            self.follow(self.term, None)  # starts its time-out anew
+            self.follow(self.term, None)  # restarts the election time-out
         self.outbox.append(VoteReply(self.node_id, message.sender, self.term, granted))
 
     def may_vote(self, candidate: str) -> bool:
-        """One vote a term, repeated when asked again."""
+        """A node has one vote per term, and repeats it when the same candidate asks again."""
         return self.vote == candidate or (not self.vote and self.role.leader is None)
 
     # Changes of role

@@ -1,7 +1,7 @@
 """Runs blocking calls on a thread, one after the other, so that the node's event loop never waits for the disk.
 
-Not asyncio's executor: that one refuses work as soon as the interpreter begins to exit, when a node still has to hand
-its leadership over and to close its database.
+Not asyncio's executor: it refuses work as soon as the interpreter begins to exit, when a node still has to transfer its
+leadership and close its database.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class Disk:
         start_native_thread(self._run, name)
 
     def run(self, function: Callable[..., T], *args: Any) -> asyncio.Future[T]:
-        """Awaitable on the running loop; what `function` raises is raised there."""
+        """Returns a future of the running loop, which gets the result or the exception of `function`."""
         loop = asyncio.get_running_loop()
         future: asyncio.Future[T] = loop.create_future()
 
@@ -41,7 +41,7 @@ class Disk:
         return future
 
     def close(self) -> None:
-        """Ends the thread after what it has been given."""
+        """Ends the thread after the queued calls."""
         self._calls.put(None)
 
     def _run(self) -> None:

@@ -42,13 +42,13 @@ class NewerLayout(Exception):
     """The file was written by a later version."""
 
 
-ROWS_A_STATEMENT: Final = 100
+ROWS_PER_STATEMENT: Final = 100
 PIECE: Final = 256 << 10
 """Bytes of a snapshot in one row."""
 
 
 def _checksum(data: object, *fields: object) -> int:
-    """Of one row. In a row that was changed anything may stand, also values of other types."""
+    """The checksum of one row. A damaged row may contain values of any type."""
     return crc32(data, crc32(repr(fields).encode())) if isinstance(data, bytes) else -1
 
 
@@ -61,7 +61,7 @@ def create(connection: sqlite3.Connection) -> None:
 
 
 def check_layout(connection: sqlite3.Connection) -> None:
-    """Whose file it is, of which layout, and whether SQLite finds its pages in order."""
+    """Checks the file's application id and layout version, and runs SQLite's integrity check."""
     (application,) = connection.execute("PRAGMA application_id").fetchone()
     (layout,) = connection.execute("PRAGMA user_version").fetchone()
     (verdict,) = connection.execute("PRAGMA quick_check(1)").fetchone()
@@ -78,7 +78,7 @@ def check_layout(connection: sqlite3.Connection) -> None:
         raise Damaged(f"layout {layout} never was")
 
 
-# --- small facts ---------------------------------------------------------------------------------------------------
+# --- metadata ------------------------------------------------------------------------------------------------------
 
 
 def put_meta(connection: sqlite3.Connection, key: str, value: bytes) -> None:
@@ -121,9 +121,9 @@ def read_state(connection: sqlite3.Connection) -> tuple[HardState, int]:
 
 
 def append_entries(connection: sqlite3.Connection, entries: Sequence[Entry]) -> None:
-    """Many rows a statement: each one lets go of the interpreter's lock, which a busy process is slow to give back."""
-    for start in range(0, len(entries), ROWS_A_STATEMENT):
-        some = entries[start : start + ROWS_A_STATEMENT]
+    """Inserts many rows per statement: each statement releases the GIL, which is slow to regain in a busy process."""
+    for start in range(0, len(entries), ROWS_PER_STATEMENT):
+        some = entries[start : start + ROWS_PER_STATEMENT]
         places = ", ".join(["(?, ?, ?, ?, ?)"] * len(some))
         connection.execute(f"INSERT INTO log VALUES {places}", [value for entry in some for value in _entry_row(entry)])  # noqa: S608
 
@@ -151,19 +151,19 @@ def read_entries(connection: sqlite3.Connection) -> list[Entry]:
 
 
 def pieces_of(snapshot: Snapshot) -> int:
-    """Into how many rows its data goes."""
+    """The number of rows that the snapshot's data needs."""
     return -(-len(snapshot.data) // PIECE)
 
 
 def put_piece(connection: sqlite3.Connection, snapshot: Snapshot, number: int) -> None:
-    """A part of a snapshot. It counts once `put_snapshot` has been called, in the same transaction or a later one."""
+    """Writes a piece of a snapshot. It takes effect with `put_snapshot`, in the same transaction or a later one."""
     data = snapshot.data[number * PIECE : (number + 1) * PIECE]
     values = snapshot.index, number, data, _checksum(data, snapshot.index, number)
     connection.execute("INSERT OR REPLACE INTO piece VALUES (?, ?, ?, ?)", values)
 
 
 def put_snapshot(connection: sqlite3.Connection, snapshot: Snapshot) -> None:
-    """Puts the snapshot, whose pieces are there, in place of the last one."""
+    """Makes this snapshot the current one. Its pieces must be written already."""
     index, term, pieces = snapshot.index, snapshot.term, pieces_of(snapshot)
     encoded = snapshot.members.encode()
     connection.execute(
@@ -193,7 +193,7 @@ def read_snapshot(connection: sqlite3.Connection) -> Snapshot | None:
 
 
 def drop_some(connection: sqlite3.Connection, snapshot: int, keep_from: int) -> bool:
-    """Deletes some of what the snapshot at this index has made void: entries before `keep_from`, and other snapshots.
+    """Deletes a batch of obsolete rows: entries before `keep_from`, and pieces that are not of the index `snapshot`.
 
     Returns whether there may be more.
     """
@@ -209,7 +209,7 @@ def drop_some(connection: sqlite3.Connection, snapshot: int, keep_from: int) -> 
 
 
 def check_whole(state: HardState, last: int, snapshot: tuple[int, int], entries: Sequence[Entry]) -> None:
-    """Whether hard state, snapshot (index, term) and log belong together. Raises `Damaged`."""
+    """Checks that hard state, snapshot (index, term) and log are consistent. Raises `Damaged`."""
     index, term = snapshot
     end = entries[-1].index if entries else index
     if end != last:

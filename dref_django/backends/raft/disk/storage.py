@@ -1,15 +1,15 @@
 """Keeps term and vote, the log and the snapshot of a node in one SQLite file.
 
 `save` is one transaction and durable when it returns: in WAL mode with synchronous=FULL a commit costs one fsync of the
-write-ahead log. A snapshot is written in pieces, each in a transaction of its own, and counts from the one that follows
-them, so no crash can leave half of one. Entries that it covers are deleted after that.
+write-ahead log. A snapshot is written in pieces, one per transaction, and a final transaction activates it, so a crash
+cannot leave half a snapshot. The entries that it covers are deleted after that.
 
 A file that is damaged, belongs to another cluster or node, or was written by a later version is refused with an error
-that says what to do. It is never mended and never begun anew: a voter that forgot its vote or an acknowledged entry
-can lose writes of the whole cluster. SQLite has no checksums of its own in the database, so each row has one, the row
-of the hard state knows where the log ends, and `torn_writes.py` looks at the write-ahead log before SQLite does.
+that says what to do. It is never repaired or recreated: a voter that forgot its vote or an acknowledged entry can lose
+writes of the whole cluster. SQLite keeps no checksums in the database, so each row has one, the row of the hard state
+records where the log ends, and `torn_writes.py` checks the write-ahead log before SQLite opens it.
 
-The file is open in one process at a time. A forked child has no part in it.
+The file is open in one process at a time. A forked child never uses its parent's connection.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ from . import rows
 from .torn_writes import find_damage
 
 WAL_PAGES: Final = 1000
-"""Pages in the write-ahead log after which they are moved into the database, and the log begins at its start again."""
+"""Pages in the write-ahead log after which a checkpoint moves them into the database and restarts the log."""
 WAL_ROOM: Final = 4 * 1024 * 1024
-"""Bytes that are made ready for them."""
+"""Bytes that are preallocated for the write-ahead log."""
 LOST_DISK: Final = (
     "If this node's data is lost, remove the node from the cluster, move the file and its -wal away and start again: "
     "the node then joins as a new member."
@@ -47,19 +47,19 @@ class StorageError(DRefError):
 
 
 class DiskFull(StorageError):
-    """There is no room. Nothing was saved; the same call may succeed once there is."""
+    """The disk is full. Nothing was saved; the same call may succeed once there is free space."""
 
 
 class Storage:
-    """One node's file. Calls come from one thread at a time, whichever it is."""
+    """One node's file. Any thread may use it, but only one at a time."""
 
     def __init__(self, path: Path, connection: sqlite3.Connection, node_id: str) -> None:
         self.path = path
         self.node_id = node_id
-        """Made once, at random, when the file was made."""
+        """Chosen at random when the file was created."""
         self._connection: sqlite3.Connection | None = connection
         self._failure: Exception | None = None
-        self._has_remains = False  # of a transaction that failed, in the write-ahead log
+        self._has_remains = False  # whether a failed transaction may have left frames in the write-ahead log
         self.hard_state, self.last_index = rows.read_state(connection)
         self._snapshot = rows.read_snapshot(connection)
         self._entries: list[Entry] | None = rows.read_entries(connection)
@@ -69,10 +69,10 @@ class Storage:
 
     @classmethod
     def open(cls, path: Path | str, cluster: str, node_id: str | None = None) -> Storage:
-        """The node's file at `path`, which is made when there is none, with `node_id` or a random one.
+        """Opens the node's file at `path`. A missing file is created, with `node_id` or a random id.
 
         Raises `StorageError` when it is in use, damaged, of a later version, of another cluster, or (when `node_id`
-        is given) of another node. What is refused keeps all it holds.
+        is given) of another node. A refused file keeps all its data.
         """
         path = Path(path)
         try:
@@ -93,7 +93,7 @@ class Storage:
         return self._snapshot
 
     def entries(self) -> list[Entry]:
-        """The log, without holes; it begins at the latest right after the snapshot, earlier when some were kept."""
+        """The log, without holes. It begins right after the snapshot, or earlier if older entries were kept."""
         if self._entries is None:
             with self._reading():
                 return rows.read_entries(self._db())
@@ -106,12 +106,12 @@ class Storage:
         entries: Sequence[Entry] = (),
         snapshot: Snapshot | None = None,
     ) -> None:
-        """Durable when it returns. First the snapshot is put in place, then the log is cut, then it is appended to.
+        """Installs the snapshot, truncates the log and appends to it, in that order. Durable when it returns.
 
-        A `snapshot` (from a leader) takes the entries up to its index with it; those after it stay if the log has the
-        snapshot's last entry, otherwise the whole log contradicts it or ends before it, and goes. Raises `DiskFull`
-        when nothing was saved and a later try may work, any other `StorageError` when this node must stop; ValueError
-        when there would be a hole in the log.
+        A `snapshot` (from a leader) replaces the entries up to its index. Later entries stay if the log has the
+        snapshot's last entry; otherwise the log conflicts with the snapshot or ends before it, and is deleted. Raises
+        `DiskFull` if nothing was saved and a retry may work, any other `StorageError` if this node must stop, and
+        ValueError if the log would have a hole.
         """
         last = self.last_index
         state = self.hard_state if hard_state is None else hard_state
@@ -139,14 +139,14 @@ class Storage:
         self._entries = self._snapshot = None
 
     def compact(self, snapshot: Snapshot, keep: int = 0) -> Iterator[bool]:
-        """Puts a snapshot of this node's own state machine in place, and drops the entries up to it but for `keep`.
+        """Saves a snapshot of this node's own state machine, and drops the entries it covers except the last `keep`.
 
-        In steps, one for each `next`, so that `save` can come in between: each is a transaction that writes or deletes
-        about a megabyte at most. The process may end after any of them.
+        Each `next` runs one step, so that `save` can run in between. A step is a transaction that writes or deletes
+        about a megabyte at most. The process may safely end after any step.
         """
         yield from self._put_pieces(snapshot)
         if snapshot.index < self._snapshot_place[0]:
-            return  # the leader has sent a later one meanwhile
+            return  # the leader has sent a newer snapshot meanwhile
         with self._transaction() as connection:
             rows.put_snapshot(connection, snapshot)
         self._snapshot_place, self._snapshot = (snapshot.index, snapshot.term), None
@@ -164,7 +164,7 @@ class Storage:
             yield True
 
     def note(self, key: str, value: bytes) -> None:
-        """Keeps a small fact beside the state, such as the addresses of the other nodes. Durable when it returns."""
+        """Stores a small piece of metadata, such as the promised set of founders. Durable when it returns."""
         with self._transaction() as connection:
             rows.put_meta(connection, f"note:{key}", value)
 
@@ -189,7 +189,7 @@ class Storage:
     # --- within a transaction -----------------------------------------------------------------------------------
 
     def _put_snapshot(self, connection: sqlite3.Connection, snapshot: Snapshot) -> int:
-        """One of the leader's. Returns the index at which the log ends from now on."""
+        """Installs a snapshot from the leader. Returns the new last index of the log."""
         index, term = snapshot.index, snapshot.term
         if index < self._snapshot_place[0]:
             raise ValueError(f"the snapshot at {index} is older than the one at {self._snapshot_place[0]}")
@@ -224,7 +224,7 @@ class Storage:
                 raise
             if _code(error) == sqlite3.SQLITE_FULL:
                 raise DiskFull(f"There is no room to write {self.path}: DATA_DIR is full.") from error
-            # Whether it is on disk is not known; after a failed fsync the system may have dropped what it failed on.
+            # The transaction may or may not be on disk; after a failed fsync the system may drop the unwritten pages.
             self._failure = error
             raise StorageError(
                 f"{self.path} cannot be written: {error}. This node must stop; check the disk of DATA_DIR."
@@ -251,14 +251,14 @@ def _wal(path: Path) -> Path:
 
 
 def _leave_log(path: Path) -> None:
-    """SQLite takes its log away when it closes the database in good order, all of it being in the database then. One
-    that is missing where the file says that it was open means a careless copy; so an empty one stays."""
+    """Leaves an empty write-ahead log. On a clean close, SQLite moves the log into the database and deletes it. But a
+    database that is marked as open and has no log would be refused as an incomplete copy."""
     with suppress(OSError):
         _wal(path).touch(0o600)
 
 
 def _create(path: Path, cluster: str, node_id: str) -> None:
-    """Made under another name and then moved into place: an incomplete file is never found under `path`."""
+    """Creates the file under another name and then links it, so that `path` is never an incomplete file."""
     if _wal(path).exists():
         raise StorageError(f"{_wal(path)} is there and {path} itself is missing: bring it back. {LOST_DISK}")
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -275,7 +275,7 @@ def _create(path: Path, cluster: str, node_id: str) -> None:
             connection.execute("COMMIT")
         finally:
             connection.close()
-        with suppress(FileExistsError):  # another process was first: its file is as good
+        with suppress(FileExistsError):  # another process created the file first; use that file
             path.hardlink_to(new)
     except sqlite3.Error as error:
         raise StorageError(f"{path} cannot be made: {error}. Check DATA_DIR.") from error
@@ -297,7 +297,7 @@ def _opened(kind: type[Storage], path: Path, cluster: str, node_id: str | None) 
             raise rows.Damaged("its write-ahead log is missing (a copy needs the -wal file, too)")
         storage = kind(path, connection, _text(connection, "node_id"))
         has_log = True
-        # Moves what the log holds into the database, so that the log begins anew, without a torn rest.
+        # The checkpoint moves the write-ahead log into the database and restarts it, which discards a torn tail.
         rows.put_meta(connection, "open", b"yes")
         _checkpoint(connection)
         _make_room(_wal(path))
@@ -360,12 +360,12 @@ def _connect(path: Path) -> sqlite3.Connection:
 
 
 def _checkpoint(connection: sqlite3.Connection) -> None:
-    """The next transaction is the first of the log, with other salts: what is left of earlier ones does not count."""
+    """Restarts the write-ahead log with new salts, so that frames left by earlier transactions are ignored."""
     connection.execute("PRAGMA wal_checkpoint(RESTART)").fetchone()
 
 
 def _make_room(wal: Path) -> None:
-    """A sync within a file costs half of one that makes it longer. Zeros behind the log are none of it."""
+    """Preallocates the log: an fsync costs half as much if the file does not grow. SQLite ignores trailing zeros."""
     with wal.open("ab") as file:
         file.write(bytes(max(0, WAL_ROOM - file.tell())))
         file.flush()
@@ -390,8 +390,8 @@ def _sync_directory(path: Path) -> None:
 
 
 def _leave_to_parent() -> None:
-    """In a forked child: closing the connection, at the latest when the interpreter ends, would move the write-ahead
-    log into the database and delete it under the parent's feet. So the child never lets go of it."""
+    """In a forked child: leaks the connection on purpose. Closing it, at the latest when the interpreter exits, would
+    checkpoint and delete the write-ahead log while the parent still uses it."""
     for storage in _open_here:
         _of_the_parent.add(storage.path.absolute())
         if (connection := storage._connection) is not None:
@@ -401,7 +401,7 @@ def _leave_to_parent() -> None:
 
 
 _of_the_parent: set[Path] = set()
-"""Files that a parent had open at a fork. SQLite, whose memory the child inherits, believes ever after that this
-process has them locked; so it is told not to lock them. The lock of whoever hosts says that the parent is gone."""
+"""Files that a parent had open at a fork. SQLite's inherited state marks them as locked by this process forever, so the
+child opens them without SQLite's locking. The host lock guarantees that the parent no longer uses them."""
 _open_here: weakref.WeakSet[Storage] = weakref.WeakSet()
 lifecycle.register(lifecycle.Stage.NODE, after_fork=_leave_to_parent)

@@ -1,12 +1,12 @@
-"""Tells a damaged write-ahead log of SQLite from one that ends in a torn write, before SQLite opens it.
+"""Distinguishes a damaged write-ahead log from one that ends in a torn write, before SQLite opens it.
 
-SQLite takes a frame whose checksum is wrong for the end of its log and goes on from there without a word. After a
-crash in the middle of a write that is right. When bits were flipped further up it silently takes back transactions
-that were once durable, and a Raft node must not forget those.
+SQLite silently treats a frame with a wrong checksum as the end of its log. This is correct after a crash in the middle
+of a write. But if bits were flipped earlier in the log, SQLite discards transactions that were durable, and a Raft node
+must not lose those.
 
-Every transaction is synced before the next one is written, so what follows a wrong frame can belong to one unfinished
-transaction at most. Two of them there (two commit marks, or one page twice: each transaction writes a page once)
-prove damage. What cannot be told apart is damage within the very last transaction and a torn write of it.
+Every transaction is synced before the next is written, so the frames after a torn frame belong to at most one
+transaction. Two transactions there prove damage. They show as two commit marks, or as one page twice, since each
+transaction writes a page once. Damage within the very last transaction cannot be distinguished from a torn write.
 
 The format: https://www.sqlite.org/fileformat2.html#the_write_ahead_log
 """
@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
 MAGIC: Final = 0x377F0682
-"""With the lowest bit set when checksums are over big-endian words."""
+"""The lowest bit is also set if the checksums use big-endian words."""
 VERSION: Final = 3007000
 PAGE_SIZES: Final = frozenset(1 << power for power in range(9, 17))
 _header = struct.Struct(">8I")
@@ -42,7 +42,7 @@ class Frame(NamedTuple):
 
 
 def find_damage(path: Path) -> str:
-    """Says what is wrong with the write-ahead log at `path`; "" when SQLite may open it, or there is none."""
+    """Describes the damage in the write-ahead log at `path`. Returns "" if SQLite may open it, or there is no log."""
     try:
         file = path.open("rb")
     except FileNotFoundError:
@@ -56,7 +56,7 @@ def find_damage(path: Path) -> str:
         big = bool(magic & 1)
         sums = checksum(head[:-8], big, (0, 0))
         if magic & ~1 != MAGIC or version != VERSION or page_size not in PAGE_SIZES or sums != (first, second):
-            return "its header is damaged"  # that was durable before anything was written after it
+            return "its header is damaged"  # not a torn write: the header is synced before any frame is written
         return _find_two_transactions(_frames(file, page_size), (salts[0], salts[1]), sums, big)
 
 

@@ -1,14 +1,14 @@
 """Drives the consensus core: saves, sends, applies and answers what it decides, in that order.
 
-One turn: ask the core for its work; send what need not wait and save the rest on the disk's thread, if anything is to
-be saved; then apply, answer, and send. While the disk writes, this loop goes on: what is proposed meanwhile goes to the
-followers at once and to the disk with the next turn, which is how commits group by themselves. A turn that needs no
-disk ends in the step of the loop that began it, and answers before it tells the followers what is committed: the
-caller is who waits.
+In each turn the driver takes a `Ready` from the core, sends the early messages, and saves on the disk thread if needed.
+Then it applies entries, answers clients, and sends the other messages. The loop keeps running during the write: new
+proposals go to the followers at once and to the disk in the next turn, which gives group commit. A turn without a write
+completes within one iteration of the loop. It answers clients before it sends the commit index to the followers,
+because only the clients are waiting.
 
-A leader serves reads without the log: the core confirms that it still leads (ReadIndex), and the state machine is asked
-at the leader's time. Leader's time is the wall clock of its election, at least the machine's time, and from there a
-clock that nobody sets.
+A leader serves reads without the log: the core confirms that it still leads (ReadIndex), and the state machine is
+queried at the leader's time. The leader's clock starts at the wall-clock time of the election, or at the state
+machine's time if that is later, and then follows the monotonic clock.
 """
 
 from __future__ import annotations
@@ -38,19 +38,19 @@ from .state_machine import Kind, Outcome, StateMachine, plain_entry
 logger = logging.getLogger("dref_django")
 
 MAX_QUEUED: Final = 10_000
-"""Proposals and reads that wait for the core; more are told to come later."""
+"""Maximum proposals, and maximum reads, that wait for the core; further ones are answered with LATER."""
 MAX_QUEUED_BYTES: Final = 64 << 20
 SNAPSHOT_REQUESTS: Final = 20_000
 SNAPSHOT_BYTES: Final = 64 << 20
-"""A snapshot is made after so many requests since the last one, or after so many bytes (and as many as that had)."""
+"""A snapshot is due after this many requests, or this many bytes of entries (at least the last snapshot's size)."""
 KEPT_SHARE: Final = 4
-"""One entry in so many stays in the log at a snapshot: a follower that was away for a moment needs no snapshot."""
+"""A snapshot leaves 1/KEPT_SHARE of the new entries in the log, so that a briefly absent follower needs no snapshot."""
 SNAPSHOT_REST: Final = 0.001
-"""Seconds of rest after each piece of a snapshot that is encoded: the threads that serve share the interpreter."""
+"""Seconds to sleep after encoding each piece of a snapshot, so that the serving threads get the GIL."""
 
 
 Witness: TypeAlias = tuple[str, int]
-"""A node that asked for a read, and the term in which it was then."""
+"""The node that relayed a read, and its term at that time."""
 
 
 class Query(NamedTuple):
@@ -73,41 +73,41 @@ class LeaderClock:
 
 
 class Driver:
-    """All of it on one loop."""
+    """Runs on one event loop."""
 
     def __init__(self, raft: Raft, storage: Storage, disk: Disk, machine: StateMachine) -> None:
-        """`machine` is as of the storage's snapshot."""
+        """`machine` must hold the state of the storage's snapshot."""
         self.raft = raft
         self.notifier = Notifier()
         self.machine = machine
         self.applied = raft.status().snapshot_index
-        self._since_snapshot = self._bytes_since = 0  # requests, entries of other kinds counting as one; their bytes
-        self._snapshot_bytes = 0  # of the last one
+        self._since_snapshot = self._bytes_since = 0  # requests (any other entry counts as one), and their bytes
+        self._snapshot_bytes = 0  # size of the last snapshot
         self.role, self.term, self.leader = Role.FOLLOWER, 0, ""
         self.on_change: Callable[[], None] = lambda: None
-        """Called when role, term or leader changed, or the cluster has its name."""
+        """Called when the role, term, leader or cluster id has changed."""
         self.peer_versions: Callable[[], Mapping[str, int]] = dict
-        """The latest version of the rules that each node knows which is connected."""
+        """Returns, for each connected node, the latest version of the rules that it knows."""
         self._storage = storage
         self.send: Callable[[Iterable[Message]], None] = lambda messages: None
         """Hands messages to the transport; does not block."""
         self._disk = disk
         self._packing = Disk("dref-raft-snapshot")
         self._snapshotting: asyncio.Task[None] | None = None
-        self._unsaved: HardState | None = None  # a commit index that can wait
+        self._unsaved: HardState | None = None  # a new commit index, saved with the next write
         self._clock = LeaderClock()
-        self._leads = False  # and its LEAD entry is applied
+        self._leads = False  # True once this leader's LEAD entry is applied
         self._loop = asyncio.get_running_loop()
         self._failure: asyncio.Future[NoReturn] = self._loop.create_future()
-        self._is_poked = False
+        self._is_scheduled = False
         self._is_saving = False
         self._proposals: list[Proposal] = []
         self._proposed_bytes = 0
-        self._queued = 0  # proposals, and who waits for an entry
+        self._queued = 0  # number of proposals in `_proposals` and `_waiting`
         self._queries: list[Query] = []
-        self._waiting: dict[int, tuple[int, list[Proposal]]] = {}  # by index: the entry's term, and what it holds
+        self._waiting: dict[int, tuple[int, list[Proposal]]] = {}  # by index: the entry's term and its proposals
 
-    # --- what the node asks -------------------------------------------------------------------------------------
+    # --- called by the node -------------------------------------------------------------------------------------
 
     def batch(self, request: Request, answered: Answered) -> None:
         if (commands := self._checked(request.commands, answered)) is not None:
@@ -117,7 +117,7 @@ class Driver:
         self._propose(Proposal(answered, entry=plain_entry(kind, self._clock.now(), argument)))
 
     def _checked(self, encoded: bytes, answered: Answered) -> list[Command] | None:
-        """The commands, when every member can apply them; else None, and the client is told why."""
+        """Returns the decoded commands if all members can apply them. Otherwise answers the client and returns None."""
         try:
             if len(encoded) > MAX_BATCH:
                 raise ValueError(f"{len(encoded)} bytes of commands, at most {MAX_BATCH} are taken")
@@ -138,13 +138,13 @@ class Driver:
         return None
 
     def outdated(self, version: int) -> list[str]:
-        """The members that do not know this version of the rules, or are not connected, so that nobody can tell."""
+        """The members that do not know this version of the rules, or are disconnected and so of unknown version."""
         status = self.raft.status()
         known = {**self.peer_versions(), status.node_id: self.machine.known_version}
         return sorted(node for node in status.members.voters | status.members.learners if known.get(node, 0) < version)
 
     def raise_version(self) -> None:
-        """The cluster goes on to the latest version of the rules that all of its members know."""
+        """Proposes the latest version of the rules that all members know, if it is newer than the cluster's."""
         version = self.machine.known_version
         while version > self.machine.version and self.outdated(version):
             version -= 1
@@ -158,7 +158,7 @@ class Driver:
         self._proposals.append(proposal)
         self._queued += 1
         self._proposed_bytes += proposal.size
-        self._poke()
+        self._schedule()
 
     def query(
         self, space: str, now: int | None, commands: bytes, answered: Answered, witness: Witness = ("", 0)
@@ -169,10 +169,10 @@ class Driver:
             answered(Answer.LATER, b"")
             return
         self._queries.append(Query(space, now, decoded, answered, witness))
-        self._poke()
+        self._schedule()
 
     def change(self, change: Change, answered: Answered) -> None:
-        """A change of members; answered when it is committed."""
+        """Proposes a membership change, and answers when it is committed."""
         try:
             term, index = self.raft.propose_members(change)
         except NotLeader:
@@ -182,20 +182,20 @@ class Driver:
         else:
             self._waiting[index] = term, [Proposal(answered)]
             self._queued += 1
-            self._poke()
+            self._schedule()
 
     def transfer(self, to: str | None) -> None:
         """Hands leadership over. Raises `RaftError`."""
         self.raft.transfer(to)
-        self._poke()
+        self._schedule()
 
     def step(self, message: Message) -> None:
         self.raft.step(message)
-        self._poke()
+        self._schedule()
 
     def tick(self) -> None:
         self.raft.tick()
-        self._poke()
+        self._schedule()
 
     def collect(self) -> None:
         """Proposes a TIME entry when there is garbage to collect."""
@@ -204,13 +204,13 @@ class Driver:
 
     # --- turns --------------------------------------------------------------------------------------------------
 
-    def _poke(self) -> None:
-        if not self._is_poked:
-            self._is_poked = True
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
             self._loop.call_soon(self._pump)
 
     def _pump(self) -> None:
-        self._is_poked = False
+        self._is_scheduled = False
         if self._failure.done():
             return
         try:
@@ -244,17 +244,17 @@ class Driver:
                 self.raft.read(query, query.witness)
 
     def _is_up_to_date(self) -> bool:
-        """Not while the core has just won an election of which the next turn tells: first comes its LEAD entry."""
+        """False from a won election until the next turn reports it: the LEAD entry must be proposed first."""
         status = self.raft.status()
         return status.role is not Role.LEADER or (self.role is Role.LEADER and status.term == self.term)
 
     async def run(self) -> NoReturn:
-        """Raises what the disk raises, after which this node must not go on."""
-        self._poke()
+        """Runs until an error, such as a failed write, and raises it. The node must then stop."""
+        self._schedule()
         await self._failure
 
     def _take_turns(self) -> None:
-        """As many as there are until the disk has to be waited for."""
+        """Runs turns until no work is left or a turn must wait for the disk."""
         while self.raft.has_ready():
             ready = self.raft.ready()
             self._note_role(ready)
@@ -269,7 +269,7 @@ class Driver:
             self.send(ready.messages + ready.early_messages)
 
     def _save(self, hard_state: HardState | None, ready: Ready) -> StateMachine | None:
-        """On the disk's thread. Returns what a snapshot of the leader's restores, which takes its time."""
+        """Runs on the disk thread. Also restores the state machine from a received snapshot, because that is slow."""
         self._storage.save(hard_state, ready.truncate_from, ready.entries, ready.snapshot)
         if ready.snapshot is None:
             return None
@@ -290,7 +290,7 @@ class Driver:
         self._pump()
 
     def _finish(self, ready: Ready) -> None:
-        """Everything but messages, once what had to be saved is."""
+        """Completes a turn after its state is saved. The caller sends the messages."""
         for entry in ready.committed:
             self._apply(entry)
         for query in ready.reads:
@@ -317,17 +317,17 @@ class Driver:
             self._clock = LeaderClock()
             self._clock.not_before(self.machine.now)
             lead = plain_entry(Kind.LEAD, self._clock.now(), secrets.token_hex(8))
-            self._proposals.insert(0, Proposal(self._led, entry=lead))
+            self._proposals.insert(0, Proposal(self._on_lead_entry, entry=lead))
             self._queued += 1
-            self._poke()
+            self._schedule()
         self.on_change()
 
-    def _led(self, answer: Answer, body: bytes) -> None:
+    def _on_lead_entry(self, answer: Answer, body: bytes) -> None:
         if answer is Answer.DONE and self.role is Role.LEADER:
             self._leads = True
             self._clock.not_before(self.machine.now)
             self.raise_version()
-            self._poke()
+            self._schedule()
 
     def _stop_leading(self) -> None:
         self._leads = False
@@ -363,7 +363,7 @@ class Driver:
                 proposal.answered(*((outcome.answer, outcome.result) if fits else (Answer.TOO_LARGE, b"")))
         else:
             for proposal in proposals:
-                proposal.answered(Answer.LATER, b"")  # another entry took its place: it never will be applied
+                proposal.answered(Answer.LATER, b"")  # another entry took its index, so it will never be applied
 
     def _install(self, snapshot: Snapshot, restored: StateMachine) -> None:
         self.machine = restored
@@ -383,7 +383,7 @@ class Driver:
                 return
             now = self._clock.now()
             if self.machine.expires_between(query.space, query.commands, now):
-                self.plain(Kind.TIME, lambda answer, body: self._turned(query, answer))
+                self.plain(Kind.TIME, lambda answer, body: self._on_time_entry(query, answer))
                 return
         try:
             replies = self.machine.query(query.space, query.commands, now)
@@ -397,22 +397,22 @@ class Driver:
         else:
             query.answered(Answer.TOO_LARGE, b"")
 
-    def _turned(self, query: Query, answer: Answer) -> None:
+    def _on_time_entry(self, query: Query, answer: Answer) -> None:
         if answer is Answer.DONE:
             self._answer(query)
         else:
             query.answered(Answer.LATER, b"")
 
-    # --- snapshots and the end ----------------------------------------------------------------------------------
+    # --- snapshots and shutdown ---------------------------------------------------------------------------------
 
     async def _compact(self) -> None:
-        """Makes a snapshot in small steps, between which this node goes on to commit and to serve."""
+        """Makes a snapshot in small steps, so that this node keeps committing and serving meanwhile."""
         index, requests, size, capture = self.applied, self._since_snapshot, self._bytes_since, self.machine.capture()
         kept = (index - self.raft.status().snapshot_index) // KEPT_SHARE
         data = await self._packing.run(capture.encode, partial(time.sleep, SNAPSHOT_REST))
         snapshot = self.raft.compact(index, data, kept)
         if snapshot is None:
-            return  # the leader has sent a later one meanwhile
+            return  # the leader has sent a newer snapshot meanwhile
         self._snapshot_bytes = len(data)
         self._since_snapshot -= requests
         self._bytes_since -= size
@@ -426,7 +426,7 @@ class Driver:
             self._fail(error)
 
     def close(self) -> None:
-        """After `run` was cancelled."""
+        """Call this after `run` was cancelled."""
         self._stop_leading()
         if self._snapshotting is not None:
             self._snapshotting.cancel()

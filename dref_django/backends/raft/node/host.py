@@ -1,7 +1,7 @@
 """Runs this machine's node in this process: database, driver, and a socket for the other processes.
 
-A process of this machine that dies without a word, a client or the last host, is known to have died, and its session is
-closed: what it held is free at once, not after its lease.
+The host detects when a process of this machine (a client or the previous host) has died, and closes its session. The
+locks of that process are then released at once, without waiting for their leases to expire.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ from .state_machine import StateMachine
 
 DATABASE = "node.sqlite3"
 PAUSE = 0.1
-"""Seconds until a session is closed again when nobody leads."""
+"""Seconds between attempts to close a session while there is no leader."""
 
 
 class Host:
-    """Answers questions and notifies subscribers of its own process, too. All on the loop of the attachment."""
+    """Serves the other processes of the machine, and its own process too. Runs on the attachment's loop."""
 
     def __init__(self, options: Options, lock: HostLock, node: Node) -> None:
         self._socket = socket_path(options.data_dir)
@@ -43,12 +43,12 @@ class Host:
         self._node = node
         self._door = Acceptor(options.secrets, lambda: {"node": node.node_id, "role": NODE}, self.serve)
         self._asked: dict[object, Answered] = {}
-        """What this process waits for."""
+        """The callbacks of this process's unanswered questions."""
 
     @classmethod
     @asynccontextmanager
     async def open(cls, options: Options, lock: HostLock, report: Callable[[str], None]) -> AsyncIterator[Host]:
-        """Enters once the node belongs to a cluster; `report` is told what it waits for until then. Releases the lock.
+        """Enters once the node belongs to a cluster; `report` gets the reason for waiting. Releases the lock on exit.
 
         Raises `StorageError`, `TransportError`.
         """
@@ -71,15 +71,15 @@ class Host:
             yield host
 
     async def run(self) -> None:
-        """Until something breaks."""
-        settling = asyncio.ensure_future(self._settle())
+        """Runs the node until it fails."""
+        cleanup = asyncio.ensure_future(self._close_dead_sessions())
         try:
             await self._node.run()
         finally:
-            settling.cancel()
+            cleanup.cancel()
 
     async def serve(self, channel: Channel) -> None:
-        """A client, until its connection ends."""
+        """Serves a client until its connection ends."""
         client = LocalClient(channel, self._node, self._node.driver.notifier)
         with closing(PeerProcess.behind(channel.raw)) as peer:
             await client.run()
@@ -87,13 +87,13 @@ class Host:
                 for session in client.sessions:
                     await close_session(self, session)
 
-    async def _settle(self) -> None:
+    async def _close_dead_sessions(self) -> None:
         for session in sorted(self._lock.left):
             await close_session(self, session)
             self._lock.settle(session)
 
     async def leave(self) -> None:
-        """Hands over what others can take over, while the node still runs."""
+        """Transfers leadership, if possible. Call this while the node still runs."""
         await self._node.hand_over()
 
     async def close(self) -> None:
@@ -106,7 +106,7 @@ class Host:
     # --- for this process ---------------------------------------------------------------------------------------
 
     def note_session(self, session: int) -> None:
-        """That of this process, for whoever hosts after it."""
+        """Records this process's session, so that the next host can close it if this process dies."""
         self._lock.note(session)
 
     def ask(self, question: Question, answered: Answered) -> None:
@@ -122,7 +122,7 @@ class Host:
     def subscribe(
         self, subscriber: Subscriber, names: Iterable[str], prefixes: Iterable[str], done: Callable[[], None]
     ) -> None:
-        """The subscriber itself knows its names and prefixes."""
+        """Ignores `names` and `prefixes`: the notifier reads them from the subscriber."""
         self._node.driver.notifier.add(subscriber)
         done()
 
@@ -131,7 +131,7 @@ class Host:
 
 
 async def _found(storage: Storage, disk: Disk, network: Network, report: Callable[[str], None]) -> bool:
-    """Whether this node, which has no state yet, founds a cluster now; else it joins one, or goes on in its own."""
+    """Founds a cluster and returns True, unless this node already has state or joins an existing cluster."""
     if storage.last_index or storage.hard_state != HardState():
         return False
     founders = await network.found(storage, disk, report)
@@ -142,7 +142,6 @@ async def _found(storage: Storage, disk: Disk, network: Network, report: Callabl
 
 
 async def _start_driver(storage: Storage, disk: Disk) -> Driver:
-    """From what is on disk."""
     snapshot = storage.snapshot()
     machine = StateMachine() if snapshot is None else await disk.run(StateMachine.restore, snapshot.data)
     raft = Raft(
@@ -150,13 +149,13 @@ async def _start_driver(storage: Storage, disk: Disk) -> Driver:
         hard_state=storage.hard_state,
         snapshot=snapshot,
         entries=storage.entries(),
-        random=random.Random(),  # noqa: S311 -- spreads elections, keeps no secret
+        random=random.Random(),  # noqa: S311 -- jitter for elections, not a secret
     )
     return Driver(raft, storage, disk, machine)
 
 
 async def close_session(responder: Responder, session: int) -> None:
-    """Of a process that has ended, for certain. Tries until it is closed."""
+    """Closes the session of a process that has certainly ended. Retries until it is closed."""
     answers: asyncio.Queue[Answer] = asyncio.Queue()
     while True:
         responder.ask(Question(Ask.CLOSE, (session,)), lambda answer, body: answers.put_nowait(answer))

@@ -1,9 +1,8 @@
 """The lock of the process that hosts the machine's node, and the path of its socket.
 
-The system frees the lock when its holder ends, however it ends. In its file the holder notes its session: what is
-still noted when somebody else takes the lock is the session of a process that ended without a word. That is believed
-of this boot of this machine only: a file may be copied, and on a network's file system two machines may each have the
-lock.
+The system releases the lock when its holder ends, for any reason. The holder records its session in the lock file. If
+the next holder still finds a session there, that session's process has died. The record is trusted only on the same
+machine and boot: the file may have been copied, and on a network file system two machines may both hold the lock.
 """
 
 from __future__ import annotations
@@ -20,15 +19,15 @@ from typing import ClassVar, Final, Self
 LOCK_FILE: Final = "node.lock"
 SOCKET: Final = "node.sock"
 LONGEST_PATH: Final = 100
-"""Bytes of a socket's path; systems take a few more."""
+"""Maximum bytes of a socket's path; slightly below the limits of operating systems."""
 MOST_NOTED: Final = 100
-"""Sessions; older ones are left to their leases."""
+"""Maximum sessions in the lock file. The locks of older sessions stay until their leases expire."""
 LONGEST_NOTE: Final = 4096
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
 def socket_path(directory: Path) -> Path:
-    """In the directory, or where its path is too long for a socket, under a name made from it among temporary files."""
+    """A path in `directory` or, if that is too long for a socket, a name derived from it in the temp directory."""
     path = directory.resolve() / SOCKET
     if len(os.fsencode(path)) <= LONGEST_PATH:
         return path
@@ -37,7 +36,7 @@ def socket_path(directory: Path) -> Path:
 
 
 class HostLock:
-    """Held while the file is open, here and nowhere else: a forked child has to let go of its copy (`held`)."""
+    """The lock is held while the file is open, so a forked child must drop its inherited descriptor (see `held`)."""
 
     held: ClassVar[set[int]] = set()
     """File descriptors of all locks of this process."""
@@ -51,12 +50,12 @@ class HostLock:
 
     @classmethod
     def take(cls, directory: Path) -> Self | None:
-        """None when another process, or another thread of this one, has it. Raises OSError."""
+        """Returns None if another process, or another thread of this process, holds the lock. Raises OSError."""
         try:
             directory.mkdir(parents=True, mode=0o700)
         except FileExistsError:
             pass
-        else:  # it lies beside manage.py, unless the settings say otherwise
+        else:  # by default the directory is beside manage.py
             (directory / ".gitignore").write_text("*\n")
         descriptor = os.open(directory / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
@@ -70,23 +69,23 @@ class HostLock:
         return cls(descriptor)
 
     def note(self, session: int) -> None:
-        """This one ends with the process."""
+        """Records this process's session; 0 clears it."""
         self._own = session
         self._write()
 
     def settle(self, session: int) -> None:
-        """This one of those that were left is closed."""
+        """Removes a dead holder's session from the file, after the session was closed."""
         self.left.discard(session)
         self._write()
 
     def release(self) -> None:
         if self._descriptor in self.held:
-            self.note(0)  # this process lives on
+            self.note(0)  # this process keeps running, so its session must stay open
             self.held.discard(self._descriptor)
             os.close(self._descriptor)
 
     def _write(self) -> None:
-        """Where the disk is full the sessions are left to their leases."""
+        """Ignores errors such as a full disk: a dead process's locks then stay until their leases expire."""
         note = _note(self.left | {self._own} - {0})
         with suppress(OSError):
             os.pwrite(self._descriptor, note, 0)
@@ -100,7 +99,7 @@ class HostLock:
 
 
 def _note(sessions: set[int]) -> bytes:
-    """A line: the boot, the sessions, a checksum. What is left of a longer one behind it does not count."""
+    """Encodes one line: boot id, sessions, checksum. `_read` ignores the remains of a longer line after it."""
     boot = _boot_id()
     if not sessions or not boot:
         return b""
@@ -118,7 +117,7 @@ def _read(note: bytes) -> set[int]:
 
 
 def _boot_id() -> str:
-    """Empty when the system does not tell."""
+    """Empty if the system provides no boot id."""
     try:
         return BOOT_ID.read_text().strip()
     except OSError:

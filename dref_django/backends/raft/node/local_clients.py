@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("dref_django")
 
 MAX_SUBSCRIBERS: Final = 100
-"""Feeds of one client; a process has one for each alias."""
+"""Maximum feeds per client; a process has one per alias."""
 
 
 class LocalClient:
@@ -32,10 +32,10 @@ class LocalClient:
         self._notifier = notifier
         self._subscribers: dict[int, Subscriber] = {}
         self.sessions: set[int] = set()
-        """Those that it has used."""
+        """The sessions that the client has used."""
 
     async def run(self) -> None:
-        """Until the connection ends, also for what is no question."""
+        """Serves the client until the connection ends. An invalid message closes the connection."""
         self._channel.deliver_to(self._receive)
         try:
             await self._channel.closed()
@@ -92,6 +92,6 @@ class LocalClient:
             self._send_events(key, events[:middle])
             self._send_events(key, events[middle:])
 
-    def _send(self, told: ToClient, number: int, *rest: Any) -> None:
-        if not self._channel.send(msgpack.packb((told, number, *rest))):
-            self._channel.close()  # it does not read: it comes back, and looks at all that it watches
+    def _send(self, kind: ToClient, number: int, *rest: Any) -> None:
+        if not self._channel.send(msgpack.packb((kind, number, *rest))):
+            self._channel.close()  # the client is not reading; it will reconnect and resync

@@ -1,7 +1,7 @@
 """One member of the cluster: routes questions and messages between clients, driver and the other nodes.
 
-A node that leads answers by itself; any other relays to the leader, once: a question that was relayed to a node that
-does not lead is answered with LATER, never sent on.
+The leader answers questions itself; any other node relays them to the leader. A question is relayed only once: if the
+receiver does not lead, it answers with LATER.
 """
 
 from __future__ import annotations
@@ -34,23 +34,23 @@ logger = logging.getLogger("dref_django")
 TICK: Final = 0.1
 """Seconds between two ticks of the core."""
 ELECTION_TICKS: Final = 20
-"""A follower that hears nothing for this many ticks, up to twice as many, asks for votes. Long enough for a leader
-whose process is busy: eight threads that burn CPU cost it 0.4 s a round, and a call that holds the GIL comes on top."""
-HURRY: Final = 10
-"""How much faster ticks come while there certainly is no leader to be patient with: its process has ended, as nobody
-listens at its address any more; or this node has just started. A wrong guess costs a pre-vote that is refused."""
+"""A follower campaigns after this many ticks, up to twice as many, without a message from the leader. Long enough for a
+busy leader: eight CPU-bound threads cost it 0.4 s per round, and a call that holds the GIL adds to that."""
+SPEEDUP: Final = 10
+"""Ticks are this many times faster while there is no leader to wait for: the leader's address refuses connections, or
+this node has just started. A wrong guess only costs a refused pre-vote."""
 START: Final = 10.0
-"""Seconds for which a node that has just started is in a hurry."""
+"""Seconds after its start in which a node ticks faster, until it knows a leader."""
 DOWN_AFTER: Final = 3.0
-"""Seconds without a leader after which listeners hear that they may be missing something."""
+"""Seconds without a leader after which subscribers are notified that they may be missing changes."""
 COLLECT: Final = 1.0
-"""Seconds between two looks for what has run out."""
+"""Seconds between two checks for expired data."""
 REMOVE_AFTER: Final = 600.0
-"""Seconds of silence after which a member counts as gone for good."""
+"""Seconds without a reply after which a member counts as permanently lost."""
 TRANSFER_TIMEOUT: Final = 1.0
 """Seconds that a graceful stop waits for another leader."""
 QUESTION, ANSWER = 1, 2
-"""The first byte of a frame between two nodes. One that is a list of msgpack is a message of the core."""
+"""The first byte of a frame between two nodes. A frame that starts as a msgpack array is a message of the core."""
 LIST: Final = range(0x90, 0xA0)
 CHANGES: Final[dict[str, type[Change]]] = {"add": AddLearner, "promote": Promote, "remove": Remove}
 
@@ -93,7 +93,7 @@ class Node:
             answered(Answer.LATER, b"")
 
     def _lead(self, question: Question, answered: Answered, sender: str = "") -> None:
-        """Answers what only a leader can: questions of its own clients, and those that the node `sender` relays."""
+        """Answers a question that needs the leader, from a client of this node or relayed by the node `sender`."""
         driver = self.driver
         if driver.role is not Role.LEADER:
             answered(Answer.LATER, b"")
@@ -156,7 +156,7 @@ class Node:
     # --- frames between nodes -----------------------------------------------------------------------------------
 
     def receive(self, sender: str, frame: bytes, back: Back) -> None:
-        """A frame of an authenticated node."""
+        """Handles a frame from an authenticated node."""
         try:
             self._take(sender, frame, back)
         except ValueError as error:
@@ -188,10 +188,10 @@ class Node:
     # --- running ------------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Raises what the disk raises; the node must not go on then."""
+        """Runs until an error, such as a failed write, and raises it. The node must then stop."""
         members = self.driver.raft.status().members
         if members.voters == {self.node_id} or (self._founded and self.node_id == min(members.voters)):
-            for _ in range(2 * ELECTION_TICKS):  # nobody else could lead, or nobody has to wait for who does
+            for _ in range(2 * ELECTION_TICKS):  # campaign at once: this is the only voter, or the first founder
                 self.driver.tick()
         tasks = [asyncio.ensure_future(part) for part in (self.driver.run(), self._tick(), self._housekeeping())]
         try:
@@ -202,13 +202,13 @@ class Node:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _tick(self) -> None:
-        """However late this loop is woken, it counts one tick: that it was late says nothing about the others."""
+        """Counts one tick per wake-up, however late: a delay in this process does not mean that peers have failed."""
         while True:
-            await asyncio.sleep(TICK / HURRY if self._is_in_a_hurry() else TICK)
+            await asyncio.sleep(TICK / SPEEDUP if self._should_tick_faster() else TICK)
             self.driver.tick()
             self._relay.tick()
 
-    def _is_in_a_hurry(self) -> bool:
+    def _should_tick_faster(self) -> bool:
         if self.driver.role is Role.LEADER:
             return False
         if self.driver.leader:
@@ -243,7 +243,7 @@ class Node:
             self.driver.change(change, answered)
 
     def _changed(self) -> None:
-        """Another role, term or leader, or the cluster has its name."""
+        """Called when the role, term, leader or cluster id has changed."""
         driver, notifier = self.driver, self.driver.notifier
         self._relay.lose()
         if driver.leader not in ("", self.node_id):
@@ -258,7 +258,7 @@ class Node:
             self._down = asyncio.get_running_loop().call_later(DOWN_AFTER, notifier.down, "there is no leader")
 
     async def hand_over(self) -> None:
-        """Hands leadership over, if this node has it and there is somebody to take it."""
+        """Transfers leadership, if this node leads and another voter is alive."""
         others = self.driver.raft.status().members.voters - {self.node_id}
         if self.driver.role is not Role.LEADER or not others:
             return

@@ -1,7 +1,6 @@
-"""Groups requests that wait for the log, so that those that came together share an entry.
+"""Groups waiting requests into shared log entries.
 
-An entry costs the same on the wire, on the disk and in each node's memory whether it holds one request or many, so
-requests that wait together go together.
+An entry has the same overhead on the wire, on disk and in each node's memory whether it holds one request or many.
 """
 
 from __future__ import annotations
@@ -16,16 +15,16 @@ from .state_machine import batch_entry
 
 JOINT_REQUESTS: Final = 100
 JOINT_BYTES: Final = 16 << 10
-"""Requests that share an entry, at most; a larger one has its own."""
+"""Maximum number and bytes of the requests that share an entry. A larger request gets its own entry."""
 
 
 class Proposal(NamedTuple):
     answered: Answered
     request: Request | None = None
     commands: Sequence[Command] = ()
-    """Of the request, decoded."""
+    """The request's decoded commands."""
     entry: bytes = b""
-    """In place of a request: an entry of its own."""
+    """Set instead of `request`: an encoded entry, which is never grouped."""
 
     @property
     def size(self) -> int:
@@ -33,7 +32,7 @@ class Proposal(NamedTuple):
 
 
 def grouped(proposals: Iterable[Proposal]) -> Iterator[list[Proposal]]:
-    """The proposals of each entry, in order."""
+    """Yields one list of proposals per entry, in order."""
     group: list[Proposal] = []
     size = 0
     for proposal in proposals:
@@ -49,6 +48,6 @@ def grouped(proposals: Iterable[Proposal]) -> Iterator[list[Proposal]]:
 
 
 def entry_of(group: Sequence[Proposal], now: int) -> bytes:
-    """One of `grouped`, as it is to be stamped."""
+    """Encodes a group from `grouped` as an entry. A batch gets the timestamp `now`."""
     requests = [proposal.request for proposal in group if proposal.request is not None]
     return batch_entry(now, requests) if requests else group[0].entry

@@ -2,9 +2,9 @@
 
     follower -> leader: [number, ask, ...]         leader -> follower: [number, answer, body]
 
-An answer comes back over the connection that took the question, or not at all: so it never reaches a later life of the
-node that asked, whose numbers begin anew. A link may lose what was in flight: what is not answered within `PATIENCE`,
-or when the leader changes, is answered with LOST here; the client asks again.
+An answer returns only over the connection that carried the question. So it never reaches a restarted node, whose
+numbers start again. Frames in flight may be lost: if no answer arrives within `PATIENCE`, or the leader changes, the
+relay answers with LOST and the client retries.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ from dref_django.core.commands import Read, Status
 from .state_machine import StateMachine
 
 PATIENCE: Final = 1.0
-"""Seconds."""
+"""Seconds to wait for the leader's answer."""
 MAX_RELAYED: Final = 10_000
 LARGE: Final = 1024
-"""Bytes of a value from which on the leader is not to send it to a follower that has it."""
+"""The leader does not send a value of at least this many bytes to a follower that already has it."""
 
 
 class Relay:
@@ -51,7 +51,7 @@ class Relay:
             self._asked[number] = time.monotonic(), answered
 
     def receive_answer(self, frame: bytes) -> None:
-        """Raises ValueError when the bytes are no answer."""
+        """Raises ValueError if the bytes are not a valid answer."""
         try:
             number, answer, body = msgpack.unpackb(frame)
             answer = Answer(answer)
@@ -61,7 +61,7 @@ class Relay:
             asked[1](answer, body)
 
     def lose(self) -> None:
-        """There is another leader, or none."""
+        """Answers all open questions with LOST. Called when the leader changes."""
         asked, self._asked = self._asked, {}
         for _, answered in asked.values():
             answered(Answer.LOST, b"")

@@ -1,11 +1,11 @@
 """Client sessions, which make retries harmless. Part of the replicated state.
 
-A client numbers its requests. The session remembers the encoded replies of those that the client may still ask for
-again; a repeated number is answered from there and changes nothing (Raft dissertation, section 6.3). Everything is
-bounded: a client says with each request which numbers it has done with, at most `WINDOW` results are kept, large
-replies are not, and a session that nobody uses for `SESSION_TTL` ends, by an entry, on every node at the same place.
+A client numbers its requests. The session stores the encoded replies that the client may still need; a repeated request
+gets the stored reply and changes nothing (Raft dissertation, section 6.3). Memory is bounded: each request states which
+numbers the client is done with, at most `WINDOW` results are kept, and large results are not kept. A session that is
+unused for `SESSION_TTL` expires through a log entry, and so at the same index on every node.
 
-A session also knows for whom it took leases: when it is closed because its process has ended, they are free.
+A session also records the owners of its leases, which are released when it is closed because its process has ended.
 """
 
 from __future__ import annotations
@@ -18,23 +18,23 @@ from dref_django.backends.raft.requests import Answer
 from dref_django.core.commands import Acquire, Command, Renew
 
 WINDOW: Final = 1024
-"""Results a session keeps; a client has no more requests under way."""
+"""Maximum results per session. A client never has more requests than this in flight."""
 RESULT_LIMIT: Final = 512
-"""Bytes of a result that is kept. Of a larger one only that there was one."""
+"""Maximum bytes of a stored result. For a larger result the session only records that the request was applied."""
 SESSION_TTL: Final = 3_600_000_000
 """Microseconds."""
 MAX_SESSIONS: Final = 10_000
-"""More than that, and the one longest unused ends."""
+"""Above this number, the least recently used session ends."""
 
 
 @dataclass(slots=True)
 class Session:
     last_use: int
     floor: int = 0
-    """Lower numbers are done with."""
+    """The client is done with all lower request numbers."""
     results: dict[int, bytes | None] = field(default_factory=dict)
     holders: set[tuple[str, str]] = field(default_factory=set)
-    """Spaces, and what the owners of its process's leases there begin with."""
+    """(space, owner prefix) of the leases of the session's process."""
 
     def note_holders(self, space: str, commands: Sequence[Command]) -> None:
         for command in commands:
@@ -44,7 +44,7 @@ class Session:
                     self.holders.add((space, process + slash))
 
     def answer(self, number: int) -> tuple[Answer, bytes] | None:
-        """What the request `number` is answered with when it comes again; None when it is new."""
+        """Returns the answer for a repeated request, or None if `number` is new."""
         if number < self.floor:
             return Answer.FORGOTTEN, b""
         if number not in self.results:
@@ -62,12 +62,12 @@ class Session:
     def done_below(self, floor: int) -> None:
         if floor > self.floor:
             self.floor = floor
-            while self.results and (first := next(iter(self.results))) < floor:  # nearly always they came in order
+            while self.results and (first := next(iter(self.results))) < floor:  # results are nearly always in order
                 del self.results[first]
 
 
 class Sessions:
-    """All sessions, the one longest unused first."""
+    """All sessions, the least recently used first."""
 
     def __init__(self) -> None:
         self._sessions: dict[int, Session] = {}
@@ -88,12 +88,12 @@ class Sessions:
         return self._sessions.pop(session_id, None)
 
     def extend(self, before: int, now: int) -> None:
-        """Nobody could be served from `before` on: whoever had not ended then has as much time left as it had."""
+        """After an outage that began at `before`, gives each session the time that it had left then."""
         for session in self._sessions.values():
             session.last_use += now - before
 
     def next_end(self) -> int | None:
-        """When the first session ends if nobody uses it."""
+        """The time at which the next session expires, unless it is used before."""
         return next(iter(self._sessions.values())).last_use + SESSION_TTL if self._sessions else None
 
     def expire(self, now: int) -> None:
@@ -101,7 +101,7 @@ class Sessions:
             del self._sessions[next(iter(self._sessions))]
 
     def dump(self) -> Iterator[tuple[Any, ...]]:
-        """What `load` takes, one by one, for a snapshot."""
+        """Yields the arguments of `load` for each session, for a snapshot."""
         for session_id, session in self._sessions.items():
             yield session_id, session.last_use, session.floor, dict(session.results), tuple(sorted(session.holders))
 

@@ -3,20 +3,20 @@
 Every node applies the same entries in the same order and has the same state after each. So nothing here reads a clock:
 the leader stamps each entry with its time, and the machine's time is the latest stamp. Kinds of entries:
 
-- BATCH: requests, each with the commands of one client. A number that its session has seen before is answered from
-  there. All requests that reach the leader together go through log and disk as one entry.
+- BATCH: requests, each with the commands of one client. A repeated request gets the reply that its session has stored.
+  All requests that reach the leader together go through log and disk as one entry.
 - OPEN, CLOSE: a session begins (its id is the entry's index, so it is never used twice), or ends because its process
-  has. Then its locks are free, and what it still has under way changes nothing.
+  has ended. CLOSE releases the session's locks, and its requests that are still in flight change nothing.
 - LEAD: the first entry of a new leader, whose clock may be far ahead. Every lease gets its whole time again, as nobody
-  could renew it meanwhile, and no session ends by it. The very first one names the cluster: `cluster_id` is the epoch
-  that watchers are told.
-- RENAME: the cluster goes on under another id, since it was recovered without its majority and may lack writes.
+  could renew it meanwhile, and the jump in time expires no session. The very first LEAD sets `cluster_id`, which
+  watchers receive as the epoch.
+- RENAME: the cluster gets a new id, since it was recovered without its majority and may lack writes.
 - TIME: moves time on and collects garbage. The leader proposes it when something is due.
 - VERSION: from here on commands and rules of this version apply. The leader proposes it once all members know them.
 
-Nodes of two releases may apply one log. What a node cannot apply, it must not skip, as its state would be another one
-from then on: `apply` raises `CannotApply`, and the node stops. The leader checks each request before it proposes it
-(`checked`), so that only a node of an older release than the cluster's version meets such an entry.
+Nodes of two releases may apply one log. A node must not skip an entry that it cannot apply, because its state would
+diverge: `apply` raises `CannotApply`, and the node stops. The leader checks each request before proposing it
+(`checked`), so this happens only on a node whose release is older than the cluster's version.
 
 Reads do not go through the log: see `query`.
 """
@@ -40,9 +40,9 @@ from dref_django.exceptions import DRefError
 from .sessions import Sessions
 
 SWEEP: Final = 1000
-"""Deleted and expired rows that one TIME entry looks at."""
+"""Maximum deleted and expired rows that one TIME entry checks per space."""
 PIECE: Final = 256 << 10
-"""Bytes of an encoded snapshot that are made in one go, about."""
+"""Approximate bytes of a snapshot that are encoded in one step."""
 
 
 class Kind(IntEnum):
@@ -59,9 +59,9 @@ class Outcome(NamedTuple):
     answer: Answer
     """DONE, EXPIRED or FORGOTTEN."""
     result: bytes = b""
-    """The replies; of OPEN the session's id."""
+    """The encoded replies; for OPEN, the session's id."""
     events: Sequence[tuple[str, Sequence[Event]]] = ()
-    """By space."""
+    """Pairs of a space and its events."""
 
 
 class CannotApply(DRefError):
@@ -69,7 +69,7 @@ class CannotApply(DRefError):
 
 
 class UpgradeNeeded(CannotApply):
-    """The cluster has gone on to a version that this release does not know."""
+    """The cluster uses a version that this release does not know."""
 
     def __init__(self, version: int, known: int) -> None:
         super().__init__(
@@ -80,7 +80,7 @@ class UpgradeNeeded(CannotApply):
 
 
 class SnapshotError(Exception):
-    """These bytes are no snapshot of this machine."""
+    """The bytes are not a valid snapshot of the state machine."""
 
 
 def batch_entry(now: int, requests: Iterable[Request]) -> bytes:
@@ -89,8 +89,8 @@ def batch_entry(now: int, requests: Iterable[Request]) -> bytes:
 
 
 def plain_entry(kind: Kind, now: int, argument: int | str = 0) -> bytes:
-    """An entry of any other kind. `argument`: of CLOSE the session, of LEAD a cluster id if there is none yet, of
-    RENAME the new one, of VERSION the version."""
+    """Encodes an entry of any kind but BATCH. `argument` is the session for CLOSE, a cluster id for LEAD (used if there
+    is none yet), the new cluster id for RENAME, and the version for VERSION."""
     packed: bytes = msgpack.packb((kind, now, argument))
     return packed
 
@@ -100,7 +100,7 @@ def only_reads(commands: Sequence[Command]) -> bool:
 
 
 class Capture(NamedTuple):
-    """The state at one entry, ready to be encoded while the machine goes on."""
+    """A copy of the state at one entry. It can be encoded while the machine applies further entries."""
 
     head: tuple[int, int, str]
     """Version, time and cluster id."""
@@ -108,8 +108,8 @@ class Capture(NamedTuple):
     spaces: dict[str, Image]
 
     def encode(self, rest: Callable[[], None] = lambda: None) -> bytes:
-        """Calls `rest` after each piece, which takes a moment to make."""
-        data = io.BytesIO()  # grows without a copy of all that is there
+        """Calls `rest` after each piece, so that the caller can let other threads run."""
+        data = io.BytesIO()  # grows without copying its whole content
         for piece in self._pieces():
             data.write(piece)
             rest()
@@ -140,7 +140,7 @@ class StateMachine:
         """`known_version`: the latest version of the rules that this node knows."""
         self.known_version = known_version
         self.version = 1
-        """By which commands and rules apply; the same on all nodes."""
+        """The version of commands and rules in effect; the same on all nodes."""
         self.now = 0
         """Microseconds: the latest stamp of an entry."""
         self.cluster_id = ""
@@ -148,7 +148,7 @@ class StateMachine:
         self._sessions = Sessions()
 
     def apply(self, index: int, data: bytes, checked: Sequence[Sequence[Command]] = ()) -> list[Outcome]:
-        """One outcome; of BATCH one for each request, whose commands the leader has decoded already (`checked`).
+        """Returns one outcome; for BATCH, one per request. The leader passes its decoded commands as `checked`.
 
         Raises `CannotApply`.
         """
@@ -213,11 +213,11 @@ class StateMachine:
 
     def _close(self, session_id: int) -> list[tuple[str, Sequence[Event]]]:
         session = self._sessions.close(session_id)
-        told: list[tuple[str, Sequence[Event]]] = []
+        events: list[tuple[str, Sequence[Event]]] = []
         for space, owners in [] if session is None else sorted(session.holders):
             if (store := self._spaces.get(space)) is not None:
-                told.append((space, store.release_owned_by(owners, self.now)))
-        return told
+                events.append((space, store.release_owned_by(owners, self.now)))
+        return events
 
     def _collect(self) -> None:
         self._sessions.expire(self.now)
@@ -226,12 +226,12 @@ class StateMachine:
             if store.is_empty():
                 del self._spaces[space]
 
-    # --- what the leader asks -----------------------------------------------------------------------------------
+    # --- called by the leader -----------------------------------------------------------------------------------
 
     def checked(self, encoded: bytes) -> tuple[list[Command], int]:
-        """The commands of a request, and the version that they need. Above `version` they must not be proposed.
+        """Returns a request's commands and the version they need. If that exceeds `version`, they must not be proposed.
 
-        Raises ValueError for what is no batch of commands in any version.
+        Raises ValueError if `encoded` is not a valid batch in any version.
         """
         try:
             commands = decode_commands(encoded)
@@ -241,14 +241,14 @@ class StateMachine:
         return commands, needed_version(commands)
 
     def query(self, space: str, commands: Sequence[Command], now: int) -> list[Reply]:
-        """Replies to commands that only read, at a time not before the machine's."""
+        """Returns the replies to read-only commands. `now` must not be before the machine's time."""
         return (self._spaces.get(space) or Store(self.version)).query(commands, now)
 
     def expires_between(self, space: str, commands: Sequence[Command], now: int) -> bool:
         """Whether something that these commands read expires between the machine's time and `now`.
 
-        Then a TIME entry has to come first: what one client saw as expired must be so for the next leader, too, whose
-        clock may be behind.
+        If so, a TIME entry must be committed first: a value that one client saw as expired must stay expired under the
+        next leader, whose clock may be behind.
         """
         store = self._spaces.get(space)
         names = (command.name for command in commands if not isinstance(command, (Scan, ScanLeases)))

@@ -3,7 +3,7 @@
 frames.py, handshake.py     the protocol, without I/O
 channel.py                  one connection
 listener.py, dialer.py      its two ends
-peer_connections.py         those kept to the other nodes
+peer_connections.py         persistent connections to the other nodes
 peer_process.py             whether the process at the other end has ended
 resolver.py                 host names
 """

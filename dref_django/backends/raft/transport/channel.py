@@ -1,6 +1,6 @@
 """One authenticated connection that sends and receives whole frames, with bounded buffers.
 
-An asyncio protocol rather than streams: a frame that arrives is handed on in the same step of the loop that read it.
+It uses an asyncio protocol rather than streams, so that a frame is delivered in the loop iteration that read it.
 """
 
 from __future__ import annotations
@@ -14,59 +14,59 @@ from .frames import MAX_FRAME, FrameError, Opener, Sealer, TransportError, plain
 from .handshake import MAX_PLAIN, Exchange, HandshakeError, Reason, Session, refusal
 
 MAX_UNSENT: Final = 2 * MAX_FRAME
-"""Bytes that wait for a peer that does not read; beyond them `send` refuses."""
+"""Maximum bytes buffered for a peer that does not read; above this `send` refuses."""
 MAX_EARLY: Final = 8 * 1024 * 1024
-"""Bytes that may come before somebody listens."""
+"""Maximum bytes received before `deliver_to` is called."""
 PING: Final = 3.0
 """Seconds without anything to send after which an empty frame goes out."""
 SILENCE: Final = 5
-"""Periods of `PING` without a word of the peer after which the connection counts as dead."""
+"""Periods of `PING` without data from the peer after which the connection counts as dead."""
 
 
 class Channel(asyncio.Protocol):
     """Made by `Acceptor` and `dial`. Methods run on its loop."""
 
     def __init__(
-        self, exchange: Exchange, on_trouble: Callable[[TransportError], None], *, tells_why: bool = False
+        self, exchange: Exchange, on_trouble: Callable[[TransportError], None], *, sends_reason: bool = False
     ) -> None:
-        """`on_trouble` hears of frames that are not genuine. `tells_why`: a stranger is told why it is refused."""
+        """`on_trouble` is called for invalid frames. With `sends_reason`, a refused peer is sent the reason."""
         self.peer: dict[str, str | int | bool] = {}
-        """What the other side said of itself, proven by its knowledge of the secret."""
+        """The peer's hello, authenticated by the shared secret."""
         loop = asyncio.get_running_loop()
         self.opened: asyncio.Future[None] = loop.create_future()
         self._loop = loop
         self._ended: asyncio.Future[None] = loop.create_future()
         self._exchange: Exchange | None = exchange
         self._on_trouble = on_trouble
-        self._tells_why = tells_why
+        self._sends_reason = sends_reason
         self._transport: asyncio.Transport | None = None
         self._sealer: Sealer | None = None
         self._opener: Opener | None = None
         self._buffer = bytearray()
         self._deliver: Callable[[bytes], None] | None = None
-        self._heard = self._spoke = True
+        self._has_received = self._has_sent = True
         self._silent = 0
         self._timer: asyncio.TimerHandle | None = None
 
-    # --- for its user -------------------------------------------------------------------------------------------
+    # --- public interface ---------------------------------------------------------------------------------------
 
     def send(self, frame: bytes) -> int:
-        """Returns how many bytes go out; 0, and nothing is sent, when it is closed, its buffer is full, or the frame is
-        too large. Never waits."""
+        """Returns the number of bytes sent. Sends nothing and returns 0 if the connection is closed, its buffer is
+        full, or the frame is too large. Never blocks."""
         transport, sealer = self._transport, self._sealer
         if sealer is None or transport is None or transport.is_closing() or len(frame) > MAX_FRAME:
             return 0
         if transport.get_write_buffer_size() + len(frame) > MAX_UNSENT:
             return 0
-        self._spoke = True
+        self._has_sent = True
         sealed = sealer.seal(frame)
         transport.write(sealed)
         return len(sealed)
 
     def deliver_to(self, on_frame: Callable[[bytes], None]) -> None:
-        """From now on each frame goes to `on_frame`, in the step that read it; at once those that came before.
+        """Passes each frame to `on_frame` as soon as it is read. Frames that arrived earlier are passed at once.
 
-        A ValueError of its own ends the connection.
+        If `on_frame` raises ValueError, the connection is closed.
         """
         self._deliver = on_frame
         self.data_received(b"")
@@ -77,11 +77,11 @@ class Channel(asyncio.Protocol):
 
     @property
     def raw(self) -> socket.socket | None:
-        """To be looked at only."""
+        """The underlying socket, for inspection only."""
         return None if self._transport is None else self._transport.get_extra_info("socket")
 
     def close(self) -> None:
-        """What was sent before still goes out."""
+        """Closes the connection after the buffered frames are sent."""
         if self._transport is not None and not self._transport.is_closing():
             self._transport.close()
 
@@ -97,7 +97,7 @@ class Channel(asyncio.Protocol):
             self._write_plain(opening)
 
     def data_received(self, data: bytes) -> None:
-        self._heard = True
+        self._has_received = True
         try:
             if self._opener is None:
                 self._buffer += data
@@ -115,7 +115,7 @@ class Channel(asyncio.Protocol):
                     self._deliver(frame)
         except TransportError as error:
             self._give_up(error)
-        except ValueError as error:  # what the frame says is nonsense
+        except ValueError as error:  # the frame's content is invalid
             self._give_up(FrameError(str(error)))
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -123,10 +123,10 @@ class Channel(asyncio.Protocol):
             self._timer.cancel()
         if not self.opened.done():
             self.opened.set_exception(HandshakeError(Reason.CLOSED))
-            self.opened.exception()  # nobody may be waiting
+            self.opened.exception()  # marks the exception as retrieved, in case no task awaits it
         self._ended.set_result(None)
 
-    # --- within -------------------------------------------------------------------------------------------------
+    # --- internals ----------------------------------------------------------------------------------------------
 
     def _shake_hands(self) -> None:
         while self._exchange is not None and (body := take_plain(self._buffer, MAX_PLAIN)) is not None:
@@ -156,8 +156,8 @@ class Channel(asyncio.Protocol):
             self._on_trouble(error)
         elif not self.opened.done():
             self.opened.set_exception(error)
-            self.opened.exception()  # nobody may be waiting
-        if self._tells_why and isinstance(error, HandshakeError) and error.reason is not Reason.GARBAGE:
+            self.opened.exception()  # marks the exception as retrieved, in case no task awaits it
+        if self._sends_reason and isinstance(error, HandshakeError) and error.reason is not Reason.GARBAGE:
             self._write_plain(refusal(error.reason))
             transport.close()
         else:
@@ -168,12 +168,12 @@ class Channel(asyncio.Protocol):
             self._transport.write(plain(body))
 
     def _watch(self) -> None:
-        """However late this is called, it counts one period: a busy process does not find its peers silent."""
-        self._silent = 0 if self._heard else self._silent + 1
+        """Counts one period per call, however late, so that a busy process does not consider its peers dead."""
+        self._silent = 0 if self._has_received else self._silent + 1
         if self._silent >= SILENCE:
             self.abort()
             return
-        if not self._spoke:
+        if not self._has_sent:
             self.send(b"")
-        self._heard = self._spoke = False
+        self._has_received = self._has_sent = False
         self._timer = self._loop.call_later(PING, self._watch)

@@ -17,9 +17,9 @@ from .resolver import resolve, split_address
 logger = logging.getLogger("dref_django")
 
 DIAL_TIMEOUT: Final = 3.0
-"""Seconds for all of it: looking the name up, connecting, the handshake."""
+"""Seconds for name lookup, connecting and handshake together."""
 CONNECT_TIMEOUT: Final = 1.0
-"""Seconds for one of several addresses of a name."""
+"""Seconds to connect to one address of a host before the next address is tried."""
 
 
 async def dial(
@@ -30,10 +30,10 @@ async def dial(
     tls: ssl.SSLContext | None = None,
     timeout: float = DIAL_TIMEOUT,
 ) -> Channel:
-    """Connects to a Unix socket (a Path) or to "host:port", and proves and is proven to belong to the cluster.
+    """Connects to a Unix socket (a Path) or to "host:port", and authenticates both ends.
 
     The name is looked up now; its addresses are tried one after the other. `timeout` is in seconds. Raises OSError
-    when nobody is there (also `TimeoutError`), `TransportError` when somebody is, and is not one of us.
+    (including `TimeoutError`) if no peer answers, and `TransportError` if the peer fails the handshake.
     """
     try:
         async with asyncio.timeout(timeout):
@@ -55,11 +55,11 @@ async def dial(
 async def _connect(address: Path | str, secrets: Secrets, hello: Hello, tls: ssl.SSLContext | None) -> Channel:
     loop = asyncio.get_running_loop()
 
-    def complain(error: TransportError) -> None:
+    def log_failure(error: TransportError) -> None:
         logger.warning("dref: the connection to %s was ended: %s", address, error)
 
     def make() -> Channel:
-        return Channel(dialer(secrets, hello, random_bytes.token_bytes(NONCE_SIZE)), complain)
+        return Channel(dialer(secrets, hello, random_bytes.token_bytes(NONCE_SIZE)), log_failure)
 
     if isinstance(address, Path):
         _, channel = await loop.create_unix_connection(make, str(address))

@@ -1,11 +1,11 @@
-"""Cuts a connection's bytes into frames, each authenticated as the next one of its sender.
+"""Splits a connection's bytes into frames, and authenticates each frame's content and order.
 
     plain (handshake only):  length (4 bytes)  body
-    sealed:                  length (1 byte, of long frames 5)  code (16 bytes)  body
+    sealed:                  length (1 or 5 bytes)  code (16 bytes)  body
 
-The length of a sealed frame below 255 is that byte; else the byte is 255 and the length follows in 4 bytes. The code is
-keyed BLAKE2b over the frame's number and its body. The number counts up on both sides and does not travel: a frame that
-is repeated, left out, moved or sent back to its sender does not fit. Nothing here does I/O.
+In a sealed frame, a length below 255 takes one byte; otherwise that byte is 255 and the length follows in 4 bytes. The
+code is keyed BLAKE2b over the frame's sequence number and body. Both sides count the frames, so the number is not sent.
+Verification fails if a frame is replayed, dropped, reordered or reflected. Nothing here does I/O.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ CODE_SIZE: Final = 16
 _length = struct.Struct(">I")
 _number = struct.Struct(">Q")
 LONG: Final = 255
-"""In place of the length: it follows in 4 bytes."""
+"""A length byte with this value means that the length follows in 4 bytes."""
 
 
 class TransportError(DRefError):
@@ -33,7 +33,7 @@ class TransportError(DRefError):
 
 
 class FrameError(TransportError):
-    """What came is no frame, or not the next one of whom it claims to be from."""
+    """The received bytes are not a valid frame, or not the peer's authentic next frame."""
 
 
 def plain(body: bytes) -> bytes:
@@ -79,13 +79,13 @@ class Opener:
     """The receiving end of one direction."""
 
     def __init__(self, key: bytes, rest: bytearray) -> None:
-        """`rest`: what came right behind the handshake."""
+        """`rest`: the bytes already received after the handshake."""
         self._keyed = blake2b(key=key, digest_size=CODE_SIZE)
         self._received = 0
         self._buffer = rest
 
     def open(self, data: bytes) -> Iterator[bytes]:
-        """The bodies that `data` completes. Raises `FrameError` at the first that is not genuine; the end, then."""
+        """Yields the bodies that `data` completes. A forged frame raises `FrameError`; the connection must then end."""
         buffer = self._buffer
         buffer += data
         start, end = 0, len(buffer)

@@ -5,9 +5,9 @@
     dialer   -> acceptor   PROOF      a code for each secret it knows, and who it is
     acceptor -> dialer     WELCOME    a code under the secret that both know, and who it is; or REFUSED, and why
 
-The codes are HMAC-SHA256 over a label, both nonces and all that was said. Nonces are fresh, so nothing of an earlier
-connection fits; labels differ, so nothing fits that is sent back. A stranger who connects hears a nonce and no more.
-Both sides then have two session keys, one a direction. There is no secrecy in this, that is what TLS is for.
+The codes are HMAC-SHA256 over a label, both nonces and the transcript. Fresh nonces prevent replay, and different
+labels prevent reflection. An unauthenticated dialer learns only a nonce. After the handshake both sides have two
+session keys, one per direction. Nothing is encrypted; use TLS for that.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from .frames import TransportError
 VERSION: Final = 1
 MAX_SECRETS: Final = 8
 MAX_HELLO: Final = 512
-"""Bytes of what an end says of itself."""
+"""Maximum bytes of an encoded `Hello`."""
 MAX_PLAIN: Final = 1024
 """Bytes of a frame of the handshake."""
 NONCE_SIZE: Final = 32
@@ -39,22 +39,22 @@ _WELCOME: Final = b"\x00"
 _REFUSED: Final = b"\x01"
 
 Hello: TypeAlias = Mapping[str, str | int | bool]
-"""What an end says of itself: small, and authenticated."""
+"""A small, authenticated description that each end sends of itself."""
 
 
 class Reason(IntEnum):
-    """Why a connection was refused; the values travel."""
+    """Why a connection was refused. The values are part of the wire format."""
 
     GARBAGE = 0
     VERSION = 1
     CLUSTER = 2
     SECRET = 3
     TIMEOUT = 4
-    """It did not finish the handshake in time."""
+    """The peer did not finish the handshake in time."""
     CROWDED = 5
-    """Too many connections that had not finished it."""
+    """There are too many connections."""
     CLOSED = 6
-    """It left in the middle of it."""
+    """The peer closed the connection during the handshake."""
 
 
 _MEANING: Final = {
@@ -66,7 +66,7 @@ _MEANING: Final = {
 
 
 class HandshakeError(TransportError):
-    """The other side is not one of us."""
+    """The handshake failed, so the peer is not authenticated."""
 
     def __init__(self, reason: Reason, by: str = "") -> None:
         super().__init__(by + _MEANING.get(reason, reason.name.lower()))
@@ -78,24 +78,24 @@ class Session(NamedTuple):
     sending: bytes
     receiving: bytes
     last: bytes = b""
-    """What is still to be sent in plain, before the first sealed frame."""
+    """The last handshake message, to be sent as a plain frame before the first sealed frame."""
 
 
 Exchange: TypeAlias = Generator[bytes, bytes, Session]
-"""Yields what is to be sent (nothing: b""), is sent what came."""
+"""A generator that yields each message to send (b"" for none), and is sent each received message."""
 
 
 class Secrets:
-    """What the nodes of a cluster know. The first one counts for most; others are accepted during a rotation."""
+    """The cluster's shared secrets. The first is preferred; the others are accepted during a rotation."""
 
     def __init__(self, secrets: Sequence[str], cluster: str) -> None:
-        """No secrets at all: anybody who can reach the port is let in, for loopback only."""
+        """Without secrets, anyone who can reach the port is accepted; this is for loopback only."""
         if len(secrets) > MAX_SECRETS:
             raise ValueError(f"at most {MAX_SECRETS} secrets are accepted at a time")
         label = b"dref_django raft\0" + cluster.encode()
         self.keys = tuple(hmac.digest(secret.encode(), label, "sha256") for secret in secrets or ("",))
         self.tag = hashlib.sha256(label).digest()[:8]
-        """Tells clusters apart, so that a refusal can say which of the two is wrong."""
+        """Identifies the cluster, so that a refusal can distinguish a wrong cluster from a wrong secret."""
 
     def __repr__(self) -> str:
         return f"<Secrets: {len(self.keys)}>"
@@ -103,29 +103,29 @@ class Secrets:
 
 def dialer(secrets: Secrets, hello: Hello, nonce: bytes) -> Exchange:
     """The end that connects. Raises `HandshakeError`."""
-    said = _packed(hello)
+    own_hello = _packed(hello)
     opening = _hello.pack(MAGIC, VERSION, secrets.tag, nonce)
     challenge = yield opening
     if challenge[:1] == _REFUSED:
         raise _refused(challenge)
     if len(challenge) != _challenge.size or not challenge.startswith(MAGIC):
         raise HandshakeError(Reason.GARBAGE)
-    transcript = opening + challenge + said
+    transcript = opening + challenge + own_hello
     codes = [_code(key, b"dialer", transcript) for key in secrets.keys]
-    answer = yield bytes((len(codes),)) + b"".join(codes) + said
+    answer = yield bytes((len(codes),)) + b"".join(codes) + own_hello
     if answer[:1] != _WELCOME:
         raise _refused(answer)
-    code, heard = answer[1 : 1 + _MAC_SIZE], answer[1 + _MAC_SIZE :]
+    code, peer_hello = answer[1 : 1 + _MAC_SIZE], answer[1 + _MAC_SIZE :]
     for key in secrets.keys:
-        if hmac.compare_digest(code, _code(key, b"acceptor", transcript + heard)):
-            keys = _session_keys(key, transcript + heard)
-            return Session(_unpacked(heard), keys[0], keys[1])
+        if hmac.compare_digest(code, _code(key, b"acceptor", transcript + peer_hello)):
+            keys = _session_keys(key, transcript + peer_hello)
+            return Session(_unpacked(peer_hello), keys[0], keys[1])
     raise HandshakeError(Reason.SECRET)
 
 
 def acceptor(secrets: Secrets, hello: Hello, nonce: bytes) -> Exchange:
-    """The end that was connected to. What it raises has a reason that the dialer may be told (see `refusal`)."""
-    said = _packed(hello)
+    """The end that accepts. Raises `HandshakeError`, whose reason may be sent to the dialer (see `refusal`)."""
+    own_hello = _packed(hello)
     opening = yield b""
     if len(opening) < 5 or not opening.startswith(MAGIC):
         raise HandshakeError(Reason.GARBAGE)
@@ -141,21 +141,21 @@ def acceptor(secrets: Secrets, hello: Hello, nonce: bytes) -> Exchange:
     end = 1 + count * _MAC_SIZE
     if not 1 <= count <= MAX_SECRETS or len(proof) < end:
         raise HandshakeError(Reason.GARBAGE)
-    heard = proof[end:]
+    peer_hello = proof[end:]
     codes = [proof[place : place + _MAC_SIZE] for place in range(1, end, _MAC_SIZE)]
-    transcript = opening + challenge + heard
+    transcript = opening + challenge + peer_hello
     for key in secrets.keys:
         expected = _code(key, b"dialer", transcript)
         if any(hmac.compare_digest(code, expected) for code in codes):
-            keys = _session_keys(key, transcript + said)
-            peer = _unpacked(heard)
-            welcome = _WELCOME + _code(key, b"acceptor", transcript + said) + said
+            keys = _session_keys(key, transcript + own_hello)
+            peer = _unpacked(peer_hello)
+            welcome = _WELCOME + _code(key, b"acceptor", transcript + own_hello) + own_hello
             return Session(peer, keys[1], keys[0], welcome)
     raise HandshakeError(Reason.SECRET)
 
 
 def refusal(reason: Reason) -> bytes:
-    """What a dialer is told before it is hung up on. It is not authenticated: good for a message, no more."""
+    """The last message to a refused dialer. It is not authenticated, so use it only for error messages."""
     return _REFUSED + bytes((reason,))
 
 
@@ -172,7 +172,7 @@ def _code(key: bytes, label: bytes, transcript: bytes) -> bytes:
 
 
 def _session_keys(key: bytes, transcript: bytes) -> tuple[bytes, bytes]:
-    """From the dialer to the acceptor, and back."""
+    """Returns the key from the dialer to the acceptor, and the key for the other direction."""
     return _code(key, b"to the acceptor", transcript), _code(key, b"to the dialer", transcript)
 
 
@@ -183,9 +183,9 @@ def _packed(hello: Hello) -> bytes:
     return packed
 
 
-def _unpacked(heard: bytes) -> dict[str, str | int | bool]:
+def _unpacked(peer_hello: bytes) -> dict[str, str | int | bool]:
     try:
-        hello = msgpack.unpackb(heard[: MAX_HELLO + 1], max_array_len=0, max_ext_len=0)
+        hello = msgpack.unpackb(peer_hello[: MAX_HELLO + 1], max_array_len=0, max_ext_len=0)
     except (ValueError, TypeError, OverflowError, msgpack.UnpackException):
         raise HandshakeError(Reason.GARBAGE) from None
     if not isinstance(hello, dict) or not all(isinstance(key, str) for key in hello):

@@ -1,9 +1,8 @@
-"""Accepts authenticated connections, and bounds what strangers can do.
+"""Accepts authenticated connections, and limits the resources of unauthenticated peers.
 
-What strangers can do is bounded: they get one small frame, `HANDSHAKE_TIMEOUT` seconds, and a place among
-`MAX_PENDING`, out of which the next one pushes whoever waits longest. So somebody who opens connections and says
-nothing keeps no place for long, while a node, whose handshake takes a millisecond, comes through. TLS, where it is on,
-lies within the same bounds.
+An unauthenticated peer gets a buffer for one small frame, `HANDSHAKE_TIMEOUT` seconds, and one of `MAX_PENDING` slots.
+When all slots are taken, a new connection evicts the oldest. So idle connections cannot hold slots for long, and a real
+node, whose handshake takes a millisecond, gets through. The same limits cover the TLS handshake.
 """
 
 from __future__ import annotations
@@ -30,9 +29,9 @@ logger = logging.getLogger("dref_django")
 HANDSHAKE_TIMEOUT: Final = 5.0
 """Seconds."""
 MAX_PENDING: Final = 64
-"""Connections that are not authenticated yet."""
+"""Maximum connections that are not authenticated yet."""
 MAX_CHANNELS: Final = 2000
-"""Connections that are."""
+"""Maximum authenticated connections."""
 BACKLOG: Final = 256
 OWNER_ONLY: Final = 0o600
 OUT_OF_FILES_PAUSE: Final = 0.2
@@ -61,7 +60,7 @@ class Acceptor:
         self._tls = tls
         self._sockets: list[socket.socket] = []
         self._accepting: list[asyncio.Task[None]] = []
-        self._pending: dict[asyncio.Task[None], str] = {}  # the longest waiting first, and who it is
+        self._pending: dict[asyncio.Task[None], str] = {}  # the peer of each handshake, oldest first
         self._serving: set[asyncio.Task[None]] = set()
 
     async def listen(self, bind: str, port: int) -> int:
@@ -86,14 +85,14 @@ class Acceptor:
         return bound
 
     def listen_unix(self, path: Path) -> None:
-        """Listens on a Unix socket for the owner of this process; takes the path over. Raises `TransportError`."""
+        """Listens on a Unix socket for this user only; replaces an existing file. Raises `TransportError`."""
         listening = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
             path.unlink(missing_ok=True)
             with contextlib.suppress(OSError):
-                os.fchmod(listening.fileno(), OWNER_ONLY)  # Linux makes the file with it
+                os.fchmod(listening.fileno(), OWNER_ONLY)  # Linux creates the file with this mode
             listening.bind(str(path))
-            path.chmod(OWNER_ONLY)  # elsewhere; a umask would count for the files of all threads of the process
+            path.chmod(OWNER_ONLY)  # for other systems; a umask would affect all threads of the process
         except OSError as error:
             listening.close()
             raise TransportError(f"This node cannot listen on {path}: {error}. Check DATA_DIR.") from error
@@ -114,7 +113,7 @@ class Acceptor:
         for listening in self._sockets:
             listening.close()
 
-    # --- within -------------------------------------------------------------------------------------------------
+    # --- internals ----------------------------------------------------------------------------------------------
 
     async def _accept(self, listening: socket.socket) -> None:
         while True:
@@ -130,33 +129,33 @@ class Acceptor:
                 longest = next(iter(self._pending))
                 longest.cancel()
                 self.refusals.note("crowded", self._pending.pop(longest), "too many others came after it")
-            whom = join_address(*address[:2]) if isinstance(address, tuple) else "a process of this machine"
-            task = self._loop.create_task(self._receive(accepted, whom))
-            self._pending[task] = whom
+            peer = join_address(*address[:2]) if isinstance(address, tuple) else "a process of this machine"
+            task = self._loop.create_task(self._receive(accepted, peer))
+            self._pending[task] = peer
             task.add_done_callback(lambda done: self._pending.pop(done, None))
-            await asyncio.sleep(0)  # a crowd at the door does not keep the rest of the loop waiting
+            await asyncio.sleep(0)  # a flood of connections must not starve the loop
 
-    async def _receive(self, accepted: socket.socket, whom: str) -> None:
+    async def _receive(self, accepted: socket.socket, peer: str) -> None:
         try:
-            channel = await self._authenticated(accepted, whom)
+            channel = await self._authenticated(accepted, peer)
         except HandshakeError as error:
-            self.refusals.note(error.reason.name.lower(), whom, error)
+            self.refusals.note(error.reason.name.lower(), peer, error)
         except FrameError as error:
-            self.refusals.note("garbage", whom, error)
+            self.refusals.note("garbage", peer, error)
         except ssl.SSLError as error:
-            self.refusals.note("tls", whom, error)
+            self.refusals.note("tls", peer, error)
         except OSError as error:
-            self.refusals.note("closed", whom, error)
+            self.refusals.note("closed", peer, error)
         else:
             if channel is not None:
                 task = self._loop.create_task(self._serve(channel))
                 self._serving.add(task)
                 task.add_done_callback(self._serving.discard)
 
-    async def _authenticated(self, accepted: socket.socket, whom: str) -> Channel | None:
+    async def _authenticated(self, accepted: socket.socket, peer: str) -> Channel | None:
         def make() -> Channel:
             exchange = acceptor(self._secrets, self._hello(), random_bytes.token_bytes(NONCE_SIZE))
-            return Channel(exchange, lambda error: self.refusals.note("frame", whom, error), tells_why=True)
+            return Channel(exchange, lambda error: self.refusals.note("frame", peer, error), sends_reason=True)
 
         accepted.setblocking(False)
         channel = None
@@ -167,7 +166,7 @@ class Acceptor:
         except BaseException as error:
             if channel is None:
                 accepted.close()
-            elif not isinstance(error, HandshakeError):  # that one is told why
+            elif not isinstance(error, HandshakeError):  # for a HandshakeError the channel closes itself
                 channel.abort()
             if isinstance(error, TimeoutError):
                 raise HandshakeError(Reason.TIMEOUT) from None
@@ -185,14 +184,14 @@ class Acceptor:
 
 
 class Rejections:
-    """Counts what was refused, and logs some of it."""
+    """Counts refused connections, and logs each kind at most once per `LOG_PERIOD`."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self.counts: Counter[str] = Counter()
         self._clock = clock
-        self._logged: dict[str, tuple[float, int]] = {}  # kind -> when, and the count then
+        self._logged: dict[str, tuple[float, int]] = {}  # kind -> time and count at its last log line
 
-    def note(self, kind: str, whom: str, why: object) -> None:
+    def note(self, kind: str, peer: str, why: object) -> None:
         self.counts[kind] += 1
         now = self._clock()
         when, count = self._logged.get(kind, (now - LOG_PERIOD, 0))
@@ -201,4 +200,4 @@ class Rejections:
         others = self.counts[kind] - count - 1
         self._logged[kind] = now, self.counts[kind]
         more = f" (and {others} more since the last line)" if others else ""
-        logger.warning("dref: refused a connection from %s: %s%s", whom, why, more)
+        logger.warning("dref: refused a connection from %s: %s%s", peer, why, more)

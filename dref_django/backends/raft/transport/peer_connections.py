@@ -20,17 +20,17 @@ logger = logging.getLogger("dref_django")
 
 FIRST_PAUSE: Final = 0.02
 LONGEST_PAUSE: Final = 2.0
-"""Seconds between two attempts; in between they double, and each is drawn between a half and the whole of it."""
+"""Seconds between two attempts. The pause doubles from the first to the longest; jitter shortens it by up to half."""
 LASTING: Final = 5.0
-"""Seconds a connection must have lasted for the pauses to begin anew."""
+"""Seconds that a connection must last for the backoff to be reset."""
 
 
 Back: TypeAlias = Callable[[bytes], bool]
-"""Sends a frame over the connection by which another one came."""
+"""Sends a reply over the connection on which a frame arrived."""
 
 
 class PeerConnections:
-    """One outgoing connection a node, and those that nodes opened to this one. All on one loop.
+    """One outgoing connection per node, and the connections accepted from other nodes. Runs on one loop.
 
     Frames go over the outgoing connection and, while there is none, over an accepted one, so two nodes can talk when
     only one of them can reach the other.
@@ -49,15 +49,15 @@ class PeerConnections:
         self._on_frame = on_frame
         self._tls = tls
         self.sent_bytes = 0
-        """Of all frames, with their heads."""
+        """Bytes of all sent frames, including their headers."""
         self._connections: dict[str, _PeerConnection] = {}
         self._open: dict[str, list[Channel]] = {}
-        """Both kinds, the latest last."""
+        """The open connections per node, outgoing and accepted, the newest last."""
 
     def point(self, node: str, address: str) -> None:
         """Keeps a connection to `node`, at `address` ("host:port") from the next dial on.
 
-        A connection that works is left alone: one place may have several names.
+        A working connection is kept, because one node may have several addresses.
         """
         link = self._connections.get(node)
         if link is not None and (link.channel is not None or link.address == address):
@@ -68,7 +68,7 @@ class PeerConnections:
         self._connections[node] = _PeerConnection(self, node, address)
 
     def forget(self, node: str) -> None:
-        """Ends the connection to `node`, if there is one; those that it opened itself stay until it closes them."""
+        """Closes the outgoing connection to `node`, if any. Accepted connections stay until the node closes them."""
         if (link := self._connections.pop(node, None)) is not None:
             link.task.cancel()
 
@@ -90,7 +90,7 @@ class PeerConnections:
             channel.close()
 
     def send(self, node: str, frame: bytes) -> bool:
-        """False: there is no connection at the moment, or it cannot take more; the frame was not sent."""
+        """Returns False if the frame was not sent, because there is no connection or its buffer is full."""
         link = self._connections.get(node)
         if link is not None and link.channel is not None and self._send_over(link.channel, frame):
             return True
@@ -105,11 +105,11 @@ class PeerConnections:
         return node in self._open
 
     def hello(self, node: str) -> Hello:
-        """What a node said of itself; nothing while there is no connection."""
+        """The node's hello; empty while there is no connection."""
         return self._open[node][-1].peer if node in self._open else {}
 
     def is_gone(self, node: str) -> bool:
-        """Whether nobody listens at the node's address: it certainly does not run there at the moment."""
+        """Whether the node's address refuses connections, which proves that the node is not running there."""
         link = self._connections.get(node)
         return link is not None and link.is_refused and not self.is_up(node)
 
@@ -124,7 +124,7 @@ class PeerConnections:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def dial(self, node: str, address: str) -> Channel:
-        """Raises OSError, `TransportError`, also when somebody else is at that address."""
+        """Raises OSError or `TransportError`; the latter also if a different node answers at the address."""
         channel = await dial(address, self._secrets, self._hello(), tls=self._tls)
         if channel.peer.get("node") != node:
             channel.close()
@@ -150,7 +150,7 @@ class _PeerConnection:
                 await self._keep_one()
             except (OSError, TransportError) as error:
                 self.is_refused = isinstance(error, ConnectionRefusedError)
-                self._complain(str(error))
+                self._log_failure(str(error))
             if loop.time() - began >= LASTING:
                 backoff.reset()
             await asyncio.sleep(backoff.next())
@@ -167,8 +167,8 @@ class _PeerConnection:
         finally:
             self.channel = None
 
-    def _complain(self, trouble: str) -> None:
-        """Once for each kind of trouble, not for each attempt."""
+    def _log_failure(self, trouble: str) -> None:
+        """Logs a failure only if it differs from the previous one."""
         if trouble != self._trouble:
             self._trouble = trouble
             logger.warning("dref: no connection to the node %s at %s: %s", self._node, self.address, trouble)

@@ -1,8 +1,8 @@
-"""Tells whether the process at the other end of a Unix socket has certainly ended.
+"""Detects whether the process at the other end of a Unix socket has certainly ended.
 
-A connection that closes proves nothing, as a client changes its host. The kernel says who connected (SO_PEERCRED), and
-a pidfd, which means that process and never another one with its number, says when it is gone. Where there is neither,
-as beyond Linux, or the process is one of another PID namespace, nothing is known.
+A closed connection proves nothing, because the client may be switching hosts. SO_PEERCRED gives the peer's pid, and a
+pidfd signals when this process ends, even if the pid is reused. Where these are missing (outside Linux), or the process
+is in another PID namespace, its end is not detected.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ import sys
 from typing import Final, Self
 
 DYING: Final = 5.0
-"""Seconds between the end of a process's connections, which comes first when it dies, and its own."""
+"""Seconds to wait for a process to end after its connection has closed: a dying process closes its sockets first."""
 _CREDENTIALS: Final = struct.Struct("3i")  # pid, uid, gid
 
 
 class PeerProcess:
-    """To be closed."""
+    """Holds a pidfd, so it must be closed."""
 
     def __init__(self, pidfd: int | None) -> None:
         self._pidfd = pidfd
@@ -30,14 +30,14 @@ class PeerProcess:
         if sys.platform != "linux" or connected is None or connected.family != socket.AF_UNIX:
             return cls(None)
         try:
-            said = connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-            pid, _, _ = _CREDENTIALS.unpack(said)
+            credentials = connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+            pid, _, _ = _CREDENTIALS.unpack(credentials)
             return cls(os.pidfd_open(pid) if pid > 0 else None)
         except OSError:
             return cls(None)
 
     async def has_ended(self) -> bool:
-        """Once its connection has closed: whether the process ended with it."""
+        """Whether the process ends within `DYING` seconds. Call this after its connection has closed."""
         if self._pidfd is None:
             return False
         loop = asyncio.get_running_loop()

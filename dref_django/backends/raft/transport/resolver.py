@@ -1,7 +1,7 @@
 """Looks up host names, again at each use, as nodes move.
 
-On a thread of its own and not asyncio's executor, whose threads a process waits for when it ends, however long the
-name server takes.
+Each lookup runs on its own thread. Not asyncio's executor: an exiting process waits for the executor's threads, however
+long the name server takes.
 """
 
 from __future__ import annotations
@@ -55,14 +55,14 @@ async def resolve(host: str) -> list[str]:
 
 async def _look_up(host: str) -> list[str]:
     found: concurrent.futures.Future[list[str]] = concurrent.futures.Future()
-    found.set_running_or_notify_cancel()  # else who waits could cancel it while the thread sets its result
+    found.set_running_or_notify_cancel()  # else the waiter could cancel it while the thread sets its result
 
     def look_up() -> None:
         try:
             try:
                 infos = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
             finally:
-                _lookups.release()  # before whoever waits looks up the next one
+                _lookups.release()  # before the waiter wakes up and starts its next lookup
         except OSError as error:
             found.set_exception(error)
         except UnicodeError as error:

@@ -1,1 +1,1 @@
-"""Who may: locks, elections and whatever else stands on a lease."""
+"""Locks, elections and the other primitives that are built on leases."""

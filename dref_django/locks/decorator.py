@@ -24,12 +24,12 @@ FUNCTIONS: Final = (FunctionType, BuiltinFunctionType, MethodType)
 
 
 def is_name_function(function: Callable[..., Any]) -> bool:
-    """Whether `lock(function)` is given a name to compute, and not a function to guard: a lambda is never guarded."""
+    """Whether the argument of `lock(function)` computes the lock's name. A lambda does; other functions are guarded."""
     return getattr(function, "__name__", "") == "<lambda>"
 
 
 def decorated(lock: Lock[Any], function: Callable[P, Any]) -> Callable[P, Any]:
-    """The function, each of its calls under the lock."""
+    """Wraps the function so that each call holds the lock."""
     _refuse_unguardable(function)
     lock_for = _chooser(lock, function)
     if iscoroutinefunction(function):
@@ -64,9 +64,9 @@ def decorated(lock: Lock[Any], function: Callable[P, Any]) -> Callable[P, Any]:
 
 
 def _chooser(lock: Lock[Any], function: Callable[..., Any]) -> Callable[[Any, Mapping[str, Any]], Lock[Any]]:
-    """Gives the lock for the arguments of one call.
+    """Returns a function that maps the arguments of one call to its lock.
 
-    A lock object of its own for each call: when a time limit strikes anywhere in here, nothing refers to it any more.
+    Where possible each call gets its own lock object, so nothing keeps the handle after a time limit interrupts it.
     """
     compute = lock.name_function or _template(lock.names)
     if compute is None:
@@ -90,7 +90,7 @@ def _chooser(lock: Lock[Any], function: Callable[..., Any]) -> Callable[[Any, Ma
 
 
 def _template(names: tuple[str, ...]) -> Callable[..., str] | None:
-    """What fills in a name such as "order:{order_id}"; None for fixed names."""
+    """Returns the function that formats a name such as "order:{order_id}"; None for fixed names."""
     if not any("{" in name for name in names):
         return None
     if len(names) > 1:
@@ -99,7 +99,7 @@ def _template(names: tuple[str, ...]) -> Callable[..., str] | None:
 
 
 def _fields(template: str) -> list[str]:
-    """The arguments that "order:{order.pk}" names."""
+    """The argument names in a template: "order:{order.pk}" gives ["order"]."""
     fields = [field for _, field, _, _ in string.Formatter().parse(template) if field is not None]
     return [field.partition(".")[0].partition("[")[0] for field in fields]
 

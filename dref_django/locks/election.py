@@ -1,7 +1,7 @@
-"""Elections: one leader in the whole cluster, which every process can ask for.
+"""Elects one leader in the whole cluster, which every process can look up.
 
-Who holds the lease "election:<name>" leads. Beside it an entry says who was elected last. It decides nothing: its
-changes tell observers when to look again, and the winner reads in it whom it took over from.
+The holder of the lease "election:<name>" is the leader. A separate entry records the last winner. That entry is not
+authoritative: its changes prompt observers to read the lease again, and a new leader reads its predecessor from it.
 """
 
 from __future__ import annotations
@@ -39,12 +39,12 @@ logger = logging.getLogger("dref_django")
 
 KIND: Final = "election"
 GROUP: Final = "dref.election"
-"""The reserved group of the entries that say who was elected last."""
+"""The reserved group of the entries that record the last winner."""
 
 
 @dataclass(frozen=True, slots=True)
 class Leader:
-    """Who leads, as its lease says. `since` is the election by the server's clock; `token` rises with each of them."""
+    """The holder of an election's lease. `since`: when it won, by the server's clock. `token` rises with each term."""
 
     identity: str
     metadata: dict[str, Any]
@@ -59,7 +59,7 @@ class Leader:
 class Election:
     """Candidates for one name; at most one leads at a time.
 
-    - `ttl`: the lease in seconds, 1 or more: so long others wait at the most when the leader dies or freezes.
+    - `ttl`: the lease in seconds, 1 or more. Others wait at most this long when the leader dies or freezes.
     - `identity`: what others see of this candidate; default host:pid:random. `metadata`: a dict that JSON can hold.
     - `on_elected(term)`, `on_lost()`: called on the process's callback thread.
     - `using`: the back end.
@@ -86,8 +86,8 @@ class Election:
         self.using = using
         self._given_identity = identity
         self._random = secrets.token_hex(4)
-        self._term: Callable[[], LockHandle | None] = lambda: None  # a weak reference to the latest
-        self._campaigned: LockHandle | None = None  # referred to here, so that it is renewed until `resign()`
+        self._term: Callable[[], LockHandle | None] = lambda: None  # a weak reference to the latest term
+        self._campaigned: LockHandle | None = None  # a strong reference keeps the term renewed until `resign()`
         self._mutex = threading.Lock()
         self._campaign = Candidacy(self)
 
@@ -112,9 +112,9 @@ class Election:
         return Candidacy(self, timeout)
 
     def campaign(self, timeout: Timeout = SETTING) -> LockHandle:
-        """Waits to be elected as `lead` does, and leads until `resign()`. Leading already, it returns that term.
+        """Waits to be elected as `lead` does, and leads until `resign()`. Returns the current term if there is one.
 
-        Keep this object, or the term: what nothing refers to any more resigns.
+        Keep a reference to this object or to the term: the leader resigns when both are garbage collected.
         """
         self._campaigned = self._leading() or self._campaign.acquire(timeout)
         return self._campaigned
@@ -124,7 +124,7 @@ class Election:
         return self._campaigned
 
     def resign(self) -> bool:
-        """Ends the term of this object, if any, so that another is elected at once. Returns whether it led."""
+        """Ends this object's term, if any, so that another candidate is elected at once. Returns whether it led."""
         return drive(self._backend(), self._resign())
 
     async def aresign(self) -> bool:
@@ -132,13 +132,13 @@ class Election:
 
     @property
     def is_leader(self) -> bool:
-        """Whether it is proven that this object leads now. No I/O: false from the local deadline on, come what may."""
+        """Whether it is proven that this object leads now. No I/O; always false once the local deadline has passed."""
         return self._leading() is not None
 
     # --- seeing the leader --------------------------------------------------------------------------------------
 
     def leader(self) -> Leader | None:
-        """Who leads now, asked of the back end; None when nobody does."""
+        """Reads the current leader from the back end; None if there is no leader."""
         return drive(self._backend(), self._look())
 
     async def aleader(self) -> Leader | None:
@@ -147,8 +147,8 @@ class Election:
     def observe(self, timeout: float | None = None) -> LeaderObservation:
         """The leader now (or None), then each change: `for`, `async for`, also as a context manager.
 
-        A resignation and an election show at once, the end of a leader that died when its lease has run out. Who
-        follows quickly may hide who was before. Iteration ends after `timeout` seconds without a change (None: never).
+        Resignations and elections are reported at once; a leader's death is reported when its lease expires. A very
+        short term may be skipped. Iteration ends after `timeout` seconds without a change (None: never).
         """
         return LeaderObservation(self, timeout)
 
@@ -187,7 +187,7 @@ class Election:
             latest = self._term()
             if latest is None or latest.token < term.token:
                 self._term = weakref.ref(term)
-        before = yield from self._write_down(term, resigned=False)
+        before = yield from self._write_record(term, resigned=False)
         extra = {"dref_event": "elected", "dref_name": self.name, "dref_token": term.token}
         logger.info(
             "dref: election %r: %s %s (token %d)", self.name, self.identity, _how(before), term.token, extra=extra
@@ -199,10 +199,10 @@ class Election:
     def _resigned(self, term: LockHandle) -> Flow[None]:
         extra = {"dref_event": "resigned", "dref_name": self.name, "dref_token": term.token}
         logger.info("dref: election %r: %s resigned (token %d)", self.name, self.identity, term.token, extra=extra)
-        yield from self._write_down(term, resigned=True)
+        yield from self._write_record(term, resigned=True)
 
-    def _write_down(self, term: LockHandle, *, resigned: bool) -> Flow[dict[str, Any]]:
-        """Changes the entry that observers watch, unless a later leader was quicker. Returns what stood there."""
+    def _write_record(self, term: LockHandle, *, resigned: bool) -> Flow[dict[str, Any]]:
+        """Updates the entry that observers watch, unless a later leader already did. Returns the previous record."""
         record = {"identity": self.identity, "metadata": self.metadata, "token": term.token, "resigned": resigned}
         try:
             data = get_codec(term.backend.params.codec).encode(record)
@@ -254,7 +254,7 @@ class LeaderObservation(Watcher["Leader | None"]):
     def __init__(self, election: Election, timeout: float | None) -> None:
         super().__init__(election._backend, timeout, name=election._record)
         self._election = election
-        self._token: int | None = None  # of the leader that was told last; 0 for nobody
+        self._token: int | None = None  # the token of the last reported leader; 0 for no leader
 
     def _look(self) -> Flow[Look[Leader | None]]:
         self._buffer.pop()

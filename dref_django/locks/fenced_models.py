@@ -1,8 +1,8 @@
-"""Rows that refuse a holder whose lock went to another: `FencedModel`, its manager and its field.
+"""Defines `FencedModel`, whose rows refuse changes by a former lock holder.
 
-A change under a fence is one transaction: first all rows that it is about are *claimed*, which stamps them with the
-token unless theirs is newer and locks them; if one is newer, everything is rolled back; then the change itself touches
-rows with this very token only. Without a fence a model behaves as any other, and no save ever lowers a row's token.
+A fenced change is one transaction. First it *claims* all affected rows: it locks them and sets their token, unless a
+row has a newer token, in which case everything is rolled back. Then the change itself touches only rows with exactly
+this token. Without a fence the model behaves like any other, and no save ever lowers a row's token.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class FencedQuerySet(models.QuerySet[M, Row]):
     def bulk_update(self, objs: Iterable[M], fields: Iterable[str], batch_size: int | None = None) -> int:
         self._for_write = True
         with transaction.atomic(using=self.db):
-            return super().bulk_update(objs, fields, batch_size)  # by update()
+            return super().bulk_update(objs, fields, batch_size)  # fenced, because it calls update()
 
     def bulk_create(self, objs: Iterable[M], *args: Any, **kwargs: Any) -> list[M]:
         if current_token() is not None and (kwargs.get("update_conflicts") or len(args) > 2):
@@ -86,7 +86,7 @@ FencedManager = models.Manager.from_queryset(FencedQuerySet)
 class _Options(Options):  # type: ignore[type-arg]  # generic only in the stubs
     """Fences the base manager, too: related managers (`shop.orders.add(order)`) change rows through it.
 
-    A manager or metaclass of `FencedModel` would stand in every project's migrations, or in the way of other packages.
+    A manager on `FencedModel` would appear in every project's migrations; a metaclass would clash with other packages.
     """
 
     @cached_property
@@ -100,7 +100,7 @@ class _Options(Options):  # type: ignore[type-arg]  # generic only in the stubs
 class FencedModel(models.Model):
     """A model whose rows remember the highest fencing token that changed them. Abstract; see `fence`.
 
-    A manager of one's own is made of `FencedQuerySet` (`FencedManager` is it).
+    Build a custom manager from `FencedQuerySet`, or derive it from `FencedManager`.
     """
 
     fence_token = FenceTokenField(default=0, editable=False)
@@ -142,7 +142,7 @@ class FencedModel(models.Model):
             raise
 
     def _do_update(self, base_qs: Any, *args: Any, **kwargs: Any) -> Any:
-        """Only the row that was claimed: not one that a newer holder has made since, where there was none."""
+        """Updates only the claimed row, not a row that a newer holder has inserted since the claim."""
         token = current_token()
         if token is not None and base_qs.model._meta.concrete_model is _table_of(type(self)):
             base_qs = base_qs.filter(fence_token=token)
@@ -174,11 +174,11 @@ def _use_options(sender: type[models.Model], **_: object) -> None:
 
 
 def claim(rows: models.QuerySet[Any], token: int) -> None:
-    """Stamps the rows with the token and locks them until the transaction ends. `LockLost` when one has a newer one."""
+    """Sets the rows' token and locks them until the transaction ends. Raises `LockLost` if a row's token is newer."""
     rows = rows.order_by()
     table = _table_of(rows.model)
     mine = rows
-    if rows.model._meta.concrete_model is not table:  # the column is a parent's: its table must be asked itself
+    if rows.model._meta.concrete_model is not table:  # the column is in a parent's table: update that directly
         mine = table._base_manager.using(rows.db).filter(pk__in=rows.values("pk"))
     models.QuerySet.update(mine.filter(fence_token__lte=token), fence_token=token)
     if rows.filter(fence_token__gt=token).exists():

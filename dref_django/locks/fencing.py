@@ -1,8 +1,8 @@
 """`with fence(held)`: changes of rows in the block are made under the fencing token of a lock.
 
-A holder that was frozen does not know that its lease has run out; a check before the statement cannot close the gap to
-the statement itself. The database can: each row of a `FencedModel` remembers the highest token that changed it, and
-refuses older ones. (M. Kleppmann, "How to do distributed locking", 2016; the idea is Chubby's sequencer.)
+A holder that was frozen does not know that its lease has expired, and the lease can expire between a check and the
+statement. So the database checks: each row of a `FencedModel` stores the highest token that changed it, and refuses
+older tokens. (M. Kleppmann, "How to do distributed locking", 2016; the idea is Chubby's sequencer.)
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ _current: Final[ContextVar[Fencing | int | None]] = ContextVar("dref_fence", def
 def fence(held: Fencing | int) -> Iterator[None]:
     """Within the block every change of a `FencedModel` is made under the token of `held`.
 
-    Changing rows (save, delete, update, bulk_update, update_or_create ...) checks the lock, then stamps the rows with
-    the token. When one of them was changed under a newer token, none is changed, and `LockLost` is raised. Rows are
-    comparable only under one lock: let one lock name protect a row. Blocks may be nested, the inner one counts. The
-    fence follows the code into `await` and `sync_to_async`, but not into threads that the code starts itself.
+    Changing rows (save, delete, update, bulk_update, update_or_create ...) checks the lock, then stores the token in
+    the rows. If any row was changed under a newer token, no row is changed, and `LockLost` is raised. Tokens of
+    different locks are not comparable, so protect each row with one lock name. In nested blocks the innermost fence
+    applies. The fence extends into `await` and `sync_to_async`, but not into threads that the code starts itself.
 
-    `held` may be a bare token, handed to another process; then only the rows are asked. Raises `LockLost` at once when
-    `held` is lost.
+    `held` may be a plain token from another process; then only the rows' tokens are checked. Raises `LockLost` at once
+    when `held` is lost.
     """
     if not isinstance(held if isinstance(held, int) else getattr(held, "token", None), int):
         raise TypeError(f"fence() takes what one lock gave, or its token, not {held!r}")
@@ -48,7 +48,7 @@ def fence(held: Fencing | int) -> Iterator[None]:
 
 
 def current_token() -> int | None:
-    """The token in force here, its lock checked; None outside of `fence`. Raises `LockLost`."""
+    """Checks the lock of the current fence and returns its token; None outside of `fence`. Raises `LockLost`."""
     held = _current.get()
     if held is None or isinstance(held, int):
         return held

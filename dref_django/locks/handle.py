@@ -1,4 +1,4 @@
-"""The handle of a lease: says for how long it is proven to be held (see `lease.py`), and reports its loss."""
+"""The handle of a lease: tracks how long the lease is proven to be held (see `lease.py`), and reports its loss."""
 
 from __future__ import annotations
 
@@ -63,11 +63,11 @@ class LockHandle:
         self.thread = threading.get_ident()
         self._deadline = grant.sent + ttl * (1 - MARGIN)
         self._reason = ""
-        self._forgotten = False  # the server keeps nothing of it that could be released
+        self._forgotten = False  # True if the server has nothing left to release
         self._releases = 0
         self._listeners: list[Callable[[], None]] = []
         self._event: LostEvent | None = None
-        self._mutex = threading.RLock()  # a finalizer may release it in the midst of anything
+        self._mutex = threading.RLock()  # reentrant: a finalizer may release the handle at any point
         self._clock = backend.clock.monotonic
         self._renewer = renewer_of(backend)
         self._pid = current_pid()
@@ -120,11 +120,11 @@ class LockHandle:
         return f"it could not be renewed within its lease of {self.ttl:g} s"
 
     def deadline(self) -> float:
-        """The moment of the back end's clock up to which holding it is proven."""
+        """The time on the back end's clock until which the lease is proven to be held."""
         return self._deadline
 
     def extend(self, sent: float) -> bool:
-        """A renewal that was sent then succeeded. It cannot bring back a lease that was lost meanwhile: then False."""
+        """Records a successful renewal that was sent at `sent`. Returns False if the lease was lost meanwhile."""
         with self._mutex:
             if self._reason:
                 return False
@@ -138,7 +138,7 @@ class LockHandle:
     # --- loss -----------------------------------------------------------------------------------------------------
 
     def when_lost(self, callback: Callable[[], None]) -> None:
-        """Calls back once when the lease is lost; at once when it is already. From any thread; must not block."""
+        """Calls `callback` once on loss, or now if already lost. It may run on any thread and must not block."""
         with self._mutex:
             if not self._reason:
                 self._listeners.append(callback)
@@ -146,7 +146,7 @@ class LockHandle:
         callback()
 
     def mark_lost(self, reason: str, *, forgotten: bool = False, notify: bool = True) -> None:
-        """Notifies everybody who asked, once. `forgotten`: the server knows nothing of this holder any more."""
+        """Records the loss and notifies the listeners, once. `forgotten`: the server no longer knows this holder."""
         with self._mutex:
             self._forgotten = self._forgotten or forgotten
             if self.released:
@@ -176,11 +176,11 @@ class LockHandle:
     # --- release --------------------------------------------------------------------------------------------------
 
     def kept_for(self) -> float:
-        """Seconds for which `at_least` wants it taken."""
+        """Seconds for which `at_least` still keeps the lease taken."""
         return max(self.acquired + self.at_least - self._clock(), 0.0) if self.at_least else 0.0
 
     def start_release(self) -> Release | None:
-        """From now on it counts as released and is not renewed. Returns what to send to the server, if anything."""
+        """Marks the lease as released and stops its renewal. Returns the command to send to the server, if any."""
         if current_pid() != self._pid:
             return None
         self.remaining()  # a deadline that has passed still counts as a loss
@@ -212,7 +212,7 @@ class LockHandle:
 
 
 def hold(backend: Backend, name: str, grant: Grant, ttl: float) -> LockHandle:
-    """The grant as a handle that is renewed from now on."""
+    """Creates a handle for the grant and starts its renewal."""
     handle = LockHandle(backend, name, grant, ttl)
     handle._renewer.add(handle)
     return handle
@@ -220,7 +220,7 @@ def hold(backend: Backend, name: str, grant: Grant, ttl: float) -> LockHandle:
 
 @contextmanager
 def renewed(backend: Backend, name: str, grant: Grant, ttl: float) -> Iterator[None]:
-    """Renews the lease meanwhile; the caller releases it."""
+    """Renews the lease during the block; the caller releases it."""
     handle = hold(backend, name, grant, ttl)
     try:
         yield
@@ -231,7 +231,7 @@ def renewed(backend: Backend, name: str, grant: Grant, ttl: float) -> Iterator[N
 def notify_lost(function: Callable[[], Any]) -> Callable[[], None]:
     """A callback for `LockHandle.when_lost` that runs `function` on the process's callback thread.
 
-    Once, though several handles that share it may be lost together.
+    The function runs only once, even if several handles share the callback and are lost together.
     """
     called = threading.Lock()
 

@@ -1,4 +1,4 @@
-"""Who holds which lock, since when, and how many wait: for operators, admin pages and error messages."""
+"""Reports the holders and waiters of locks, for operators, admin pages and error messages."""
 
 from __future__ import annotations
 
@@ -61,13 +61,13 @@ async def alocks(prefix: str = "", *, kind: str = "lock", using: str = conf.DEFA
 def lock_page(
     prefix: str = "", after: str = "", *, kind: str = "lock", limit: int = PAGE, using: str = conf.DEFAULT_ALIAS
 ) -> tuple[list[LockInfo], str]:
-    """A page of `locks`, and where the next one begins; "" at the end."""
+    """Returns one page of `locks` and the cursor of the next page, which is "" at the end."""
     (reply,) = backends.get_backend(using).execute([ScanLeases(_start(kind, prefix), after, limit)])
     return [lock_info_of(row) for row in reply.page if isinstance(row, LeaseInfo)], reply.cursor
 
 
 def lock_info(name: str, *, kind: str = "lock", using: str = conf.DEFAULT_ALIAS) -> LockInfo | None:
-    """What is known of one lock; None when it is free and nobody waits."""
+    """The state of one lock; None when it is free and nobody waits."""
     return drive(backends.get_backend(using), inspect_lease(_lease(kind, name)))
 
 
@@ -78,9 +78,9 @@ async def alock_info(name: str, *, kind: str = "lock", using: str = conf.DEFAULT
 def break_lock(name: str, *, token: int = 0, kind: str = "lock", using: str = conf.DEFAULT_ALIAS) -> bool:
     """Takes a lock from its holder (with `token` only from the holder of that token); returns whether it was held.
 
-    The holder learns it as a loss, at once when its process listens, else at its next renewal. Until then it still
-    believes that it holds the lock while the next waiter may have it: work that must not overlap needs its fencing
-    token checked.
+    The holder notices the loss at once if its process listens for notifications, else at its next renewal. Until then
+    it still believes that it holds the lock while the next waiter may have it: work that must not overlap needs its
+    fencing token checked.
     """
     return drive(backends.get_backend(using), _break(_lease(kind, name), token))
 
@@ -94,7 +94,7 @@ def _start(kind: str, prefix: str) -> str:
 
 
 def _lease(kind: str, name: str) -> str:
-    for part in name.split(GROUP_SEPARATOR):  # a permit, a reader, a partition: named behind what it belongs to
+    for part in name.split(GROUP_SEPARATOR):  # permits, readers and partitions have their parent's name as a prefix
         check_name(part)
     return f"{kind}:{name}"
 
@@ -140,11 +140,11 @@ def lock_info_of(row: LeaseInfo) -> LockInfo:
 
 
 def this_holder() -> dict[str, Any]:
-    """What a lease says of its holder, when that is this thread."""
+    """The metadata that identifies this thread as the holder of a lease."""
     return {"host": _HOST, "pid": current_pid(), "thread": threading.current_thread().name}
 
 
 @functools.lru_cache(128)
 def this_holder_json(pid: int, thread: str) -> str:
-    """Made once for each thread, which takes locks more often than it is renamed."""
+    """`this_holder` as JSON. Cached, because a thread takes locks more often than it is renamed."""
     return json.dumps({"host": _HOST, "pid": pid, "thread": thread})

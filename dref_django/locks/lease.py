@@ -1,10 +1,10 @@
-"""Acquires leases: asks, waits for its turn, asks again.
+"""Acquires leases, waiting in their queues when they are taken.
 
-**The trust window.** A lease is renewed by *setting* its expiry to `ttl` from the server's now. The holder keeps a
-deadline of its own: the time at which the last successful renewal was *sent*, plus `ttl`, less a tenth. The server
-cannot have granted the lease to another before that, whatever the network does, as long as both clocks run at rates
-within 10 %. Past it the lease counts as lost. (The scheme of Gray and Cheriton, "Leases", 1989, section 2; the local
-deadline as in River's leader election.)
+**The trust window.** A renewal *sets* the lease's expiry to the server's current time plus `ttl`. The holder keeps its
+own deadline: the time at which the last successful renewal was *sent*, plus 90 % of `ttl`. The server cannot have
+granted the lease to another owner before that, whatever the network does, as long as the rates of both clocks differ by
+at most 10 %. After that deadline the lease counts as lost. (The scheme of Gray and Cheriton, "Leases", 1989, section 2;
+the local deadline as in River's leader election.)
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ from .inspection import lock_info_of
 from .renewal import SOONEST, renewer_of
 
 DEFAULT_TTL: Final = 20.0
-"""Well below the default of LOCK_TIMEOUT: who waits for the lock of a process that died gets it in time."""
+"""Seconds. Well below the default LOCK_TIMEOUT, so that a waiter gets the lock of a dead process in time."""
 MIN_TTL: Final = 1.0
 MARGIN: Final = 0.1
 """The part of a lease that is never trusted."""
 RECHECK: Final = 5.0
-"""Seconds after which a waiter asks again, at the latest, though nothing woke it."""
+"""The most seconds that a waiter sleeps without a wake-up before it tries again."""
 QUEUE_TIME: Final = 12_000_000
-"""Microseconds for which a waiter stays in the queue without asking again: two rechecks and some."""
+"""Microseconds for which a waiter stays in the queue without trying again: two rechecks plus a margin."""
 
 _numbers = itertools.count(1)
 
@@ -55,7 +55,7 @@ class Grant:
 
 
 def new_owner(backend: Backend) -> str:
-    """An owner that no other handle of any process ever has. The part before "/" is where its wake-ups go."""
+    """Returns an owner id that is unique across all processes. The part before "/" routes its wake-ups."""
     return f"{backend.node_id()}/{next(_numbers)}"
 
 
@@ -71,9 +71,9 @@ def acquire_lease(
 ) -> Flow[Grant]:
     """Acquires the lease, waiting up to `timeout` seconds (infinity: as long as it takes; 0: a single try).
 
-    Raises `LockTimeout`; with `name_holder` it says who holds the lease, for one more question to the server. Whatever
-    is raised, the lease is released, or the place in its queue: at once after a timeout, else by the renewal thread.
-    RuntimeError: the system gives no thread that would renew it; nothing was acquired.
+    Raises `LockTimeout`; with `name_holder` the message names the holder, which costs one more request. On any error
+    the lease, or the place in its queue, is released: at once after a timeout, else by the renewal thread. Raises
+    RuntimeError if the renewal thread cannot be started; nothing was acquired then.
     """
     renewer = renewer_of(backend)
     renewer.start()
@@ -101,9 +101,9 @@ def acquire_lease(
 
 
 def acquire_any(backend: Backend, commands: Sequence[Acquire], deadline: float) -> Flow[Grant | None]:
-    """Waits in the queues of all these leases until one of them is ours, and leaves the others.
+    """Waits in the queues of all these leases until one is granted, then leaves the other queues.
 
-    None when the time is over, with the places in the queues still ours.
+    Returns None at the deadline. The owner is then still in all queues.
     """
     hub, owner, again = get_hub(backend), commands[0].owner, True
     try:
@@ -151,7 +151,7 @@ def _holder(backend: Backend, lease: str) -> Flow[str]:
 
 
 def is_trusted(backend: Backend, sent: float, ttl: float) -> bool:
-    """Whether a grant is still worth something: its answer may have been on its way for long."""
+    """Whether a grant is still within its trust window: the reply may have been delayed."""
     return backend.clock.monotonic() < sent + ttl * (1 - MARGIN)
 
 

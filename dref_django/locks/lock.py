@@ -1,7 +1,7 @@
-"""Named locks for the whole cluster: who may enter a block.
+"""Provides named locks for the whole cluster.
 
-`lease.py` acquires the lease that a lock stands on, `renewal.py` renews it, `scope.py` is one block, `decorator.py`
-guards functions. How a lock can be lost, and what its holder learns of that: see docs/locks.md.
+`lease.py` acquires a lock's lease, `renewal.py` renews it, `scope.py` tracks `with` blocks, and `decorator.py` guards
+functions. docs/locks.md explains how a lock can be lost, and how its holder notices that.
 """
 
 from __future__ import annotations
@@ -49,12 +49,12 @@ if TYPE_CHECKING:
     OtherwiseT = TypeVarWithDefault("OtherwiseT", bound=Otherwise, default=Literal["raise"])
 else:
     OtherwiseT = TypeVar("OtherwiseT")
-"""Known to type checkers, since a function that may be skipped may return None."""
+"""Lets type checkers see that a function decorated with `otherwise="skip"` may return None."""
 Name = str | Callable[..., str]
 
 
 class LockOptions(TypedDict, Generic[OtherwiseT], total=False):
-    """Of `Lock`, and of all that are made of it."""
+    """The keyword options of `Lock` and of the classes built on it."""
 
     ttl: Duration
     timeout: Timeout
@@ -71,19 +71,19 @@ class Lock(Generic[OtherwiseT]):
     - names: one, or several that are taken together in a fixed order. A decorator may name arguments of its function,
       `@lock("order:{order_id}")`, or compute the name, `@lock(lambda order_id: f"order:{order_id}")`; without a name it
       takes module.function.
-    - `ttl`: the lease in seconds, 1 or more. It is renewed as long as the block runs; it says how long others wait at
-      the most when this process dies. All durations may be timedeltas.
+    - `ttl`: the lease in seconds, 1 or more. It is renewed as long as the block runs. Others wait at most this long
+      when this process dies. All durations may be timedeltas.
     - `timeout`: seconds to wait for the lock; 0 tries once; None waits for ever; default the setting LOCK_TIMEOUT.
-      `LockTimeout` (a `TimeoutError`) when it is over.
+      Raises `LockTimeout` (a `TimeoutError`) after that time.
     - `on_lost`: called without arguments on the process's callback thread.
-    - `at_least`: seconds for which the lock stays taken from its acquisition, also when the block ends before. A crash
-      frees it after `ttl` all the same.
+    - `at_least`: seconds for which the lock stays taken from its acquisition, even if the block ends earlier. A crash
+      still frees it after `ttl`.
     - `reentrant`: a thread or task that holds the lock may enter this object again.
     - `otherwise`: what a decorated function does when the lock is not free in time: "raise", or "skip" (returns None).
 
     One object may be entered by many threads and tasks at once; each gets a handle of its own. Inside
     `transaction.atomic()` sync code keeps the lock until the outermost open transaction has ended; taking the same name
-    again meanwhile adopts the held one, once its `at_least` is over. `async with` releases at the end of the block.
+    again meanwhile reuses the held lock, once its `at_least` is over. `async with` releases at the end of the block.
     """
 
     kind = "lock"
@@ -128,7 +128,7 @@ class Lock(Generic[OtherwiseT]):
         return decorated(self, function)
 
     def renamed(self, name: str) -> Lock[OtherwiseT]:
-        """This lock under another name, entered by nobody yet."""
+        """Returns a copy of this lock with another name and no open blocks."""
         other = object.__new__(type(self))
         vars(other).update(vars(self), names=(check_name(name),), name_function=None, _blocks=Blocks())
         return other
@@ -139,10 +139,10 @@ class Lock(Generic[OtherwiseT]):
     # --- handles ------------------------------------------------------------------------------------------------
 
     def acquire(self, timeout: Timeout = SETTING) -> LockHandle:
-        """Takes the lock and returns its handle, which is renewed until `release(held)`. For one name.
+        """Takes the lock and returns its handle, which is renewed until `release(held)`. The lock must have one name.
 
-        Keep the handle: a lock whose handle is dropped is released. Handles know nothing of transactions: `release`
-        frees the lock at once. They may change threads.
+        Keep the handle: a lock whose handle is dropped is released. Handles ignore transactions: `release` frees the
+        lock at once. A handle may be passed to another thread.
         """
         self._only_name()
         (held,) = drive(self._backend(), self._acquire(self._limit(timeout)))
@@ -182,17 +182,17 @@ class Lock(Generic[OtherwiseT]):
         except BaseException:
             for handle in taken:
                 handle.release_soon()
-            if grant is not None:  # which may not have got its handle
+            if grant is not None:  # the last grant may have no handle yet
                 release_all_soon(backend, [grant.lease], grant.owner)
             raise
         return tuple(taken)
 
     def _grant(self, backend: Backend, name: str, timeout: float) -> Flow[Grant]:
-        """The lease that makes the caller a holder. What other kinds of locks do in their own way."""
+        """Acquires the lease that makes the caller a holder. Other kinds of locks override this."""
         return self._acquire_lease(backend, self.lease(name), timeout)
 
     def _acquired(self, handle: LockHandle) -> Flow[None]:
-        """What other kinds of locks do before the block begins. If it raises, the lock is released."""
+        """A hook for subclasses that runs before the block begins. If it raises, the lock is released."""
         yield from ()
 
     def _acquire_lease(self, backend: Backend, lease: str, timeout: float, owner: str = "") -> Flow[Grant]:
@@ -202,7 +202,7 @@ class Lock(Generic[OtherwiseT]):
         )
 
     def _release(self, handles: Sequence[LockHandle], *, strict: bool) -> Flow[None]:
-        """Releases all in one step. Unless `strict`, a server out of reach is only logged."""
+        """Releases all handles in one batch. Unless `strict`, a back-end error is only logged."""
         releases: dict[LockHandle, Release] = {}
         try:
             for handle in handles:
@@ -247,7 +247,7 @@ class Lock(Generic[OtherwiseT]):
                 drive(scope.owned[0].backend, self._release(scope.owned, strict=False))
         except LockLost as lost:
             loss = lost
-        except BaseException:  # a time limit struck
+        except BaseException:  # for example, a task's time limit
             self._release_soon(scope.owned)
             raise
         _report(scope.loss() or loss, error)
@@ -262,7 +262,7 @@ class Lock(Generic[OtherwiseT]):
 
     async def __aexit__(self, kind: Any, error: BaseException | None, traceback: Any) -> None:
         scope = self._blocks.leave(self)
-        if not scope.owned:  # it was entered again: the outer block goes on
+        if not scope.owned:  # a reentrant block: the outer block keeps the lock
             return
         ours = await scope.was_cancelled(kind, error, traceback)
         loss = scope.loss()
@@ -280,14 +280,14 @@ class Lock(Generic[OtherwiseT]):
         return handle
 
     def _reentered(self) -> Scope | None:
-        """What the surrounding block of this thread or task holds, when the lock may be entered again."""
+        """For a reentrant lock, a scope that shares the handles of this thread's or task's enclosing block."""
         outer = self._blocks.innermost() if self.reentrant else None
         return None if outer is None or outer.loss() is not None else Scope(outer.handles, ())
 
     # --- transactions -------------------------------------------------------------------------------------------
 
     def _adopt(self) -> Scope:
-        """Adopts what this thread keeps until its transaction ends, once `at_least` is over, and takes the rest."""
+        """Reuses the locks that this thread's transaction keeps, once `at_least` is over, and acquires the others."""
         deadline = clock() + self._limit()
         while True:
             kept = {name: held for name in self._names() if (held := self._kept_by_transaction(name)) is not None}
@@ -308,7 +308,7 @@ class Lock(Generic[OtherwiseT]):
             return Scope((*adopted.values(), *owned), owned)
 
     def _kept_by_transaction(self, name: str) -> LockHandle | None:
-        """What covers this name, and is kept by this thread until its transaction ends."""
+        """The handle for this name that this thread keeps until its transaction ends, if any."""
         return self._kept(self.lease(name))
 
     def _kept(self, lease: str) -> LockHandle | None:
@@ -340,7 +340,7 @@ class Lock(Generic[OtherwiseT]):
             kept[key] = (*kept.get(key, ()), held)
         return True
 
-    # --- small things -------------------------------------------------------------------------------------------
+    # --- names and options --------------------------------------------------------------------------------------
 
     def _meta(self) -> str:
         """What inspection shows of the holder."""
@@ -385,7 +385,7 @@ def lock(*names: Any, **options: Any) -> Any:
 class _Local(threading.local):
     def __init__(self) -> None:
         self.kept: dict[tuple[str, str], tuple[LockHandle, ...]] = {}
-        """What this thread holds until its transaction ends, by alias and lease; of a semaphore, several permits."""
+        """Handles that this thread keeps until its transaction ends, by alias and lease; several for a semaphore."""
 
 
 _local: Final = _Local()

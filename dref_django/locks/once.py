@@ -47,13 +47,13 @@ GROUP: Final = "dref.once"
 """The reserved group of the markers."""
 KEEP: Final = timedelta(days=7)
 LEAST_KEEP: Final = 10.0
-"""Seconds: well above what clocks of hosts that are kept in step differ by."""
+"""Seconds: well above the clock skew between synchronized hosts."""
 
 
 class Turn:
     """What `with once(...) as turn` gives: true when the body is to be run, false when it was run already.
 
-    `held` is the lock while it is true; `token`, `check()` and `lost` are its own.
+    While the turn is true, `held` is the lock's handle; `token`, `check()` and `lost` delegate to that handle.
     """
 
     def __init__(self, guard: _Guard) -> None:
@@ -65,7 +65,7 @@ class Turn:
 
     @property
     def token(self) -> int:
-        return self._mine().token
+        return self._handle().token
 
     @property
     def lost(self) -> bool:
@@ -73,9 +73,9 @@ class Turn:
 
     def check(self) -> None:
         """Raises `LockLost` unless it is proven that no other host runs the body now."""
-        self._mine().check()
+        self._handle().check()
 
-    def _mine(self) -> LockHandle:
+    def _handle(self) -> LockHandle:
         if self.held is None:
             raise ValueError(f"{self._guard.names[0]!r} was skipped: there is no lock. Ask `if turn:` first.")
         return self.held
@@ -83,7 +83,7 @@ class Turn:
     def __enter__(self) -> Self:
         with self._skipping():
             self.held = self._guard.__enter__()
-        if self and self._guard.was_done_under(self._mine()):
+        if self and self._guard.was_done_under(self._handle()):
             self._guard.__exit__(None, None, None)
             self.held = None
         return self
@@ -95,7 +95,7 @@ class Turn:
         if error is None:
             success = _successes[self.held] = _Success(transactions)
         self._guard.__exit__(kind, error, traceback)
-        if transactions:  # when they have ended the lock is released; just before, this is told that they committed
+        if transactions:  # the commit must be recorded before the end of the transactions releases the lock
             transaction_hooks.first_at_commit(transactions, success.committed)
 
     async def __aenter__(self) -> Self:
@@ -111,7 +111,7 @@ class Turn:
 
     @contextmanager
     def _skipping(self) -> Iterator[None]:
-        """The body is skipped when it was done, or another host is still at it."""
+        """Skips the body if it has already succeeded, or if another host is still running it."""
         try:
             yield
         except _DoneAlready:
@@ -125,13 +125,13 @@ class Turn:
 class Once:
     """`once(name, key=...)`: a decorator, `run` and `arun`, and a context manager (`with`, `async with`).
 
-    - `key`: names the occasion; a str, number, date ..., or a callable without arguments that is asked at each call
-      (`key=date.today`, without parentheses, in a decorator). None: one occasion for the name, again after `keep`.
-    - `keep`: how long it is remembered that it was done, a timedelta or seconds, 10 s at least; default 7 days.
-    - `timeout`: seconds to wait for another host that is at it, and to run the body if that one fails; default the
-      setting LOCK_TIMEOUT; None waits for ever. When it is over, `otherwise="skip"` (the default) leaves the body to
-      the other host, "raise" raises `LockTimeout`.
-    - `ttl`: the lease in seconds: when the host dies at it, others may begin after that.
+    - `key`: identifies the run; a str, number, date ..., or a callable without arguments that is evaluated per call
+      (`key=date.today`, without parentheses, in a decorator). None: the body runs once, and again after `keep`.
+    - `keep`: how long a success is remembered, a timedelta or seconds, 10 s at least; default 7 days.
+    - `timeout`: seconds to wait while another host runs the body; if that host fails, this host runs it. Default: the
+      setting LOCK_TIMEOUT; None waits for ever. After the timeout, `otherwise="skip"` (the default) leaves the body to
+      the other host, and "raise" raises `LockTimeout`.
+    - `ttl`: the lease in seconds. If the host dies while it runs the body, others may start after this time.
 
     Inside `transaction.atomic()` sync code counts as having succeeded when the transaction commits. When the lease was
     lost meanwhile, no marker is written and leaving the block raises `LockLost`: another host may run it again.
@@ -154,7 +154,7 @@ class Once:
         self._options: dict[str, Any] = {"ttl": ttl, "timeout": timeout, "otherwise": otherwise, "using": using}
         self._blocks: Blocks[Turn] = Blocks()
         if not callable(key):
-            self._guard()  # a wrong option is told at once
+            self._guard()  # validates the options now
 
     def __repr__(self) -> str:
         return f"once({self.name!r}, key={self.key!r})"
@@ -189,14 +189,14 @@ class Once:
         return run
 
     def done(self) -> bool:
-        """Whether it was done for the key of now."""
+        """Whether the body has already succeeded for the current key."""
         return drive(self._backend(), self._guard().is_done())
 
     async def adone(self) -> bool:
         return await adrive(self._backend(), self._guard().is_done())
 
     def forget(self) -> bool:
-        """Removes the marker for the key of now, so that it may run again; returns whether there was one."""
+        """Removes the current key's marker, so that the body may run again. Returns whether there was a marker."""
         return drive(self._backend(), self._guard().forget())
 
     async def aforget(self) -> bool:
@@ -231,7 +231,7 @@ class _DoneAlready(Exception):
 
 
 class _Success:
-    """It counts once all transactions that were open have committed; a savepoint may still undo it."""
+    """A successful run. It counts once all open transactions have committed; a savepoint rollback may still undo it."""
 
     def __init__(self, transactions: list[BaseDatabaseWrapper]) -> None:
         self._transactions = transactions
@@ -256,7 +256,7 @@ class _Guard(Lock[Any]):
         super().__init__(name, **options)
         self._part = f"{naming.GROUP_SEPARATOR}{key}" if key else ""
         self._marker = naming.grouped(name, GROUP) + self._part
-        self._memory = keep
+        self._keep = keep
 
     def lease(self, name: str) -> str:
         return f"{self.kind}:{name}{self._part}"
@@ -270,7 +270,7 @@ class _Guard(Lock[Any]):
         return reply.existed
 
     def was_done_under(self, held: LockHandle) -> bool:
-        """Whether it was done before in the transaction that keeps the lock."""
+        """Whether the body has already succeeded in the transaction that keeps the lock."""
         return held in _successes and _successes[held].counts()
 
     def _grant(self, backend: Backend, name: str, timeout: float) -> Flow[Grant]:
@@ -279,7 +279,7 @@ class _Guard(Lock[Any]):
         return (yield from super()._grant(backend, name, timeout))
 
     def _acquired(self, handle: LockHandle) -> Flow[None]:
-        if (yield from self.is_done()):  # by the one that we waited for
+        if (yield from self.is_done()):  # the previous holder may have run it while we waited
             raise _DoneAlready
 
     def _release(self, handles: Sequence[LockHandle], *, strict: bool) -> Flow[None]:
@@ -295,7 +295,7 @@ class _Guard(Lock[Any]):
 
     def _mark(self, held: LockHandle) -> Write:
         data = get_codec(held.backend.params.codec).encode({**this_holder(), "token": held.token})
-        return Write(self._marker, data, ABSENT, int(self._memory * 1e6), new_idempotency_key())
+        return Write(self._marker, data, ABSENT, int(self._keep * 1e6), new_idempotency_key())
 
 
 def _text(key: object) -> str:

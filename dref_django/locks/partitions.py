@@ -1,9 +1,9 @@
 """Partitions: N pieces of work spread over M processes, one active worker each, rebalanced as processes come and go.
 
-Each process holds one lease as a member and one for each partition that it owns. A thread of its own looks at all of
-them whenever a member announces a change, and when a lease of another member may have run out. All members see the same
-leases and compute the same shares: in the order of their joining, the first `count % M` members own one more than the
-others. Who owns more releases some, after `on_lost` has returned; who owns less takes what is free.
+Each process holds one membership lease, and one lease per partition that it owns. A background thread reads all leases
+when a member announces a change, and when another member's lease may have expired. All members see the same leases and
+compute the same shares: the first `count % M` members to join own one more than the others. A member above its share
+releases partitions, after `on_lost` has returned. A member below its share takes free partitions.
 """
 
 from __future__ import annotations
@@ -41,17 +41,17 @@ GROUP: Final = "dref.partitions"
 """The reserved group of the counters that members increment to announce a change."""
 MAX_COUNT: Final = 1000
 SLACK: Final = 0.01
-"""Seconds after which a lease that should have run out has."""
+"""Extra seconds to wait after a lease's expected expiry, so that it has certainly expired."""
 
 
 class Partitions:
     """This process's part of `count` partitions, numbered from 0; `with`, `async with`, or `start()` and `stop()`.
 
     - `count`: 1 to 1000; every process must give the same number.
-    - `ttl`: the leases in seconds, 1 or more: so long the partitions of a dead or frozen process stay without worker.
+    - `ttl`: the leases in seconds, 1 or more. The partitions of a dead or frozen process have no worker for this long.
     - `on_gained(partition, term)`: the partition is this process's from now on; `term` is a `LockHandle` with the
       partition's fencing token. `on_lost(partition)`: stop its worker. A partition that goes to another process is
-      released when this callback has returned. Of one that was lost already `term.lost` is set before.
+      released when this callback has returned. If the lease was already lost, `term.lost` is set before the call.
     - `using`: the back end.
 
     For each partition the two callbacks alternate. They run on the thread of this object, one after the other. While
@@ -89,7 +89,7 @@ class Partitions:
 
     @property
     def owned(self) -> frozenset[int]:
-        """The partitions that are proven to be this process's now. No I/O. None in a process that was forked since."""
+        """The partitions that this process is proven to own now. No I/O. Empty in a child forked after `start()`."""
         return frozenset(partition for partition, term in self._terms.items() if term.remaining() > 0)
 
     def term(self, partition: int) -> LockHandle:
@@ -104,14 +104,14 @@ class Partitions:
     def start(self) -> None:
         """Joins the members, in the background: `on_gained` is called for each partition as it comes.
 
-        Only for the process that calls it. A server that loads the application before it forks (`gunicorn --preload`,
+        It affects only the calling process. A server that loads the application before it forks (`gunicorn --preload`,
         uWSGI without `lazy-apps`) has to call it in each worker, in `post_fork` or `postfork`.
         """
         if self._thread is not None and self._pid == current_pid() and not self._stopped.is_set():
             if self._stopping:
                 raise RuntimeError(f"{self!r} is still being stopped; on_lost has not returned for each partition")
             raise RuntimeError(f"{self!r} has been started already")
-        # Here, not in the thread: one that imports while the process forks leaves its lock behind.
+        # Not in the thread: if the process forks while a thread imports, the child inherits a held import lock.
         self._backend = backends.get_backend(self.using)
         self._pid = current_pid()
         self._terms = {}
@@ -125,15 +125,15 @@ class Partitions:
         self._thread = threading.Thread(target=self._run, name=f"dref-partitions-{self.name}", daemon=True)
         try:
             self._thread.start()
-        except RuntimeError:  # the system gives no thread
+        except RuntimeError:  # no thread can be started
             self._stopped.set()
             raise
 
     def stop(self) -> None:
         """Calls `on_lost` for each partition and releases it. Returns when that is done, or after `ttl` seconds.
 
-        In the latter case it goes on in the background. Until it is done `start()` raises RuntimeError, and another
-        `stop()` waits again.
+        After that timeout, stopping continues in the background. Until it is done, `start()` raises RuntimeError, and
+        another `stop()` waits again.
         """
         refuse_running_loop()
         if self._request_stop():
@@ -204,7 +204,7 @@ class Partitions:
         wanted = share - len(self._terms)
         failed = False
         if wanted > 0 and not self._stopping:
-            # What was lost since this round began is free, too. Its worker still runs: the next round stops it first.
+            # Skips partitions lost during this round: they are free, but their workers run until the next round.
             free = [number for number in range(self.count) if number not in taken and number not in self._terms]
             owned = len(self._terms)
             failed = yield from self._take(chance.sample(free, min(wanted, len(free))))
@@ -226,13 +226,13 @@ class Partitions:
         taken = {int(row.name.rpartition(":")[2]) for row in rows if row.name.startswith(f"{self._prefix}p:")}
         ours = {own, *(term.lease for term in self._terms.values())}
         left = min((row.left / 1e6 for row in rows if row.name not in ours), default=self.ttl)
-        if own not in members:  # it has run out meanwhile; the next round joins again
+        if own not in members:  # our membership has expired; the next round joins again
             return len(self._terms), taken, left
         each, more = divmod(self.count, len(members))
         return each + (members.index(own) < more), taken, left
 
     def _take(self, numbers: list[int]) -> Flow[bool]:
-        """Takes those that are free, and starts their workers. Returns whether one of them could not start."""
+        """Takes the free partitions among `numbers` and starts their workers. Returns whether any start failed."""
         if not numbers:
             return False
         names = {f"{self._prefix}p:{number}": f"{self.name}[{number}]" for number in numbers}
@@ -248,7 +248,7 @@ class Partitions:
         return failed
 
     def _acquire(self, names: dict[str, str], owner: str) -> Flow[list[LockHandle]]:
-        """Those of the leases (with the names of their handles) that are free now."""
+        """Acquires the leases that are free now. `names` maps each lease to the name of its handle."""
         backend, meta = self._backend, json.dumps(this_holder())
         sent = backend.clock.monotonic()
         try:
@@ -282,7 +282,7 @@ class Partitions:
             logger.warning("dref: %r could not be released and will run out: %s", term, error)
 
     def _stop_worker(self, number: int) -> LockHandle:
-        """The worker is stopped before anybody else may have the partition."""
+        """Calls `on_lost` and returns the term, so that the worker stops before the partition is released."""
         terms = dict(self._terms)
         term = terms.pop(number)
         self._terms = terms
@@ -305,7 +305,7 @@ class Partitions:
         yield from self._announce()
 
     def _call(self, callback: Callable[..., Any] | None, *args: Any) -> bool:
-        """Returns whether it succeeded."""
+        """Returns False if the callback raised."""
         if callback is not None:
             try:
                 run_job(partial(callback, *args))

@@ -32,12 +32,12 @@ logger = logging.getLogger("dref_django")
 
 DEFAULT_TTL: Final = 10.0
 SLACK: Final = 0.01
-"""Seconds after which a lease that should have run out has."""
+"""Extra seconds to wait after a lease's expected expiry, so that it has certainly expired."""
 
 
 @dataclass(frozen=True, slots=True)
 class PresenceChange:
-    """Who is present now, and how that differs from the change before (in the first: all have joined)."""
+    """The current members, and the difference from the previous change. The first change lists all as joined."""
 
     members: dict[str, Info]
     joined: frozenset[str]
@@ -47,13 +47,13 @@ class PresenceChange:
 class Presence:
     """The members under one name in the whole cluster. Safe to make at import time.
 
-    - `ttl`: the lease of each process in seconds, 1 or more (default 10): so long its members are still shown after it
-      was killed. Every process should give the same.
-    - `using`: the back end. On memory there are the members of this process only.
+    - `ttl`: the lease of each process in seconds, 1 or more (default 10). The members of a killed process stay listed
+      for up to this long. Every process should use the same value.
+    - `using`: the back end. The memory back end lists only the members of this process.
 
-    A member is a string of up to 200 characters. It is present while any process says so: who joins twice, in two
-    browser windows say, leaves with the second `leave`. A process that ends, or is forked off, takes its members along
-    or begins without any. Every method raises `Unavailable` when the back end cannot be reached within its TIMEOUT.
+    A member is a string of up to 200 characters. It is present while any process lists it. After two joins (two browser
+    windows, for example) it needs two `leave` calls. Members leave when their process ends; a forked child starts with
+    none. Every method raises `Unavailable` when the back end cannot be reached within its TIMEOUT.
     """
 
     def __init__(self, name: str, *, ttl: Duration = DEFAULT_TTL, using: str = conf.DEFAULT_ALIAS) -> None:
@@ -65,17 +65,17 @@ class Presence:
         return f"Presence({self.name!r})"
 
     def join(self, member: str, info: Mapping[str, Any] | None = None) -> None:
-        """Counts the member in; everybody sees it when this returns. `info`: a dict that JSON can hold, the latest
-        one counts. Raises `ValueTooLarge` when this process's members exceed MAX_VALUE_SIZE; whatever is
-        raised, the member has not joined."""
+        """Adds the member; all processes see it when this returns. `info`: a dict that JSON can hold, which replaces
+        any earlier info. Raises `ValueTooLarge` when this process's members exceed MAX_VALUE_SIZE. After any error the
+        member has not joined."""
         drive(self._backend(), self._join(member, info))
 
     async def ajoin(self, member: str, info: Mapping[str, Any] | None = None) -> None:
         await adrive(self._backend(), self._join(member, info))
 
     def leave(self, member: str) -> bool:
-        """Counts the member out; returns whether it had joined in this process. What cannot be written now is made up
-        for as soon as the back end is back."""
+        """Undoes one `join`; returns whether the member had joined in this process. If the write fails, it is retried
+        until the back end is reachable again."""
         return drive(self._backend(), self._leave(member))
 
     async def aleave(self, member: str) -> bool:
@@ -100,10 +100,10 @@ class Presence:
         return len(await self.alist())
 
     def changes(self, timeout: float | None = None) -> PresenceStream:
-        """Who is there now, then each change: `for`, `async for`, also as a context manager.
+        """Yields the current members, then each change: `for`, `async for`, also as a context manager.
 
-        Who joins and leaves again quickly may not show. Those of a process that died show as left when its lease has
-        run out. Iteration ends after `timeout` seconds without a change (None: never).
+        A member that joins and leaves quickly may be skipped. The members of a dead process are reported as left when
+        its lease expires. Iteration ends after `timeout` seconds without a change (None: never).
         """
         return PresenceStream(self, timeout)
 
@@ -146,8 +146,8 @@ class PresenceStream(Watcher[PresenceChange]):
         self._clock = backend.clock.monotonic
         self._entries: dict[str, Data] = {}
         self._until: dict[str, float] = {}
-        """By session the moment up to which its process is known to live."""
-        self._told: dict[str, Info] | None = None
+        """Maps each session to the time until which its process counts as alive."""
+        self._reported: dict[str, Info] | None = None
         backend.clock.on_move(self._wake)
 
     def _look(self) -> Flow[Look[PresenceChange]]:
@@ -167,7 +167,7 @@ class PresenceStream(Watcher[PresenceChange]):
                 self._entries[raw.name] = raw.data
 
     def _drop_dead_sessions(self) -> Flow[None]:
-        """Asks about those processes only whose lease, as last seen, has run out: a question each a lease."""
+        """Checks only sessions whose last known expiry has passed: about one query per session and lease period."""
         now = self._clock()
         sessions = {session_of(entry) for entry in self._entries}
         self._until = {session: until for session, until in self._until.items() if session in sessions}
@@ -185,10 +185,10 @@ class PresenceStream(Watcher[PresenceChange]):
             logger.info("dref: what a dead process left stays for the next to remove: %s", error)
 
     def _change(self) -> PresenceChange | None:
-        members, before = _members(self._entries), self._told
+        members, before = _members(self._entries), self._reported
         if members == before:
             return None
-        self._told = members
+        self._reported = members
         known = set(before or ())
         return PresenceChange(dict(members), frozenset(members.keys() - known), frozenset(known - members.keys()))
 

@@ -1,11 +1,11 @@
 """Publishes who is present in this process: one lease for the process, one entry for each name that has members here.
 
-The lease "presence:<session>" says that the process lives; it is renewed with all others. An entry "<name> <session>"
-in the group "dref.presence" lists the members that this process has under the name, and counts for as long as the lease
-of its session is held. So idle members cost nothing, and those of a process that died go with its lease. A session is
-used once: a process whose lease was lost begins a new one and writes all its entries again.
+The lease "presence:<session>" shows that the process is alive; it is renewed with all other leases. An entry "<name>
+<session>" in the group "dref.presence" lists this process's members under the name, and is valid while the session's
+lease is held. So idle members cost nothing, and those of a dead process expire with its lease. A session is used once:
+a process whose lease was lost begins a new session and writes all its entries again.
 
-What is joined and left while a write is on its way goes with the next one.
+Joins and leaves that happen during a write are included in the next write.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class _LocalMembers:
         """How often each member has joined here."""
         self.infos: dict[str, Info] = {}
         self.size = 0
-        """Bytes of the entry, about."""
+        """The approximate size of the entry in bytes."""
 
     def encoded(self) -> bytes:
         return json.dumps(self.infos, sort_keys=True, separators=(",", ":")).encode("ascii")
@@ -90,12 +90,12 @@ class PresencePublisher:
         self._held: LockHandle | None = None
         self._session = ""
         self._written: dict[str, tuple[int, bytes]] = {}
-        """By name the version and bytes of our entry, where they are certain. Touched by the writing task only."""
+        """Maps each name to the version and bytes of our entry, if known. Only the writing task uses it."""
 
     # --- from any thread ----------------------------------------------------------------------------------------
 
     def join(self, name: str, member: str, info: Info) -> Future[None]:
-        """Counts the member in. Done when it is written. Raises `ValueTooLarge`."""
+        """Adds the member. The future completes when the entry is written. Raises `ValueTooLarge`."""
         with self._mutex:
             state = self._members.setdefault(name, _LocalMembers())
             before = state.infos.get(member)
@@ -107,7 +107,7 @@ class PresencePublisher:
             return self._schedule(name, changed=before != info)
 
     def leave(self, name: str, member: str) -> tuple[bool, Future[None]]:
-        """Counts the member out. Returns whether it was in, and what is done when that is written."""
+        """Undoes one `join`. Returns whether the member had joined, and a future for the write."""
         with self._mutex:
             state = self._members.get(name)
             if state is None or member not in state.counts:
@@ -120,7 +120,7 @@ class PresencePublisher:
             return True, self._schedule(name, changed=gone)
 
     def _schedule(self, name: str, *, changed: bool) -> Future[None]:
-        """Has the name written, with the mutex held. Who changes nothing still waits for the write under way."""
+        """Schedules a write; the caller holds the mutex. Without a change, the future still awaits a running write."""
         done: Future[None] = Future()
         if not changed and not self._writing:
             done.set_result(None)
@@ -136,12 +136,12 @@ class PresencePublisher:
             try:
                 self._writing = True
                 event_loop.submit(self._write_all())
-            except BaseException:  # a time limit struck
+            except BaseException:  # for example, a task's time limit
                 self._writing = False
                 raise
 
     def _lease_lost(self) -> None:
-        """All entries count for nothing now: they are written again, for a new session."""
+        """Writes all entries again under a new session, because the old session's entries are now invalid."""
         with self._mutex:
             self._dirty.update(self._members)
             if self._dirty and not self._closed:
@@ -165,7 +165,7 @@ class PresencePublisher:
                 if not isinstance(error, DRefError):
                     logger.exception("dref: presence could not be written")
                 for future in waiting:
-                    with suppress(concurrent.futures.InvalidStateError):  # who waited has given up
+                    with suppress(concurrent.futures.InvalidStateError):  # the waiter has cancelled
                         future.set_exception(error)
                 if not self._closed:
                     with self._mutex:
@@ -224,7 +224,7 @@ class PresencePublisher:
             return encoded
 
     def _command(self, name: str, data: bytes | None, before: tuple[int, bytes] | None) -> Command:
-        """Writes the entry of this name; only what has changed, where the stored bytes are known."""
+        """The command that updates this name's entry. It uses a splice if possible, which needs the stored bytes."""
         entry = entry_of(name, self._session)
         if data is None:
             return Delete(entry, op=new_idempotency_key())
@@ -233,20 +233,20 @@ class PresencePublisher:
         return Write(entry, data, op=new_idempotency_key())
 
     def discard(self) -> None:
-        """Its back end leaves use."""
+        """Releases the lease when the back end is discarded."""
         self._closed = True
         if self._held is not None:
             self._held.release_soon()
 
     def close(self) -> None:
-        """The process ends: deletes its entries, so that watchers learn it at once."""
+        """Deletes this process's entries at exit, so that watchers notice at once."""
         with self._mutex:
             names, self._members = list(self._members), {}
         commands = [
             Delete(entry_of(name, self._session), op=new_idempotency_key()) for name in names[:BATCH] if self._session
         ]
         if commands:
-            with suppress(DRefError):  # then they go with the lease
+            with suppress(DRefError):  # the entries then become invalid when the lease ends
                 self._backend.execute(commands, timeout=CLOSE_TIMEOUT)
 
 
@@ -258,7 +258,7 @@ def _size(member: str, info: Info) -> int:
 
 
 def live_sessions(sessions: Sequence[str]) -> Flow[dict[str, float]]:
-    """Those of the sessions whose processes live, with the seconds that their leases have left."""
+    """Maps each session whose process is alive to the seconds that its lease has left."""
     found: dict[str, float] = {}
     for start in range(0, len(sessions), PAGE):
         some = sessions[start : start + PAGE]
@@ -290,4 +290,4 @@ publisher_of: Final = lifecycle.PerBackend(
     at_exit=PresencePublisher.close,
     on_discard=PresencePublisher.discard,
 )
-"""`publisher_of(backend, ttl)`. In a forked child nobody is present: whoever joined did it in the parent."""
+"""`publisher_of(backend, ttl)`. A forked child starts without members: they belong to the parent."""

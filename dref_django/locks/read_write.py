@@ -1,8 +1,8 @@
 """Read/write locks: many readers or one writer in the whole cluster.
 
-One lease is the gate, and each reader has a lease of its own. Everybody comes through the gate: a reader takes its
-lease and opens the gate again; a writer keeps it shut, and waits until the leases of all readers are gone. Who comes
-after a waiting writer waits behind it, so neither side starves.
+Readers and writers first acquire one common lease, called the gate. A reader then takes a lease of its own and releases
+the gate. A writer keeps the gate, and waits until the leases of all readers have ended. Later callers queue behind a
+waiting writer, so neither side starves.
 """
 
 from __future__ import annotations
@@ -29,27 +29,27 @@ class ReadWriteLock:
     """Many readers or one writer. `read()` and `write()` make locks of their own: `with`, `async with`, decorator.
 
     Options are those of `Lock`, for both sides (`ttl`, `using`) or for one of them (`timeout`, `on_lost`, `otherwise`).
-    `timeout=0` also fails while others come through the gate.
+    `timeout=0` also fails while another caller is in the middle of acquiring the lock.
 
-    The tokens of writers rise strictly and fence (`fence(held)`); a reader's token only names its acquisition. A reader
-    that asks to write waits for itself, until the timeout. Who writes may not ask to read. Inside `atomic()` each lock
-    is kept until the commit: there a reader adopts the write lock, and `write()` after `read()` raises `LockTimeout` at
-    once.
+    Writers' tokens rise strictly and work with `fence(held)`; a reader's token only identifies its acquisition. A
+    reader that calls `write()` waits for itself until the timeout. A writer must not call `read()`. Inside `atomic()`
+    each lock is kept until the commit: there `read()` reuses a kept write lock, and `write()` after `read()` raises
+    `LockTimeout` at once.
     """
 
     def __init__(self, name: str, **options: Unpack[LockOptions[Any]]) -> None:
-        self.name = WriteLock(name, **options).names[0]  # checked here and now
+        self.name = WriteLock(name, **options).names[0]  # validates the name and options now
         self._options = options
 
     def __repr__(self) -> str:
         return f"ReadWriteLock({self.name!r})"
 
     def read(self, **options: Unpack[LockOptions[OtherwiseT]]) -> ReadLock[OtherwiseT]:
-        """Shared with other readers, never with a writer."""
+        """Returns a lock that is shared with other readers, never with a writer."""
         return ReadLock(self.name, **self._options | options)
 
     def write(self, **options: Unpack[LockOptions[OtherwiseT]]) -> WriteLock[OtherwiseT]:
-        """Shared with nobody."""
+        """Returns an exclusive lock."""
         return WriteLock(self.name, **self._options | options)
 
 
@@ -78,7 +78,7 @@ class WriteLock(Lock[OtherwiseT]):
                 raise LockTimeout(f"rwlock {name!r} was not free of readers within {timeout:.3g} s.")
 
     def _readers_gone(self, gate: str, owner: str, deadline: float) -> Flow[bool]:
-        """With the gate shut: waits for one reader after the other. False when the time is over."""
+        """Waits for each reader in turn, while the caller holds the gate. Returns False at the deadline."""
         backend = self._backend()
         readers = yield from held_leases(gate + GROUP_SEPARATOR)
         for reader in sorted(readers, key=lambda reader: reader.since):
@@ -94,7 +94,7 @@ class WriteLock(Lock[OtherwiseT]):
         return True
 
     def _kept_by_transaction(self, name: str) -> LockHandle | None:
-        """Raises `LockTimeout` at once when only a reader is kept: its transaction would wait for itself."""
+        """Raises `LockTimeout` at once if the transaction keeps only a read lock: it would wait for itself."""
         kept = super()._kept_by_transaction(name)
         if kept is None and self._kept(self.lease(name) + GROUP_SEPARATOR) is not None:
             raise LockTimeout(
@@ -105,7 +105,7 @@ class WriteLock(Lock[OtherwiseT]):
 
 
 class ReadLock(Lock[OtherwiseT]):
-    """A reader's side of a `ReadWriteLock`: passes the gate and holds a lease of its own."""
+    """A reader's side of a `ReadWriteLock`: holds the gate briefly, then a lease of its own."""
 
     kind = "rwlock"
 
@@ -126,7 +126,7 @@ class ReadLock(Lock[OtherwiseT]):
                 tried.append(_free_numbers.pop() if _free_numbers else next(_new_numbers))
                 own.append(f"{self.lease(name)}{backend.node_id()}/{tried[-1]}")
                 sent = passed = backend.clock.monotonic()
-                # In this order, in one slot of a cluster: the gate is open again only when the reader's lease is taken.
+                # In this order, in one cluster slot: the gate is released only after the reader's lease is taken.
                 enter: list[Command] = [Acquire(own[-1], owner, ttl, 0, meta), Release(gate, owner)]
                 through, mine, _ = yield [Acquire(gate, owner, ttl, 0, meta), *enter]
                 if through.status is not Status.APPLIED:
@@ -155,14 +155,14 @@ class ReadLock(Lock[OtherwiseT]):
         _free_numbers.extend(map(_number_of, handles))
 
     def _kept_by_transaction(self, name: str) -> LockHandle | None:
-        """Inside a transaction that keeps the write lock, a reader is covered by it."""
+        """A write lock that the transaction keeps also covers a reader."""
         return super()._kept_by_transaction(name) or self._kept(self._writer.lease(name))
 
 
 _free_numbers: Final[deque[int]] = deque()
-"""Numbers of readers' leases, used again and again, so that few names are left behind on the server.
+"""Free numbers for readers' leases. They are reused, so that few names are left behind on the server.
 
-Only a hint: a lease that turns out to be taken still (by a reader that was lost) is passed over.
+This is only a hint: a reader skips a number whose lease is still taken (by a reader that lost its lock).
 """
 _new_numbers: Final = itertools.count()
 

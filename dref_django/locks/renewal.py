@@ -27,11 +27,11 @@ logger = logging.getLogger("dref_django")
 
 SOONEST: Final = 0.001
 RENEWALS: Final = 3
-"""Renewals in one lease."""
+"""Renewals per lease period."""
 RETRY: Final = 0.1
 """Seconds between two tries of a renewal that failed."""
 LAST_TRY: Final = 0.2
-"""Seconds that a renewal may use up, though no time is left for another one."""
+"""The shortest timeout of a renewal in seconds, if the lease lasts that long, even if no time remains for a retry."""
 IDLE: Final = 60.0
 BATCH: Final = 500
 CLOSE_TIMEOUT: Final = 1.0
@@ -59,20 +59,20 @@ class LeaseRenewer:
         self._backend = backend
         self._clock = backend.clock.monotonic
         self._handles: dict[weakref.ref[LockHandle], tuple[str, str]] = {}
-        """Their leases and owners. Not the other way round: a writer has two handles of one lease, one after the other,
-        and what is done late about the first must not touch the second.
+        """Maps each handle to its lease and owner. The handle is the key because a writer has two successive handles of
+        one lease, and a late action on the first must not affect the second.
 
-        Other threads change it, so `items()` cannot be copied in one step: it makes tuples, which may start the garbage
-        collector, and with it anything."""
+        Other threads change this dict, and copying `items()` is not atomic: it creates tuples, which may start the
+        garbage collector, which may run any code."""
         self._releases: deque[_QueuedRelease] = deque()
         self._release_at = 0.0
         self._calls = job_queue()
         """Any item wakes the thread."""
         self._wakes_at = math.inf
-        self._called_for = 0.0  # the moment for which it was woken last: many short locks in a row wake it once
-        self._renewing = threading.RLock()  # a lost lock may make its holder move the clock
+        self._called_for = 0.0  # the last requested wake-up time: many short locks in a row wake the thread once
+        self._renewing = threading.RLock()  # reentrant: a callback for a lost lock may move a test's clock
         self._lost_at = -math.inf
-        """When the back end said last that all leases have ended."""
+        """When the back end last reported that all leases have ended."""
         self._running = threading.Lock()  # held by the thread for as long as it lives
         self._closed = False
         backend.clock.on_move(self._clock_moved)
@@ -81,14 +81,14 @@ class LeaseRenewer:
     # --- from any thread ------------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Raises RuntimeError when the system gives no thread: then no lease may be taken, as nobody would renew it."""
+        """Raises RuntimeError if the thread cannot start. No lease may be taken then, as nothing would renew it."""
         if not self._running.locked():
             threading.Thread(target=self._run, name="dref-renewal", daemon=True).start()
 
     def add(self, handle: LockHandle) -> None:
         self._handles[weakref.ref(handle, self._calls.put)] = handle.lease, handle.owner
         if handle.acquired <= self._lost_at:
-            handle.renew_at = 0.0  # it may have ended with the others before it was known here
+            handle.renew_at = 0.0  # the lease may have been lost with the others before it was added
         self._wake_by(handle.renew_at)
 
     def remove(self, handle: LockHandle) -> None:
@@ -102,7 +102,7 @@ class LeaseRenewer:
         return None
 
     def count(self) -> int:
-        """Leases that it renews now."""
+        """The number of leases that are being renewed."""
         return len(self._handles)
 
     def release_soon(self, release: Release) -> None:
@@ -111,14 +111,14 @@ class LeaseRenewer:
         self._wake_by(0.0)
 
     def renew_now(self, lease: str, owner: str) -> None:
-        """Somebody may have broken this lease: its holder learns that from the answer."""
+        """Renews a lease that may have been broken, so that the reply shows whether it is still held."""
         handle = self.find(lease, owner)
         if handle is not None:
             handle.renew_at = 0.0
             self._wake_by(0.0)
 
     def lose_all(self, reason: str) -> None:
-        """The back end knows that no lease of this process is held any more: tells the holders at once."""
+        """Marks all leases of this process as lost and notifies their holders at once. The back end calls this."""
         self._lost_at = self._clock()
         handles = self._live_handles()
         for handle in handles:
@@ -127,7 +127,7 @@ class LeaseRenewer:
             handle.mark_lost(reason)
 
     def close(self, reason: str, *, notify: bool) -> None:
-        """Ends the thread. What is still held is lost from now on, and released within `CLOSE_TIMEOUT`."""
+        """Stops the thread. Marks the remaining leases as lost, and releases them within `CLOSE_TIMEOUT`."""
         self._closed = True
         handles = self._live_handles()
         releases = [Release(*key) for key in list(self._handles.values())]
@@ -144,7 +144,7 @@ class LeaseRenewer:
                 logger.warning("dref: %d leases could not be released and will run out: %s", len(releases), error)
 
     def forget(self) -> None:
-        """In a forked child: the leases are the parent's, and nothing of them is touched."""
+        """In a forked child: drops the parent's leases without releasing them."""
         self._handles = {}
         self._releases = deque()
 
@@ -155,7 +155,7 @@ class LeaseRenewer:
             self._calls.put(None)
 
     def _clock_moved(self) -> None:
-        """A test moved the clock: what is due by now is renewed before it goes on."""
+        """When a test moves the clock, renews the due leases before the test continues."""
         self._renew_due()
         self._calls.put(None)
 
@@ -163,7 +163,7 @@ class LeaseRenewer:
 
     def _run(self) -> None:
         if not self._running.acquire(blocking=False):
-            return  # two threads needed it at once, and each started one
+            return  # two callers started a renewal thread at the same time
         while not self._closed or self._releases:
             try:
                 self._round()
@@ -172,7 +172,7 @@ class LeaseRenewer:
                 time.sleep(RETRY)
 
     def _round(self) -> None:
-        """Does what is due, then sleeps until the next moment or a call."""
+        """Sends due renewals and releases, then sleeps until more are due or the thread is woken."""
         self._wakes_at = math.inf  # first: what is added from here on is either seen below or wakes the thread again
         self._renew_due()
         self._send_releases()
@@ -202,7 +202,7 @@ class LeaseRenewer:
                 lease, owner = dropped
                 self._releases.append(_QueuedRelease(Release(lease, owner), clock() + self._backend.params.timeout))
                 if lifecycle.is_exiting():
-                    continue  # a main function that held it to its end has returned
+                    continue  # no warning: the main function held the lock until it returned
                 extra = {"dref_event": "lock_abandoned", "dref_name": lease}
                 logger.warning(
                     "dref: %r is released, as nothing refers to its handle any more: a time limit struck while it was "
@@ -213,9 +213,9 @@ class LeaseRenewer:
         return handles
 
     def _renew_due(self) -> None:
-        """Renews all that want it within a sixth of their lease, as soon as one is due.
+        """As soon as one renewal is due, renews all leases that are due within a sixth of their `ttl`.
 
-        One thread at a time: what was sent at an earlier moment must not arrive after what was sent later.
+        Only one thread renews at a time: an earlier renewal must not arrive after a later renewal.
         """
         with self._renewing:
             now, handles = self._clock(), self._live_handles()
@@ -249,13 +249,13 @@ class LeaseRenewer:
         self._listen_for_breaks()
 
     def _time_limit(self) -> float:
-        """For one exchange: the lease that runs out first must have time for another try after it."""
+        """The timeout of one request. It leaves time for a retry before the first lease expires."""
         now = self._clock()
         left = min((handle.deadline() - now for handle in self._live_handles()), default=CLOSE_TIMEOUT)
         return min(self._backend.params.timeout, max(left / 2, min(left, LAST_TRY), SOONEST))
 
     def _listen_for_breaks(self) -> None:
-        """Who holds a lease for longer than a renewal is to learn at once when it is broken."""
+        """Starts listening after a renewal, so that a long-term holder notices at once when its lease is broken."""
         if not self._closed:
             hub = get_hub(self._backend)
             hub.on_other_wake = self.renew_now

@@ -1,4 +1,4 @@
-"""What one `with lock:` block holds, how its body learns of a loss, and which blocks are open."""
+"""Tracks the open `with lock:` blocks and the handles that each of them holds."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Blocks(Generic[T]):
         blocks = self._open.setdefault(_here(), [])
         try:
             blocks.append(block)
-        except BaseException:  # a time limit struck: `__exit__` will not be called
+        except BaseException:  # for example, a task's time limit: `__exit__` will not be called
             if block in blocks:
                 blocks.remove(block)
             raise
@@ -40,7 +40,7 @@ class Blocks(Generic[T]):
     def leave(self, owner: object) -> T:
         """The block that ends now. A generator may be closed by another thread or task than the one that entered.
 
-        `owner`: whose blocks these are, for the error.
+        `owner`: the object that these blocks belong to, for the error message.
         """
         place = _here()
         if not self._open.get(place):
@@ -57,14 +57,14 @@ class Blocks(Generic[T]):
 
 
 def _here() -> Place:
-    """The thread and, inside a loop, the task: the objects, as their ids are used again."""
+    """The current thread and, inside a loop, the task. Not their ids, because ids are reused."""
     if asyncio._get_running_loop() is None:
         return threading.current_thread(), None
     return threading.current_thread(), asyncio.current_task()
 
 
 class LockHandles:
-    """Several locks that were taken together. As a `LockHandle`; lost as soon as one of them is."""
+    """Several locks that were taken together. Acts like a `LockHandle` that is lost as soon as any member is lost."""
 
     def __init__(self, members: tuple[LockHandle, ...]) -> None:
         self.members = members
@@ -87,7 +87,7 @@ class LockHandles:
 
 
 class Scope:
-    """One `with` block: `handles` are held meanwhile, `owned` are those of them that are released at its end."""
+    """One `with` block. It holds all `handles`, and at its end releases those that are in `owned`."""
 
     def __init__(self, handles: tuple[LockHandle, ...], owned: tuple[LockHandle, ...]) -> None:
         self.handles = handles
@@ -104,7 +104,7 @@ class Scope:
         return None
 
     async def cancel_when_lost(self) -> None:
-        """From now on a loss cancels the task that runs the body, as if its time were over."""
+        """From now on, losing a lock cancels the task that runs the body, as a timeout would."""
         self._body = asyncio.timeout(None)
         await self._body.__aenter__()
         loop = asyncio.get_running_loop()
@@ -116,7 +116,7 @@ class Scope:
             self._body.reschedule(0)
 
     async def was_cancelled(self, *error: Any) -> bool:
-        """At the end of the body: whether its loss cancelled it, and nobody else did."""
+        """Called after the body. Returns whether the loss of a lock, and nothing else, cancelled the body."""
         try:
             await self._body.__aexit__(*error)
         except TimeoutError:
@@ -125,5 +125,5 @@ class Scope:
 
 
 def _call_soon(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:
-    with contextlib.suppress(RuntimeError):  # the loop is closed, and with it the body is gone
+    with contextlib.suppress(RuntimeError):  # the loop is closed, so the body no longer runs
         loop.call_soon_threadsafe(callback)

@@ -1,8 +1,8 @@
 """Semaphores: up to N holders at once in the whole cluster.
 
-Each permit is a lease, and so is the queue. Who holds the queue's lease is its head: it waits in the queues of all
-permits at once, keeps the first that it is given, and leaves the others and the queue. So waiters are served first
-come, first served, and a permit whose holder died is free when its lease has run out.
+Each permit is a lease, and so is the queue. The holder of the queue's lease is the head of the queue. It waits for all
+permits at once, keeps the first that it gets, and releases the others and the queue's lease. So waiters are served in
+order of arrival, and the permit of a dead holder is free when its lease expires.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from .lock import Lock, LockOptions, OtherwiseT
 MAX_PERMITS: Final = 1000
 """The head of the queue asks for all permits in one batch."""
 TRIES: Final = 3
-"""Free permits that are tried, when others are quicker, before it counts as taken or is queued for."""
+"""How many permits a caller tries, when others take them first, before it gives up or joins the queue."""
 
 
 class Semaphore(Lock[OtherwiseT]):
@@ -34,9 +34,9 @@ class Semaphore(Lock[OtherwiseT]):
     - `permits`: 1 to 1000; every process must give the same number. Lowering it takes effect as holders leave.
     - `ttl`, `timeout`, `on_lost`, `reentrant`, `otherwise`, `using`: as for `Lock`. `timeout=0` takes a permit that is
       free now, also when others wait their turn.
-    - `at_least`: seconds for which a permit stays taken from its acquisition: that makes a limit of rate.
+    - `at_least`: seconds for which a permit stays taken from its acquisition; use it as a rate limit.
 
-    Tokens rise for each permit by itself, not over the semaphore: one names the acquisition but cannot say which of two
+    Tokens rise per permit, not across the semaphore. A token identifies the acquisition but does not show which of two
     holders came first, so `fence` is of no use with more than one permit.
     """
 
@@ -62,14 +62,14 @@ class Semaphore(Lock[OtherwiseT]):
                 return grant
             yield [Release(lease, owner) for lease in (*permits, queue)]
         except LockTimeout:
-            raise  # it was still in the queue
+            raise  # timed out before it reached the head of the queue: nothing to release
         except BaseException:
             release_all_soon(backend, (*permits, queue), owner)
             raise
         raise LockTimeout(f"semaphore {name!r} had none of its {self.permits} permits free within {timeout:.3g} s.")
 
     def _free_permit(self, command: Acquire, permits: list[str], *, barge: bool) -> Flow[Grant | None]:
-        """A permit that nobody waits for: one at random, which mostly is free, else one that shows as free."""
+        """Takes a permit without queuing. Tries a random permit, which is usually free, then those reported as free."""
         backend = self._backend()
         candidates = [chance.choice(permits)]
         for _ in range(TRIES):

@@ -3,8 +3,8 @@
 To read it in order: migrations/postgres_0001.sql, statements.py, backend.py, connections.py, pool.py, background.py,
 listener.py, join.py.
 
-Its caveats: notifications may be lost (listeners compare versions every heartbeat), a dump restored over the same
-database looks like no new epoch, and a row that a joined transaction has written makes others wait until it ends.
+Limits: notifications may be lost (listeners compare versions every heartbeat); restoring a dump over the same database
+does not change the epoch; a joined transaction blocks other writers of its rows until it ends.
 """
 
 from django.core.exceptions import ImproperlyConfigured

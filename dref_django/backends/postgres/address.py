@@ -1,4 +1,4 @@
-"""Where the database is: the parameters of Django's alias, followed while tests rename it."""
+"""Reads the connection parameters of Django's database alias, also after the test runner has renamed the database."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ from psycopg.conninfo import conninfo_to_dict
 
 ENGINE_VENDOR: Final = "postgresql"
 NOT_LIBPQ: Final = ("context", "cursor_factory", "prepare_threshold", "autocommit", "row_factory")
-"""Parameters that Django means for psycopg's connection, not for libpq."""
+"""Parameters that Django passes to psycopg's connection, not to libpq."""
 
 
 class Address:
-    """The database of one alias of DATABASES. Raises ImproperlyConfigured when there is none that fits."""
+    """The database of one alias of DATABASES. Raises ImproperlyConfigured if it is missing or not PostgreSQL."""
 
     def __init__(self, alias: str, listen_dsn: str, where: str) -> None:
         self.alias = alias
         self.pooled = bool(listen_dsn)
-        """Whether a pooler stands between: then a session's state is not ours to keep."""
+        """Whether connections go through a pooler, so that they cannot keep session state."""
         self._listen_dsn = listen_dsn
         self._where = where
         self.found: Mapping[str, Any] | None = None
@@ -59,7 +59,7 @@ class Address:
         return {**_timeouts(timeout), **params}
 
     def direct_params(self, timeout: float) -> dict[str, Any]:
-        """The same past a pooler: LISTEN_DSN when it is set, in the database that the alias has now."""
+        """Like `params`, but uses LISTEN_DSN, if set, to bypass a pooler. In tests it names the test database."""
         if not self._listen_dsn:
             return self.params(timeout)
         params: dict[str, Any] = {**_timeouts(timeout), **conninfo_to_dict(self._listen_dsn), "client_encoding": "UTF8"}

@@ -1,4 +1,4 @@
-"""Runs one batch of commands as one statement, and says what each failure proves."""
+"""Runs each batch of commands as one statement, and decides whether a failed batch may be retried."""
 
 from __future__ import annotations
 
@@ -38,8 +38,8 @@ READ_ONLY: Final = "25006"
 SESSION_ENDED: Final = "DREF2"
 SHUTDOWN: Final = ("57P01", "57P05")
 AGAIN: Final = ("40", "08", "53", "57", "26000", "0A000", READ_ONLY, SESSION_ENDED)
-"""SQLSTATEs (or their first characters) after which the same batch may succeed on another connection: serialization,
-deadlock, no room, shutdown, a plan or prepared statement that is gone."""
+"""SQLSTATEs (or their prefixes) after which the same batch may succeed on another connection: serialization failure,
+deadlock, insufficient resources, shutdown, a plan or prepared statement that no longer exists."""
 
 
 class PostgresBackend(Backend):
@@ -100,12 +100,12 @@ class PostgresBackend(Backend):
                 raise NotSent("no listening connection within the time limit") from None
         session = self._session() if isinstance(commands[0], LEASE_COMMANDS) else None
         try:
-            for asked in requests(self.params.key_prefix, commands, now, session):
-                if rows := self.pool.execute(asked.sql, asked.params, deadline, reserve=session is not None):
+            for request in requests(self.params.key_prefix, commands, now, session):
+                if rows := self.pool.execute(request.sql, request.params, deadline, reserve=session is not None):
                     break
         except psycopg.Error as error:
-            raise self._meaning(error, commands, session) from error
-        return self._finish(commands, session, *asked.read(rows))
+            raise self._translate_error(error, commands, session) from error
+        return self._finish(commands, session, *request.read(rows))
 
     async def asend(self, commands: Sequence[Command], now: int | None, timeout: float) -> list[Reply]:
         deadline = time.monotonic() + timeout
@@ -122,15 +122,15 @@ class PostgresBackend(Backend):
                 raise NotSent("no listening connection within the time limit") from None
         session = self._session() if isinstance(commands[0], LEASE_COMMANDS) else None
         try:
-            for asked in requests(self.params.key_prefix, commands, now, session):
-                if rows := await self.pool.aexecute(asked.sql, asked.params, deadline, reserve=session is not None):
+            for request in requests(self.params.key_prefix, commands, now, session):
+                if rows := await self.pool.aexecute(request.sql, request.params, deadline, reserve=session is not None):
                     break
         except psycopg.Error as error:
-            raise self._meaning(error, commands, session) from error
-        return self._finish(commands, session, *asked.read(rows))
+            raise self._translate_error(error, commands, session) from error
+        return self._finish(commands, session, *request.read(rows))
 
     def _needs_number(self, commands: Sequence[Command]) -> bool:
-        """Whether a lease is to be taken, and this process has not proven yet that it lives."""
+        """Whether the batch acquires a lease while this process does not hold its advisory lock yet."""
         return (
             self.has_sessions
             and self.listener.number == 0
@@ -152,7 +152,7 @@ class PostgresBackend(Backend):
         return replies
 
     def announce(self, events: Sequence[Event]) -> None:
-        """Tells other processes of changes, and waiters of this one that it is their turn."""
+        """Notifies other processes of changes, and wakes the local waiters whose turn it is."""
         notices = []
         for event in events:
             if isinstance(event, Notice):
@@ -162,9 +162,9 @@ class PostgresBackend(Backend):
         if notices:
             self.background.post(notices)
 
-    def _meaning(self, error: psycopg.Error, commands: Sequence[Command], session: Session | None) -> Exception:
-        """A plain error of the server proves that nothing was changed, and so does the message with which it shuts a
-        session down: it comes in the place of the commit. Any other end of a connection proves nothing."""
+    def _translate_error(self, error: psycopg.Error, commands: Sequence[Command], session: Session | None) -> Exception:
+        """Translates a psycopg error. An ordinary server error proves that nothing was changed. So does a shutdown
+        message, which the server sends instead of committing. After any other disconnect the outcome is unknown."""
         state = error.sqlstate
         is_shutdown = state in SHUTDOWN and not self.listener.is_pooled and not self.address.pooled
         if state is None or not (error.diag.severity_nonlocalized == "ERROR" or is_shutdown):
@@ -178,7 +178,7 @@ class PostgresBackend(Backend):
         if state in MISSING:
             return missing_tables(self.address.alias)
         if state == READ_ONLY:
-            self.pool.close()  # a fail-over: whatever is connected to the old primary stays there
+            self.pool.close()  # a fail-over: open connections would stay with the old primary
         if state == SESSION_ENDED and session is not None and session.number == self.listener.number:
             self.listener.close(str(error).strip())
         if state.startswith(AGAIN):

@@ -1,8 +1,8 @@
-"""Does on one thread what no caller waits for: notifications, idle connections, garbage.
+"""Runs the background thread that sends notifications, closes idle connections and collects garbage.
 
-NOTIFY inside the write would make all commits of the database wait for each other. So changes are announced after the
-commit, all that have gathered in one statement. A lost notification costs little, since listeners compare versions now
-and then.
+NOTIFY inside the write would make all commits of the database wait for each other. So the thread announces changes
+after the commit, all queued changes in one statement. A lost notification costs little, since listeners compare
+versions periodically.
 """
 
 from __future__ import annotations
@@ -35,18 +35,18 @@ logger = logging.getLogger("dref_django")
 GAP: Final = 0.002
 """Seconds between two NOTIFYs; each costs the server half of what a small write costs."""
 LOADED_GAP: Final = 0.008
-"""The same while many changes come: who watches such names is served with fewer, larger messages."""
+"""`GAP` under load: watchers then receive fewer, larger messages."""
 LOADED: Final = 4
-"""Notices in one NOTIFY from which on there is load."""
+"""A NOTIFY with at least this many notices counts as load."""
 MOST_NOTICES: Final = 2000
-"""Notices that wait, at most. Beyond it one message says that everything may have changed."""
+"""The limit of queued notices. Beyond it, one message announces that everything may have changed."""
 CLOSE_TIMEOUT: Final = 1.0
-"""Seconds that are given to what still waits when the process ends or the back end is closed."""
+"""Seconds allowed for sending queued notices when the process ends or the back end is closed."""
 TICK: Final = 2.0
-"""Seconds between two looks at the connections while there are any."""
+"""Seconds between two checks of the pool while it has connections."""
 SWEEP_PERIOD: Final = 300.0
 SWEEP_LIMIT: Final = 1000
-"""Rows of each table that one sweep removes; when it comes back full, another follows at once."""
+"""The most rows that one sweep removes per table. If a sweep reaches the limit, another follows at once."""
 
 NOTIFY: Final = "SELECT pg_notify(c, p) FROM unnest($1::text[], $2::text[]) AS u (c, p)"
 SWEEP: Final = "SELECT dref_sweep($1::integer)"
@@ -60,13 +60,13 @@ class Background:
         self._start_anew()
 
     def _start_anew(self) -> None:
-        # These queues are written in C: an exception that strikes the caller cannot leave them locked.
+        # These queues are written in C: an exception that interrupts the caller cannot leave them locked.
         self._queue: queue.SimpleQueue[Sequence[Notice]] = job_queue()
         self._signals: queue.SimpleQueue[None] = job_queue()
         self._overflowed = False
         self._unsent: list[tuple[str, str]] = []
         self._working = threading.Lock()
-        """Held while the thread uses the pool, which is closed between two uses."""
+        """Held while the thread uses the pool, so that `close` can wait until that use has ended."""
         self._running = threading.Lock()
         """Held by the thread for as long as it has work."""
         self._next = 0.0
@@ -76,7 +76,7 @@ class Background:
     # --- in the caller's thread ---------------------------------------------------------------------------------
 
     def post(self, notices: Sequence[Notice]) -> None:
-        """Announces changes soon. Never blocks and never raises; any thread."""
+        """Queues notices for sending. Thread-safe; never blocks and never raises."""
         if self._queue.qsize() < MOST_NOTICES:
             self._queue.put([_shortened(notice) for notice in notices])
         else:
@@ -84,14 +84,14 @@ class Background:
         self.wake()
 
     def wake(self) -> None:
-        """There is something to send, or a new connection to look after."""
+        """Wakes or starts the thread: there is something to send, or the pool needs maintenance."""
         if self._signals.empty():
             self._signals.put(None)
         if not self._running.locked():
             start_thread(self._run, "dref-postgres")
 
     def flush(self, timeout: float = CLOSE_TIMEOUT) -> bool:
-        """Sends here and now what waits; returns whether all is sent."""
+        """Sends the queued notices in the calling thread. Returns whether all were sent."""
         if not self._working.acquire(timeout=timeout):
             return False
         try:
@@ -102,10 +102,10 @@ class Background:
             self._working.release()
         return True
 
-    # --- in the thread of its own -------------------------------------------------------------------------------
+    # --- in the background thread -------------------------------------------------------------------------------
 
     def _run(self) -> None:
-        # Looks at the signals again after the release: a caller who found the lock held has started no thread.
+        # Checks the signals again after the release: a caller that found the lock held did not start a thread.
         while not self._signals.empty() and self._running.acquire(blocking=False):
             try:
                 self._work()
@@ -113,11 +113,11 @@ class Background:
                 self._running.release()
 
     def _work(self) -> None:
-        """Until there is nothing to send and no connection to look after."""
+        """Runs until there is nothing to send and the pool is empty."""
         while self._unsent or not (self._signals.empty() and self.pool.is_empty()):
             with contextlib.suppress(queue.Empty):
                 self._signals.get(timeout=TICK)
-            time.sleep(max(0.0, self._next - time.monotonic()))  # more may gather
+            time.sleep(max(0.0, self._next - time.monotonic()))  # lets more notices accumulate
             while database_changes.goes_on():
                 time.sleep(database_changes.CHECK)
             try:
@@ -141,13 +141,13 @@ class Background:
                 pass
 
     def _sweep(self) -> bool:
-        """Returns whether there may be more. Not when the pool was closed meanwhile."""
+        """Returns whether more garbage may be left. Does nothing if the pool was closed meanwhile."""
         with self._working:
             deadline = time.monotonic() + self._timeout
             return not self.pool.is_empty() and bool(self.pool.execute(SWEEP, (SWEEP_LIMIT,), deadline)[0][0])
 
     def _send(self, deadline: float) -> None:
-        """Under `_working`. What was not confirmed is sent again; a notice that arrives twice does no harm."""
+        """The caller holds `_working`. Unconfirmed messages are sent again; a duplicate notice does no harm."""
         notices: list[Notice | None] = []
         if self._overflowed:
             self._overflowed = False
@@ -165,23 +165,23 @@ class Background:
             self.pool.execute(NOTIFY, tuple(map(list, zip(*messages, strict=True))), deadline)
             self._unsent = []
 
-    # --- the end ------------------------------------------------------------------------------------------------
+    # --- closing ------------------------------------------------------------------------------------------------
 
     def close(self) -> None:
-        """Sends what waits, or drops it after `CLOSE_TIMEOUT`. Closes the connections; the next use opens others."""
+        """Sends queued notices, or drops them after `CLOSE_TIMEOUT`. Closes the connections until the next use."""
         if not self.flush():
             self._queue, self._unsent = job_queue(), []
         self.pool.close()
-        self._signals.put(None)  # the thread finds that nothing is left
+        self._signals.put(None)  # wakes the thread, so that it exits
 
     def forget(self) -> None:
-        """In a forked child: what waits is the parent's, and so are the connections."""
+        """In a forked child: drops the queued notices and the connections, which belong to the parent."""
         self._start_anew()
         self.pool.forget()
 
 
 def _shortened(notice: Notice) -> Notice:
-    """The notice without its value when that is too large to travel along, so that the queue does not keep it."""
+    """Removes a value that is too large for a NOTIFY payload, so that the queue does not keep it in memory."""
     body = notice.splice.replacement if notice.splice else notice.data
     if isinstance(body, bytes) and len(body) > RAW_LIMIT:
         return notice._replace(patch=Patch.HINT, data=None, splice=None)

@@ -1,7 +1,7 @@
-"""Packs and unpacks what travels by NOTIFY, and names the channels, as `docs/format.md` shows. Pure.
+"""Defines the NOTIFY payloads and channel names (see `docs/format.md`). No I/O here.
 
-Names are spread over 16 channels per key prefix, so that a listener receives little that it did not ask for, and a
-watcher of everything needs 16 only. A process has a channel of its own for its waiters and for its listener's pings.
+Names are spread over 16 channels per key prefix, so that a listener receives few unwanted notifications, and watching
+everything needs only 16 channels. Each process also has its own channel for wake-ups and for its listener's pings.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from dref_django.core.commands import Notice, Patch, Splice, Wake, in_batches
 
 BUCKETS: Final = 16
 PAYLOAD_LIMIT: Final = 7999
-"""Characters that PostgreSQL takes in one payload."""
+"""The most characters that PostgreSQL accepts in one payload."""
 RAW_LIMIT: Final = PAYLOAD_LIMIT // 4 * 3 - 5
 """Bytes of items in one payload, without the array's head."""
 
@@ -33,7 +33,7 @@ class Channels:
     def __init__(self, space: str) -> None:
         self._stem = "dref_" + hashlib.sha256(space.encode()).hexdigest()[:12]
         self.nodes = f"{self._stem}_n"
-        """What the channels of processes start with."""
+        """The prefix of the per-process channels."""
         self.all = frozenset(f"{self._stem}_{bucket:x}" for bucket in range(BUCKETS))
 
     def of_name(self, name: str) -> str:
@@ -43,7 +43,7 @@ class Channels:
         return f"{self.nodes}{hashlib.sha256(node.encode()).hexdigest()[:24]}"
 
     def messages(self, items: Iterable[Item]) -> list[Message]:
-        """As few payloads as hold these items, in their order within each channel."""
+        """Packs the items into as few payloads as possible, keeping their order within each channel."""
         packed: dict[str, list[bytes]] = {}
         pack: Callable[[object], bytes] = msgpack.Packer().pack
         for item in items:
@@ -76,7 +76,7 @@ def _pack(notice: Notice, pack: Callable[[object], bytes]) -> bytes:
 
 
 def parse(payload: str) -> list[Item | Wake | int]:
-    """The items of a payload; an int is a ping. Raises ValueError when it is not one of ours."""
+    """The items of a payload; an int is a ping. Raises ValueError if the payload has another format."""
     owner, space, name = payload.partition(" ")
     if space and "/" in owner:  # there is no space in base64, and a "/" in every owner
         return [Wake(name, owner)]

@@ -1,4 +1,4 @@
-"""Opens connections to the database: psycopg's own, with a deadline on every wait and one greeting for all."""
+"""Opens psycopg connections that have a deadline on every wait and all run the same setup script (the greeting)."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ R = TypeVar("R")
 LAYOUT: Final = 1
 """The layout of the tables and functions that this code is written for; see migrations/postgres_0001.sql."""
 PATIENCE: Final = 0.8
-"""The part of TIMEOUT after which the server gives up a statement: a row may be locked by others."""
+"""The fraction of TIMEOUT after which the server cancels a statement, which may be waiting for a locked row."""
 MISSING: Final = ("42P01", "42883", "3F000", "42704")
-"""SQLSTATEs that say that the tables or functions are not there."""
+"""SQLSTATEs for missing tables or functions."""
 GREETING: Final = load("greeting")
 
 
@@ -39,11 +39,11 @@ class Late(psycopg.OperationalError):
 
 
 class Unusable(DRefError):
-    """The database is there but not as this back end needs it: not migrated, or migrated by a newer release."""
+    """The database is reachable but unusable: it is not migrated, or was migrated by a newer release."""
 
 
 def _limited(steps: PQGen[R], deadline: float) -> Generator[Any, Any, R]:
-    """psycopg's `steps`, given up at the deadline. psycopg resumes them every 0.1 s, also when nothing has arrived."""
+    """Runs psycopg's `steps`; raises Late at the deadline. psycopg resumes them every 0.1 s, even without input."""
     try:
         wanted = next(steps)
         while True:
@@ -57,7 +57,7 @@ def _limited(steps: PQGen[R], deadline: float) -> Generator[Any, Any, R]:
 
 
 class Connection(psycopg.Connection[Any]):
-    """psycopg's connection. Whatever waits for it waits until `deadline`, a moment of the monotonic clock."""
+    """A psycopg connection on which every wait ends at `deadline`, a time on the monotonic clock."""
 
     deadline = float("inf")
 
@@ -65,11 +65,11 @@ class Connection(psycopg.Connection[Any]):
         return super().wait(_limited(gen, self.deadline), *args, **kwargs)
 
     def __del__(self, *_: object) -> None:
-        """An exception may strike at any moment and lose a connection. libpq closes it, so nothing is to be done."""
+        """Omits psycopg's warning: an exception can orphan a connection at any moment, and libpq closes it anyway."""
 
 
 class AsyncConnection(psycopg.AsyncConnection[Any]):
-    """The same for tasks. It belongs to no loop, as long as one task at a time uses it."""
+    """The async form of `Connection`. Any event loop may use it, but only one task at a time."""
 
     deadline = float("inf")
 
@@ -81,7 +81,7 @@ class AsyncConnection(psycopg.AsyncConnection[Any]):
 
 
 class Prepared:
-    """Runs statements on one connection, and prepares each the first time. A cursor takes twice the processor time."""
+    """Runs statements on one connection, preparing each on first use. A cursor would take twice the processor time."""
 
     def __init__(self, connection: Connection | AsyncConnection) -> None:
         self._pgconn = connection.pgconn
@@ -90,7 +90,7 @@ class Prepared:
         self._names: dict[tuple[str, tuple[int, ...] | None], bytes] = {}
 
     def execute(self, sql: str, params: Sequence[Any]) -> PQGen[Rows]:
-        """The steps of one statement, for the connection's `wait`, which returns its rows."""
+        """Returns a generator for one statement. The connection's `wait` runs it and returns the rows."""
         values = self._adapter.dump_sequence(params, [PyFormat.BINARY] * len(params))
         types, formats = self._adapter.types, self._adapter.formats
         if self._is_allowed:
@@ -109,7 +109,7 @@ class Prepared:
 
     def _result(self) -> PQGen[PGresult]:
         results = yield from generators.execute(self._pgconn)
-        result: PGresult = results[-1]  # an error at the commit comes behind the rows
+        result: PGresult = results[-1]  # a commit error arrives after the rows
         if result.status == ExecStatus.FATAL_ERROR:
             raise psycopg.errors.error_from_result(result)
         return result
@@ -119,7 +119,7 @@ class Prepared:
 
 
 def connect(params: Mapping[str, Any], deadline: float) -> Connection:
-    """A new connection by the deadline, to the fraction of a second: psycopg's own `connect` waits for two at least."""
+    """Connects by the deadline, with sub-second precision: psycopg's own timeout is at least two seconds."""
     attempts = _attempts(params)
     for number, attempt in enumerate(attempts, 1):
         share = (deadline - time.monotonic()) / (len(attempts) - number + 1)
@@ -180,10 +180,10 @@ async def aconnect(params: Mapping[str, Any], deadline: float) -> AsyncConnectio
 
 
 def greeting(address: Address, pid: int, timeout: float) -> str:
-    """The first script on a new connection; `heed` takes its last row.
+    """The first script on a new connection; `apply_greeting` takes its last row.
 
-    A pooler makes up the process id that it announces, and in transaction mode gives the session to somebody else next:
-    what is set there would stay for the project's own transactions. So it is set only where the process id is true.
+    A pooler in transaction mode passes the session on to other clients, so our settings would affect the project's own
+    transactions. A pooler reports a made-up process id, so the script changes the settings only if `pid` is real.
     """
     settings = {
         "default_transaction_isolation": "read committed",
@@ -199,8 +199,8 @@ def greeting(address: Address, pid: int, timeout: float) -> str:
     return "; ".join([*script, GREETING])
 
 
-def heed(connection: Connection | AsyncConnection, address: Address, facts: tuple[Any, ...]) -> bool:
-    """Whether the server's session is ours alone; else a pooler stands between.
+def apply_greeting(connection: Connection | AsyncConnection, address: Address, facts: tuple[Any, ...]) -> bool:
+    """Configures the connection. Returns whether it has its own server session, that is, no pooler is in between.
 
     Raises Unusable when this release cannot work with the tables.
     """
@@ -228,13 +228,13 @@ def missing_tables(alias: str) -> Unusable:
 
 
 def open_connection(address: Address, timeout: float, deadline: float) -> tuple[Connection, bool]:
-    """A greeted connection, and what `heed` says of it."""
+    """Connects and runs the greeting. Returns the connection and whether it has its own server session."""
     connection = connect(address.params(timeout), deadline)
     try:
         cursor = connection.execute(greeting(address, connection.info.backend_pid, timeout))
         while cursor.nextset():
             pass
-        return connection, heed(connection, address, cursor.fetchone() or ())
+        return connection, apply_greeting(connection, address, cursor.fetchone() or ())
     except BaseException as error:
         connection.close()
         raise _explained(error, address) from None
@@ -243,13 +243,13 @@ def open_connection(address: Address, timeout: float, deadline: float) -> tuple[
 async def aopen_connection(
     address: Address, timeout: float, deadline: float, *, direct: bool = False
 ) -> tuple[AsyncConnection, bool]:
-    """`open_connection` on the running loop; `direct`: past a pooler, where one is set."""
+    """`open_connection` on the running loop. `direct` bypasses the pooler if LISTEN_DSN is set."""
     connection = await aconnect(address.direct_params(timeout) if direct else address.params(timeout), deadline)
     try:
         cursor = await connection.execute(greeting(address, connection.info.backend_pid, timeout))
         while cursor.nextset():
             pass
-        return connection, heed(connection, address, await cursor.fetchone() or ())
+        return connection, apply_greeting(connection, address, await cursor.fetchone() or ())
     except BaseException as error:
         connection.pgconn.finish()
         raise _explained(error, address) from None

@@ -1,6 +1,6 @@
 """Closes connections before Django creates, clones or drops a database, as the test runner does.
 
-Django does that on a connection to no database in particular, and its signal `connection_created` tells of it in time.
+Django opens a special connection (`NO_DB_ALIAS`) for that, so its signal `connection_created` gives notice in time.
 """
 
 from __future__ import annotations
@@ -15,24 +15,24 @@ from django.db.backends.signals import connection_created
 from dref_django.backends.base import Backend
 
 LONGEST_CHANGE: Final = 60.0
-"""Seconds after which a connection to no database that is still open is taken for forgotten."""
+"""Seconds after which an open `NO_DB_ALIAS` connection counts as leaked and is ignored."""
 
 CHECK: Final = 0.05
-"""Seconds between two looks whether such a change is over: Django tells of its beginning only."""
+"""Seconds between two checks whether such a change has ended: Django signals only its start."""
 
 
 _backends: weakref.WeakSet[Backend] = weakref.WeakSet()
 _changes: list[tuple[weakref.ref[BaseDatabaseWrapper], float]] = []
-"""Django's connections to no database, and when to forget each. Replaced, never changed: any thread looks at it."""
+"""Django's `NO_DB_ALIAS` connections, each with its expiry. Replaced, never mutated, because any thread may read it."""
 
 
 def close_before(backend: Backend) -> None:
-    """`backend.close()` is called (while it lives) before each such change."""
+    """Arranges a call of `backend.close()` before each such change. Keeps only a weak reference."""
     _backends.add(backend)
 
 
 def goes_on() -> bool:
-    """Whether Django is at it now, in this process: who reconnects by himself would be in its way."""
+    """Whether this process is creating, cloning or dropping a database now. Reconnecting would block that."""
     return any(map(_is_open, _changes))
 
 
@@ -41,7 +41,7 @@ def _is_open(change: tuple[weakref.ref[BaseDatabaseWrapper], float]) -> bool:
     return wrapper is not None and wrapper.connection is not None and time.monotonic() < change[1]
 
 
-def _make_way(*, connection: BaseDatabaseWrapper, **_: object) -> None:
+def _close_backends(*, connection: BaseDatabaseWrapper, **_: object) -> None:
     global _changes
     if connection.alias == NO_DB_ALIAS:
         _changes = [*filter(_is_open, _changes), (weakref.ref(connection), time.monotonic() + LONGEST_CHANGE)]
@@ -49,4 +49,4 @@ def _make_way(*, connection: BaseDatabaseWrapper, **_: object) -> None:
             backend.close()
 
 
-connection_created.connect(_make_way, dispatch_uid="dref_django.postgres.database_changes")
+connection_created.connect(_close_backends, dispatch_uid="dref_django.postgres.database_changes")

@@ -1,4 +1,4 @@
-"""Says what `manage.py check --database`, `dref doctor` and the admin's health page show of PostgreSQL."""
+"""Collects what `manage.py check --database`, `dref doctor` and the admin's health page show of PostgreSQL."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from .backend import PostgresBackend
 
 WORKERS: Final = 8
-"""Processes for which the server should have room: a small site's. The warning says how to count one's own."""
+"""The number of worker processes that the connection check assumes (a small site). The warning explains the formula."""
 
 FACTS: Final = (
     "version",
@@ -43,7 +43,7 @@ def facts(backend: PostgresBackend) -> dict[str, Any]:
 
 
 def _row_of(backend: PostgresBackend, script: str) -> tuple[tuple[Any, ...], bool]:
-    """The one row of a query on a connection of its own, and whether the server's session was ours alone."""
+    """Runs a query on a new connection. Returns its row, and whether the connection had its own server session."""
     timeout = backend.params.timeout
     connection, is_own = open_connection(backend.address, timeout, time.monotonic() + timeout)
     try:
@@ -61,7 +61,7 @@ def inspect(backend: PostgresBackend) -> list[CheckMessage]:
     except ImproperlyConfigured as error:
         return [Error(str(error), id="dref.E030")]
     try:
-        return _judge(backend, *_row_of(backend, load("health")))
+        return _findings(backend, *_row_of(backend, load("health")))
     except Unusable as error:
         return [Error(str(error), id="dref.E031")]
     except (psycopg.Error, DRefError) as error:
@@ -69,7 +69,7 @@ def inspect(backend: PostgresBackend) -> list[CheckMessage]:
         return [Error(f"{where}: PostgreSQL cannot be reached: {error}", hint=hint, id="dref.E032")]
 
 
-def _judge(backend: PostgresBackend, row: tuple[Any, ...], is_own: bool) -> list[CheckMessage]:
+def _findings(backend: PostgresBackend, row: tuple[Any, ...], is_own: bool) -> list[CheckMessage]:
     fsync, full_pages, room, encoding, standby, forbidden = row
     alias = backend.address.alias
     where = f"{backend.params.setting}, DATABASES[{alias!r}]"

@@ -3,7 +3,7 @@
 Within it the commands of this thread run on Django's own connection, with that transaction's isolation, and are
 committed or rolled back with it. Every joined change leaves an `_Announcement` in the transaction's own list of
 `on_commit` callbacks. Django drops those of a savepoint that is rolled back, and runs them after the outermost commit:
-so that list, and no bookkeeping of ours, says which changes are announced, and which rows this thread holds locked.
+so that list alone determines which changes are announced, and which rows this thread has locked.
 """
 
 from __future__ import annotations
@@ -63,13 +63,13 @@ class Joining:
         self.holders: dict[int, BaseDatabaseWrapper] = {}
         """Django's connections whose transactions were joined and may be open, by their thread."""
         self._within: contextvars.ContextVar[bool] = contextvars.ContextVar("dref_django.joined", default=False)
-        # `async_to_sync` runs the loop in another thread; the context tells for whom.
+        # `async_to_sync` runs the loop in another thread; this variable identifies the calling thread.
         self._thread: contextvars.ContextVar[int] = contextvars.ContextVar("dref_django.joining_thread", default=0)
 
-    # --- asked before every operation ---------------------------------------------------------------------------
+    # --- called before every operation --------------------------------------------------------------------------
 
     def includes(self, commands: Sequence[Command]) -> bool:
-        """Whether the caller's commands are part of a joined transaction. Only asked while there are holders.
+        """Whether the caller's commands are part of a joined transaction. Called only while there are holders.
 
         Raises OwnLock when a command outside it would wait for a row that this open transaction has written.
         """
@@ -128,38 +128,38 @@ class Joining:
         django.validate_no_broken_transaction()
         names = frozenset(command.name for command in commands if not isinstance(command, (*READS, *LEASE_COMMANDS)))
         try:
-            for asked in requests(self._params.key_prefix, commands, now):
-                rows = self._execute(django, asked, waits=bool(names))
+            for request in requests(self._params.key_prefix, commands, now):
+                rows = self._execute(django, request, waits=bool(names))
                 if rows:
                     break
         except psycopg.Error as error:
             django.needs_rollback = True
             if error.sqlstate and not error.sqlstate.startswith(CONNECTION_ENDED):
-                raise self._meaning(error, commands) from error
+                raise self._translate_error(error, commands) from error
             django.connection.close()
             raise Unavailable(
                 f"join_transaction(): the connection of DATABASES[{self._alias!r}] was lost ({error}), and its "
                 "transaction with it. Nothing was changed."
             ) from error
-        replies, events = asked.read(rows)
-        if names:  # also what it refused to change is locked now
+        replies, events = request.read(rows)
+        if names:  # the rows of refused changes are locked now, too
             transaction.on_commit(_Announcement(names, events, self._announce), using=self._alias)
         return replies
 
-    def _execute(self, django: Any, asked: Request, *, waits: bool) -> Rows:
-        """Runs the statement; a row that another transaction holds is waited for within TIMEOUT."""
+    def _execute(self, django: Any, request: Request, *, waits: bool) -> Rows:
+        """Runs the statement. With `waits`, it limits the wait for a locked row to less than TIMEOUT."""
         django.ensure_connection()
         cursor = psycopg.RawCursor(django.connection)
         cursor.format = psycopg.pq.Format.BINARY
         if not waits:
-            return cursor.execute(asked.sql, asked.params, prepare=False).fetchall()
+            return cursor.execute(request.sql, request.params, prepare=False).fetchall()
         limit = f"{int(self._params.timeout * PATIENCE * 1000)}ms"
         ((before, _),) = cursor.execute(LIMIT_WAITING, (limit,), prepare=False).fetchall()
-        rows = cursor.execute(asked.sql, asked.params, prepare=False).fetchall()
+        rows = cursor.execute(request.sql, request.params, prepare=False).fetchall()
         cursor.execute(LIMIT_WAITING, (before,), prepare=False)
         return rows
 
-    def _meaning(self, refused: psycopg.Error, commands: Sequence[Command]) -> Exception:
+    def _translate_error(self, refused: psycopg.Error, commands: Sequence[Command]) -> Exception:
         names = named(commands)
         if refused.sqlstate in SERIALIZATION:
             return Conflict(

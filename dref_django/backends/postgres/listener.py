@@ -1,20 +1,20 @@
-"""The one connection of a process that listens, however many names are watched.
+"""Runs the one listening connection of a process, which serves all watched names.
 
-Everything here runs on the background loop; other threads come in through `event_loop.submit`. The connection pings
-itself every heartbeat, and is made anew, with growing pauses, when it drops or two pings have not come back.
+Everything here runs on the background loop; other threads use `event_loop.submit`. The listener pings itself every
+heartbeat. It reconnects, with backoff, when the connection drops or two pings have not come back.
 
-It also proves that the process lives. A lease is a row, and means what it means on every back end (core/leases.py): who
-takes it takes the row, until its deadline by the server's clock. All of that goes through ordinary pooled connections.
-Beyond that a process holds one advisory lock, on a random number, on its listening connection. Its leases bear that
-number. When the connection ends, the server frees the advisory lock, so:
+The connection also proves that the process is alive. A lease is a row with a deadline by the server's clock, and has
+the same rules as on every back end (core/leases.py). Lease commands use ordinary pooled connections. In addition, the
+listening connection holds one advisory lock on a random number, and each lease of the process stores that number. When
+the connection ends, the server frees the advisory lock, so:
 
-- Whoever finds a lease whose number is free takes it at once: a process that was killed holds nothing a moment later.
+- Others can take a lease at once if its number is unlocked: a killed process holds nothing a moment later.
 - This process learns at the same moment that it has lost all its leases. Only then does it get another number.
-- The server grants nothing to a number that has ended, or that is unknown to it (after a fail-over).
+- The server grants no lease for a number whose connection has ended, or that it does not know (after a fail-over).
 
 A process that is frozen or cut off keeps its connection, and loses each lease at the lease's own deadline. A lease is
-broken by changing its row. An end that only the server sees (a network that resets one side) is the one case in which
-another may be granted a lease while its holder still trusts it; the fencing token is there for that.
+broken by changing its row. A disconnect that only the server sees (the network resets one side) is the one case in
+which another process may get a lease that its holder still trusts. The fencing token protects against that.
 """
 
 from __future__ import annotations
@@ -97,35 +97,35 @@ class Listener:
         self._channels = backend.channels
         self._params = backend.params
         self.is_pooled = False
-        """A pooler stands between, which gives one session to many: an advisory lock would prove nothing."""
+        """Whether a pooler shares the session among clients. An advisory lock would then prove nothing."""
         self._start_anew()
 
     def _start_anew(self) -> None:
         self._feeds: dict[PostgresFeed, None] = {}
         self._task: asyncio.Task[None] | None = None
         self._connection: AsyncConnection | None = None
-        self._order = asyncio.Lock()
+        self._query_lock = asyncio.Lock()
         self._waiting: list[asyncio.Future[None]] = []
         self._listening: set[str] = set()
-        self._epoch: str | None = None  # None: nobody was told yet that it is up
+        self._epoch: str | None = None  # None until the sinks are notified that the connection is up
         self.number = 0
-        """By which PostgreSQL knows that this process lives. 0 while there is none: the connection is down, or a pooler
-        stands between."""
-        self._latest_number = 0  # also when that connection has ended
+        """The key of the advisory lock that proves that this process is alive. 0 while the connection is down or goes
+        through a pooler."""
+        self._latest_number = 0  # kept after its connection has ended
         self._pings = self._echoes = 0
         self._ended = asyncio.Event()
         self._reason = ""
-        self._last_words = ""
+        self._fatal_message = ""
 
     # --- from other threads -------------------------------------------------------------------------------------
 
     def wake(self, wake: Wake) -> None:
-        """Wakes somebody who waits in this process."""
+        """Wakes a waiter in this process."""
         for feed in list(self._feeds):
             feed.sink.wake(wake)
 
     def close(self, reason: str = "the back end was closed") -> None:
-        """Ends the connection. Another is opened when somebody listens still, or the next lease is taken."""
+        """Closes the connection. The listener reconnects if a feed is still attached, or for the next lease."""
         if self._task is None:
             return
         if event_loop.on_loop():
@@ -136,7 +136,7 @@ class Listener:
 
     async def _aend(self, reason: str) -> None:
         self._end(reason)
-        async with self._order:  # what was under way is over, and the connection closed
+        async with self._query_lock:  # waits until a running query has ended and closed the connection
             pass
 
     def forget(self) -> None:
@@ -147,7 +147,7 @@ class Listener:
             with contextlib.suppress(OSError, psycopg.Error):
                 os.close(connection.fileno())
 
-    # --- on the loop: who needs the connection ------------------------------------------------------------------
+    # --- on the loop: users of the connection -------------------------------------------------------------------
 
     async def attach(self, feed: PostgresFeed) -> None:
         self._feeds[feed] = None
@@ -160,7 +160,7 @@ class Listener:
         self._feeds.pop(feed, None)
 
     async def prove_life(self) -> None:
-        """Returns when `number` stands, or can never be had. Raises NotSent when connecting fails."""
+        """Waits until `number` is set or a pooler is detected. Raises NotSent when connecting fails."""
         if self.number == 0 and not self.is_pooled:
             self._waiting.append(asyncio.get_running_loop().create_future())
             self._start()
@@ -171,7 +171,7 @@ class Listener:
             self._task = asyncio.get_running_loop().create_task(self._run(), name="dref-postgres-listener")
 
     async def _run(self) -> None:
-        """Connects again and again, for as long as anybody listens."""
+        """Connects, and reconnects for as long as any feed is attached."""
         backoff, is_first = Backoff(), True
         while True:
             reason = await self._serve()
@@ -202,14 +202,14 @@ class Listener:
             while database_changes.goes_on():  # noqa: ASYNC110 - see CHECK
                 await asyncio.sleep(database_changes.CHECK)
             self._ended.clear()
-            self._last_words = ""
+            self._fatal_message = ""
             deadline = time.monotonic() + self._params.timeout
             connection, is_own = await aopen_connection(
                 self._backend.address, self._params.timeout, deadline, direct=True
             )
             self._connection, self._listening, self._echoes = connection, set(), self._pings
             connection.add_notify_handler(lambda notify: self._receive(notify.payload))
-            connection.add_notice_handler(self._heed_notice)
+            connection.add_notice_handler(self._save_fatal_message)
             if database_changes.goes_on():
                 return "the database is being created, cloned or dropped"
             if not self._ended.is_set():
@@ -221,13 +221,13 @@ class Listener:
                         await self._ended.wait()
             return self._reason
         except (psycopg.Error, DRefError, ImproperlyConfigured) as error:
-            return self._reason if self._ended.is_set() else self._last_words or str(error).strip()
+            return self._reason if self._ended.is_set() else self._fatal_message or str(error).strip()
         except Exception as error:
             logger.exception("dref: the listening connection to PostgreSQL failed")
             return repr(error)
 
     async def _begin(self, is_own: bool) -> None:
-        """Proves life, listens, and only then says that it is up."""
+        """Takes the advisory lock, subscribes, and only then notifies the sinks that the connection is up."""
         number = secrets.randbelow(2**62) + 1
         if not is_own and not self.is_pooled:
             logger.warning(
@@ -235,7 +235,7 @@ class Listener:
                 "after its lease, not at once. Set OPTIONS['LISTEN_DSN'] to a connection string that goes past it."
             )
         self.is_pooled = not is_own
-        row = await self._ask(PROVE_LIFE.format(old=self._latest_number, new=number if is_own else 0))
+        row = await self._query(PROVE_LIFE.format(old=self._latest_number, new=number if is_own else 0))
         await self.adjust()
         if self._ended.is_set():
             return
@@ -249,12 +249,12 @@ class Listener:
             feed.sink.up(self._epoch)
 
     async def adjust(self) -> None:
-        """Makes the server's list of channels the one that is wanted; while it is down, the next connection does."""
+        """Subscribes to exactly the wanted channels. If the connection is down, the next connection does that."""
         while self._connection is not None and (wanted := self._wanted()) != self._listening:
-            orders = [f"LISTEN {channel}" for channel in sorted(wanted - self._listening)]
-            orders += [f"UNLISTEN {channel}" for channel in sorted(self._listening - wanted)]
+            statements = [f"LISTEN {channel}" for channel in sorted(wanted - self._listening)]
+            statements += [f"UNLISTEN {channel}" for channel in sorted(self._listening - wanted)]
             try:
-                await self._ask("; ".join(orders))
+                await self._query("; ".join(statements))
             except psycopg.Error as error:
                 self._end(str(error).strip())
                 return
@@ -272,14 +272,14 @@ class Listener:
             return
         self._pings += 1
         channel, began = self._channels.of_node(self._backend.node_id()), time.monotonic()
-        now, is_read_only = await self._ask(f"NOTIFY {channel}, '{ping(self._pings)}'; {LOOK}")
+        now, is_read_only = await self._query(f"NOTIFY {channel}, '{ping(self._pings)}'; {LOOK}")
         if is_read_only == "on":
             self._end("the server only reads: there was a fail-over")
         self._backend.compare_clocks("the PostgreSQL server", now / 1e6, began)
 
-    async def _ask(self, script: str) -> tuple[Any, ...]:
-        """Runs statements; the last one's first row. psycopg takes the socket over meanwhile."""
-        async with self._order:
+    async def _query(self, script: str) -> tuple[Any, ...]:
+        """Runs statements and returns the first row of the last one. Meanwhile only psycopg reads the socket."""
+        async with self._query_lock:
             connection = self._connection
             if connection is None:
                 raise psycopg.OperationalError("the connection has ended")
@@ -293,14 +293,14 @@ class Listener:
                 row = await cursor.fetchone() if cursor.description else ()
                 if connection is self._connection:
                     loop.add_reader(socket, self._read, socket)
-                    self._read(socket)  # what came right behind the reply
+                    self._read(socket)  # notifications that arrived right after the reply
                 return row or ()
             finally:
                 if connection is not self._connection:
                     _close(connection)
 
     def _read(self, socket: int) -> None:
-        """Something has come that nobody asked for: notifications, or the end."""
+        """Reads what arrives between queries: notifications, or the end of the connection."""
         if self._connection is None:
             return
         pgconn = self._connection.pgconn
@@ -309,14 +309,14 @@ class Listener:
             while (notification := pgconn.notifies()) is not None:
                 self._receive(notification.extra.decode())
         except psycopg.Error as error:
-            # libpq has closed the socket. If the loop still knew it, the next socket with this number would fail.
+            # libpq has closed the socket. If it stayed registered, the next socket with this number would fail.
             asyncio.get_running_loop().remove_reader(socket)
             self._end(str(error).strip())
 
-    def _heed_notice(self, diagnostic: psycopg.errors.Diagnostic) -> None:
-        """The server says why it ends the connection; the end itself is read after that."""
+    def _save_fatal_message(self, diagnostic: psycopg.errors.Diagnostic) -> None:
+        """Saves the reason that the server sends just before it closes the connection."""
         if diagnostic.severity_nonlocalized == "FATAL":
-            self._last_words = diagnostic.message_primary or ""
+            self._fatal_message = diagnostic.message_primary or ""
 
     def _receive(self, payload: str) -> None:
         try:
@@ -331,7 +331,7 @@ class Listener:
             elif isinstance(item, Wake):
                 self.wake(item)
         if self._epoch is None:
-            return  # `up` is still to come, and whoever hears it reads everything
+            return  # `up` follows later and makes each sink read everything
         for feed in list(self._feeds):
             if None in items:
                 feed.sink.up(self._epoch)
@@ -339,17 +339,17 @@ class Listener:
                 feed.sink.notice(watched)
 
     def _end(self, reason: str) -> None:
-        """Closes the connection, once, and tells the holders of leases at once."""
+        """Closes the connection and notifies the lease holders at once. Safe to repeat."""
         connection, self._connection = self._connection, None
         if connection is not None:
-            if not self._order.locked():  # else psycopg waits on its socket, and `_ask` closes it
+            if not self._query_lock.locked():  # else psycopg waits on its socket, and `_query` closes it
                 _close(connection)
             if self.number:
                 self.number = 0
                 if self._backend.has_sessions and self._backend.on_loss is not None:
-                    self._backend.on_loss(f"the connection to PostgreSQL has ended: {self._last_words or reason}")
+                    self._backend.on_loss(f"the connection to PostgreSQL has ended: {self._fatal_message or reason}")
         if not self._ended.is_set():
-            self._reason = self._last_words or reason
+            self._reason = self._fatal_message or reason
             self._ended.set()
 
 

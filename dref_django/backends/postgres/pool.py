@@ -3,8 +3,8 @@
 psycopg_pool is not used: its asynchronous pool belongs to one loop, while `async_to_sync` makes a loop per call, and
 its synchronous one costs each operation more processor time (docs/benchmarks.md).
 
-An exception may strike a caller at any bytecode (Celery's `soft_time_limit`). So a connection comes back only by
-`give`, after all that was asked was answered; every other way loses it. A place is free again when its object is gone.
+An exception may interrupt a caller at any bytecode (Celery's `soft_time_limit`). So only `give` returns a connection,
+after all replies were read; every other path discards it. A lost `Place` is free again once it is garbage collected.
 """
 
 from __future__ import annotations
@@ -33,19 +33,19 @@ from .statements import Rows, load
 DEFAULT_SIZE: Final = 4
 IDLE: Final = 10.0
 """Seconds after which a connection that nobody uses is closed."""
-SPACIOUS: Final = 0.4
-"""The part of the server's connections in use up to which a pool may grow by one: Django may need as many again."""
-CROWDED: Final = 3 / 4
-"""The part from which on a pool keeps to one connection."""
-ASKING_PAUSE: Final = 0.2
-"""Seconds between two questions to the server, more or less: processes that all have a burst do not ask together."""
+LOW_USAGE: Final = 0.4
+"""A pool may grow by one while at most this fraction of the server's connections is in use: Django may need as many."""
+HIGH_USAGE: Final = 3 / 4
+"""From this fraction on, a pool limits itself to one connection."""
+USAGE_CHECK_INTERVAL: Final = 0.2
+"""Seconds between two queries of that fraction. Jitter keeps processes from all querying at once during a burst."""
 STUCK: Final = 0.5
-"""Seconds without a free connection after which one more is opened, whatever the server has room for: those in use wait
-for locked rows, or for replies that never come."""
+"""Seconds without a free connection after which the pool opens one more, however full the server is. The busy
+connections may be waiting for locked rows, or for replies that never come."""
 SILENT: Final = 2.0
-"""The same while one is being opened: a busy server is slow with that, and each process must not ask it for more."""
+"""Replaces `STUCK` while a connection is being opened: a busy server connects slowly and must not get more attempts."""
 RECHECK: Final = 0.25
-"""Seconds after which somebody who waits for a place looks again, should a wake-up be lost."""
+"""Seconds after which a waiter checks again for a free place, in case a wake-up was lost."""
 OVERTAKING: Final = 0.01
 """Seconds for which a waiter lets new callers take an idle connection first. In strict order every statement would cost
 a switch of threads (a lock convoy); without a bound a waiter could starve. Go's `sync.Mutex` does the same."""
@@ -76,7 +76,7 @@ class Place:
         return hasattr(self, "connection")
 
     def is_usable(self) -> bool:
-        """Whether the server has said nothing on the idle connection; else it has hung up, or a setting was changed."""
+        """Whether the idle connection is still open. Pending input is either a disconnect or a changed setting."""
         if not self._poll.poll(0):
             return True
         try:
@@ -91,7 +91,7 @@ class Place:
 
 
 class _Waiter(Waker):
-    """Somebody who waits for a place until `deadline`."""
+    """A caller that waits for a place until `deadline`."""
 
     def __init__(self, deadline: float) -> None:
         super().__init__()
@@ -100,28 +100,28 @@ class _Waiter(Waker):
 
 
 class Pool:
-    """`take` and `atake` hand out a place until `give` (sound) or `drop` (not sound) returns it."""
+    """`take` and `atake` lend a place. Return it with `give` if its connection is healthy, else with `drop`."""
 
-    def __init__(self, address: Address, size: int, timeout: float, wants_care: Callable[[], None]) -> None:
-        """`wants_care` must lead to calls of `adapt` and `close_idle`, on another thread."""
+    def __init__(self, address: Address, size: int, timeout: float, request_maintenance: Callable[[], None]) -> None:
+        """`request_maintenance` must lead to calls of `adapt` and `close_idle`, on another thread."""
         self.size = size
         self._address = address
         self._timeout = timeout
-        self._wants_care = wants_care
+        self._request_maintenance = request_maintenance
         self._start_anew()
 
     def _start_anew(self) -> None:
         self._mutex = threading.Lock()
         self._idle: list[Place] = []
-        """Last in, first out: so it is known which are not needed."""
+        """Last in, first out, so that surplus connections stay idle and can be closed."""
         self._places: weakref.WeakSet[Place] = weakref.WeakSet()
-        """All that are idle, in use, or being opened. Changed under the mutex only."""
+        """All places that are idle, in use, or being opened. Changed under the mutex only."""
         self._queue: deque[weakref.ref[_Waiter]] = deque()
         self._allowed = 1
-        """Connections of each kind, for threads and for tasks, that it may have now. All together: `size`."""
+        """The current limit of connections per kind (sync, async). `size` limits both kinds together."""
         self._is_short = False
-        """A connection was missing since the server was asked last."""
-        self._asks_at = 0.0
+        """Whether a caller found no free connection since `adapt` last queried the server."""
+        self._next_usage_check = 0.0
         self._moved_at = 0.0
         """When a connection was taken or given back last."""
         self._closed_at = 0.0
@@ -129,7 +129,7 @@ class Pool:
     # --- taking and giving --------------------------------------------------------------------------------------
 
     def take(self, deadline: float, *, reserve: int = 0) -> Place:
-        """Raises NotSent when there is none in time, or Unusable. `reserve`: places it may take beyond the size."""
+        """Raises NotSent if no place is free in time, or Unusable. `reserve`: extra places allowed beyond `size`."""
         place = self._find(Connection, None, reserve)
         if place is None:
             with self._waiting(deadline) as waiter:
@@ -153,7 +153,7 @@ class Pool:
         return await self._aopen(place, deadline)
 
     def give(self, place: Place) -> None:
-        """Takes a sound connection back."""
+        """Returns a healthy connection to the pool."""
         if place.connection.pgconn.transaction_status != TransactionStatus.IDLE or place.used < self._closed_at:
             self.drop(place)
             return
@@ -197,7 +197,7 @@ class Pool:
         return rows
 
     def _find(self, kind: Kind, waiter: _Waiter | None, reserve: int) -> Place | None:
-        """An idle place of this kind, or a new one. None: it is not the caller's turn, who waits in the queue then."""
+        """Returns an idle or new place of this kind. If the caller must wait, queues `waiter` and returns None."""
         with self._mutex:
             first = self._first() if self._queue else None
             if (
@@ -227,7 +227,7 @@ class Pool:
         if len(ours) >= self._allowed + reserve and not is_stuck:
             if not self._is_short and self._allowed < self.size:
                 self._is_short = True
-                self._wants_care()
+                self._request_maintenance()
             return None
         if len(self._places) >= self.size + reserve:
             if not self._idle:
@@ -246,11 +246,11 @@ class Pool:
         try:
             yield waiter
         finally:
-            waiter.deadline = 0.0  # who gave up may live on in a traceback, and must not hold up those behind
+            waiter.deadline = 0.0  # a traceback may keep the waiter alive, and it must not block the queue
             self._wake_first()  # there may be room for more
 
     def _first(self) -> _Waiter | None:
-        """The first in the queue who still waits."""
+        """The first waiter in the queue that has not given up."""
         while self._queue:
             waiter = self._queue[0]()
             if waiter is not None and time.monotonic() < waiter.deadline:
@@ -294,7 +294,7 @@ class Pool:
 
     @contextmanager
     def _opening(self, place: Place) -> Iterator[tuple[object, ...]]:
-        """Around the steps that put a new connection for the given key into the place."""
+        """Wraps the opening of a new connection for the place, and yields its key. Drops the place on failure."""
         place.close()
         began = time.monotonic()
         try:
@@ -305,7 +305,7 @@ class Pool:
                 raise NotSent(str(error).strip()) from error
             raise
         place.used, self._moved_at = began, time.monotonic()
-        self._wants_care()
+        self._request_maintenance()
 
     # --- the whole pool -----------------------------------------------------------------------------------------
 
@@ -313,27 +313,27 @@ class Pool:
         return not self._places
 
     def adapt(self) -> None:
-        """Asks the server for how many connections it has room, if one was missing, and while there are several."""
+        """Adapts the limit to the server's free capacity, after a shortage and while several connections are open."""
         now, is_short = time.monotonic(), self._is_short
         if not is_short and len(self._places) < 2:
             self._allowed = 1
             return
-        if now < self._asks_at or not self._places:
+        if now < self._next_usage_check or not self._places:
             return
-        self._is_short, self._asks_at = False, now + ASKING_PAUSE * chance.uniform(0.5, 2)
+        self._is_short, self._next_usage_check = False, now + USAGE_CHECK_INTERVAL * chance.uniform(0.5, 2)
         try:
             share = self.execute(SHARE_IN_USE, (), now + STUCK)[0][0]
         except NotSent:
-            return  # they are busy, or the server is away
-        if share >= CROWDED:
+            return  # all connections are busy, or the server is unreachable
+        if share >= HIGH_USAGE:
             self._allowed = 1
             self.close_idle(0)
-        elif is_short and share <= SPACIOUS:
+        elif is_short and share <= LOW_USAGE:
             self._allowed = min(self.size, self._allowed + 1)
             self._wake_first()
 
     def close_idle(self, idle: float | None = None) -> None:
-        """Closes what nobody has used for that many seconds, by default `IDLE`."""
+        """Closes connections that were unused for `idle` seconds, by default `IDLE`."""
         before = time.monotonic() - (IDLE if idle is None else idle)
         with self._mutex:
             unused = [place for place in self._idle if place.used <= before]
@@ -344,12 +344,12 @@ class Pool:
             place.close()
 
     def close(self) -> None:
-        """Closes what is idle now, and what is in use when it comes back."""
+        """Closes idle connections now, and busy connections when they are returned."""
         self._closed_at = time.monotonic()
         self.close_idle(0)
 
     def forget(self) -> None:
-        """In a forked child: gives up the descriptors without a word to the server, which still talks to the parent."""
+        """In a forked child: closes the descriptors without sending anything, as the parent still uses the sessions."""
         places = list(self._places)
         self._start_anew()
         for place in places:

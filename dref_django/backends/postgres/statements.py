@@ -1,7 +1,7 @@
 """Turns commands into SQL, and rows into replies. Pure: no connection, no clock.
 
 Reads, scans, and the usual case of the most frequent changes are the .sql files beside this module. Other changes are
-functions of `migrations/postgres_0001.sql`, which cost the server half as much again.
+functions of `migrations/postgres_0001.sql`, which cost the server 50 % more.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ Answer: TypeAlias = tuple[list[Reply], list[Event]]
 
 @dataclass(slots=True)
 class Request:
-    """A statement that runs a batch, and what makes the answer of its rows."""
+    """A statement that runs a batch, and the function that turns its rows into the answer."""
 
     sql: str
     params: tuple[Any, ...]
@@ -61,14 +61,14 @@ class Request:
 
 @dataclass(slots=True)
 class Session:
-    """What lease commands tell of the caller's process."""
+    """Identifies the caller's process in lease commands."""
 
     number: int
-    """Its process holds an advisory lock on it; 0: it holds none."""
+    """The key of the advisory lock that the process holds; 0 if it holds none."""
     node: str
-    """What the owners of its leases start with."""
+    """The prefix of the process's lease owners."""
     channels: str
-    """What the names of the processes' channels start with."""
+    """The prefix of the per-process channels."""
 
 
 def load(name: str) -> str:
@@ -112,7 +112,7 @@ _mark = struct.Struct("!8sqq")
 def requests(
     space: str, commands: Sequence[Command], now: int | None, session: Session | None = None
 ) -> Iterator[Request]:
-    """The statements of which one runs this batch: the first that returns a row, else the last.
+    """Yields alternative statements for this batch. The caller tries them in order until one returns a row.
 
     Commands on leases need the session.
     """
@@ -183,7 +183,7 @@ def _is_live(is_filled: bool, deadline: int | None, now: int) -> bool:
 
 
 def _data(row: tuple[Any, ...]) -> Data | None:
-    """The value, which stands in the second column as an integer or in the third as bytes."""
+    """The value of a row: an integer in the second column, or bytes in the third."""
     data: Data | None = row[2] if row[1] is None else row[1]
     return data
 
@@ -197,7 +197,7 @@ def _found(ring: bytes | None, command: Find) -> Reply:
 
 
 def _page(space: str, command: Scan | ScanLeases) -> tuple[Any, ...]:
-    last = command.prefix + "\U0010ffff" * (MAX_NAME_LENGTH + 20)  # leases have a word before the name
+    last = command.prefix + "\U0010ffff" * (MAX_NAME_LENGTH + 20)  # lease names also have a kind prefix
     return space, command.prefix, last, command.after, command.limit
 
 
@@ -228,7 +228,7 @@ def _read_lease_scan(rows: Rows, command: ScanLeases) -> Answer:
 
 
 def _usual_change(space: str, command: Command, now: int | None) -> Request | None:
-    """The short statement for an Add or an unconditional Write, if this is one."""
+    """The fast statement for an Add or an unconditional Write; None if it does not apply."""
     params: tuple[Any, ...]
     if isinstance(command, Add) and command.op and INT_MIN <= command.initial + command.amount <= INT_MAX:
         sql, params = ADD, (space, command.name, command.amount, command.initial, _checked(command.op), now)
@@ -256,7 +256,7 @@ def _changes(space: str, commands: Sequence[Command], now: int | None) -> Reques
 
 
 def _arguments(command: Command) -> tuple[Any, ...]:
-    """Of dref_one(), after space and clock: kind, name, num, data, start, stop, initial, expect, ttl, keep, op."""
+    """dref_one()'s arguments from the third on: kind, name, num, data, start, stop, initial, expect, ttl, keep, op."""
     match command:
         case Add(name, amount, initial, op):
             return 4, name, amount, None, None, None, initial, None, None, True, _checked(op)
@@ -321,7 +321,7 @@ def _change_reply(row: tuple[Any, ...], command: Command) -> Reply:
 
 
 def _usual_lease(space: str, command: Command, now: int | None, session: Session) -> Request | None:
-    """The short statement for taking or giving back a lease that nobody waits for, if this may be that."""
+    """The fast statement that acquires or releases a lease without waiters; None if it cannot apply."""
     params: tuple[Any, ...]
     if isinstance(command, Acquire) and not command.wait:
         params = (space, command.name, command.owner, command.ttl, command.meta, now, session.number)

@@ -1,7 +1,7 @@
 """Keeps refs and locks in Redis or Valkey.
 
 A batch is one call of a Lua script, so it is atomic, and the notification of a change is published by the same step.
-Linearizable on one primary; what a fail-over of asynchronous replication loses is lost here, too.
+Operations are linearizable on one primary. Replication is asynchronous, so a fail-over can lose writes.
 """
 
 from __future__ import annotations
@@ -37,13 +37,13 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 UNREADABLE = (DRefError, ValueError, TypeError, AttributeError, LookupError, ArithmeticError, RuntimeError)
-"""What decoding an answer raises that no script of ours gave, or that shows damaged fields."""
+"""The errors that decoding raises if an answer does not come from our scripts or has damaged fields."""
 LEFT_TO_PARENT: list[object] = []
-"""What a forked child inherited and must not close: an asyncio transport would do so when it is collected."""
+"""Keeps inherited connections alive in a forked child: asyncio closes a transport when it is garbage collected."""
 
 
 class RedisBackend(Backend):
-    """Options: see `options.py`; `docs/format.md` tells what is stored."""
+    """`options.py` reads the options; `docs/format.md` describes what is stored."""
 
     def __init__(self, params: Params) -> None:
         super().__init__(params)
@@ -59,7 +59,7 @@ class RedisBackend(Backend):
         self.operations = Operations(self.keys, self.options, topology)
         self._pools: dict[Address, ThreadPool] = {None: ThreadPool(self.server, None, self.options.max_connections)}
         self._loops: WeakKeyDictionary[asyncio.AbstractEventLoop, LoopPools] = WeakKeyDictionary()
-        self._next_check = 0.0  # of the server's role and of the stored layout, once a heartbeat
+        self._next_check = 0.0  # the server's role and the stored layout are checked once per heartbeat
 
     # --- batches ------------------------------------------------------------------------------------------------
 
@@ -72,7 +72,7 @@ class RedisBackend(Backend):
                 self._next_check = started + self.params.heartbeat
             if not self._is_simple or isinstance(commands[0], (Scan, ScanLeases)):
                 return self.run(self.operations.batch(commands, now, timeout), deadline)
-            # The usual case needs one exchange, and no generator to say so.
+            # Fast path: the usual case is a single exchange and needs no generator.
             call = self.operations.call(commands, now)
             (answer,) = self._pools[None].exchange(call.packed(), 1, deadline)
             if isinstance(answer, RedisError):
@@ -93,7 +93,7 @@ class RedisBackend(Backend):
             raise self._explained(commands, error) from error
 
     def _explained(self, commands: Sequence[Command], error: Exception) -> Exception:
-        """Names what is damaged, where the error does not say more than that something is."""
+        """Adds the affected names to a generic error. An unreadable answer to a change becomes ReplyLost."""
         if isinstance(error, DRefError) and type(error) is not DRefError:
             return error
         names = named(commands)
@@ -158,7 +158,7 @@ class RedisBackend(Backend):
     # --- the rest of the contract -------------------------------------------------------------------------------
 
     async def open_listener(self) -> LoopConnection:
-        """A connection of its own for a feed; on a cluster to any primary, which gets what all others publish."""
+        """Opens a connection for a feed. On a cluster any primary will do: each receives all published messages."""
         deadline = time.monotonic() + self.params.timeout
         address = await self.arun(self.operations.any_primary(), deadline)
         try:
@@ -176,11 +176,11 @@ class RedisBackend(Backend):
         for pool in pools:
             pool.close()
         for loop, loop_pools in loops:
-            with contextlib.suppress(RuntimeError):  # it has ended; one that does not run closes them when it ends
+            with contextlib.suppress(RuntimeError):  # the loop is closed; a paused loop closes them when it ends
                 loop.call_soon_threadsafe(loop_pools.close)
 
     def close_unused(self) -> None:
-        """Closes connections of threads that were not used for some seconds."""
+        """Closes the synchronous connections that were idle for `IDLE_SECONDS`."""
         for pool in list(self._pools.values()):
             pool.close_unused()
 

@@ -1,4 +1,4 @@
-"""Asks the Redis server what `manage.py check --deploy` and `dref doctor` tell about it."""
+"""Queries the Redis server for `manage.py check --deploy` and `dref doctor`."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ SHOWN: Final = {
 
 
 def facts(backend: RedisBackend) -> dict[str, Any]:
-    """What operators want to know of the first primary."""
+    """Facts about the first primary, for operators."""
     deadline = time.monotonic() + backend.params.timeout
     try:
         backend.run(backend.operations.check_server(), deadline)
@@ -100,7 +100,7 @@ def _server(backend: RedisBackend) -> Iterator[CheckMessage]:
     version = info.get("redis_version", "")
     if version and tuple(int(part) for part in version.split(".")[:2]) < OLDEST:
         yield Error(f"{where} is Redis {version}; 6.2 or newer is needed.", id="dref.E024")
-    # Managed servers often forbid CONFIG; INFO tells the same on most.
+    # Managed servers often forbid CONFIG; most of them report the policy in INFO.
     known = not isinstance(policy, RedisError) and len(policy) > 1
     evicting = info.get("maxmemory_policy") or (bytes(policy[1]).decode() if known else "")
     if evicting and evicting != "noeviction":

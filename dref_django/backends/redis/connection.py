@@ -1,7 +1,7 @@
 """One connection to a Redis server, for a thread or for an event loop: opens it, and exchanges commands for replies.
 
-Ours, as redis-py's connections take twice the processor time for the same exchange (docs/benchmarks.md). Its public API
-still reads the URL, makes the TLS context and asks the Sentinels.
+redis-py's connections are not used: they take twice the processor time per exchange (docs/benchmarks.md). Its public
+API still parses the URL, creates the TLS context and queries the Sentinels.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from .options import Server
 from .resp import EOL, Parser, Parsing, pack
 
 Address: TypeAlias = tuple[str, int] | None
-"""One node of a cluster; None for the one server that there is."""
+"""One node of a cluster; None without a cluster."""
 CHUNK: Final = 65536
 LARGEST_CHUNK: Final = 1 << 20
 WORTH_SETTING: Final = 0.05
-"""Seconds: a smaller difference does not change a socket's time limit, as that is a system call."""
+"""A socket's timeout is updated only if it differs by more than these seconds, because that takes a system call."""
 CLOSED: Final = "the server closed the connection"
 
 
@@ -48,8 +48,8 @@ def find_address(server: Server, address: Address, timeout: float) -> tuple[str,
 
 
 def _greeting(server: Server) -> list[bytes]:
-    """What a new connection sends first. PING shows that the server executes commands: whatever is lost before its
-    reply was never sent, and can be sent again."""
+    """The first commands on a new connection. PING proves that the server executes commands. If the connection fails
+    before that reply, the caller's command was not sent yet and can be retried."""
     greeting = []
     if credentials := server.credentials():
         greeting.append(pack(b"AUTH", *[part.encode() for part in credentials]))
@@ -75,7 +75,7 @@ def _configure(opened: Any, server: Server) -> None:
 
 
 class ThreadConnection:
-    """For one thread at a time. It closes when nobody refers to it any more, whatever interrupted its user."""
+    """A connection for one thread at a time. It closes when garbage collected, so an interruption cannot leak it."""
 
     __slots__ = ("__weakref__", "_deadline", "_limit", "_parser", "_poll", "_socket", "retired", "used")
 
@@ -88,7 +88,7 @@ class ThreadConnection:
         self.used = 0.0
         """When the last exchange began."""
         self.retired = False
-        """Set by its pool: to be closed after its exchange."""
+        """Whether the pool wants this connection closed after its current exchange."""
 
     def open(self, server: Server, address: Address, deadline: float) -> None:
         """Connects and authenticates. Raises what `errors.CONNECTION_ERRORS` lists."""
@@ -110,7 +110,7 @@ class ThreadConnection:
         _check_greeted(self.exchange(b"".join(greeting), len(greeting), deadline))
 
     def is_dead(self) -> bool:
-        """An idle connection has nothing to read, except its end. One system call."""
+        """An idle connection is readable only if the server has closed it. Costs one system call."""
         return bool(self._poll.poll(0))
 
     def close(self) -> None:
@@ -142,7 +142,7 @@ class ThreadConnection:
         self._socket.settimeout(left)
 
     def _receive_more(self, missing: int) -> bytes:
-        """The socket's time limit is for each piece; a reply that trickles in must end by the same moment."""
+        """The socket's timeout applies per read, so it is reduced each time: the whole reply must meet the deadline."""
         self._limit_time(self._deadline - time.monotonic())
         data: bytes = self._socket.recv(min(max(missing, CHUNK), LARGEST_CHUNK))
         if not data:
@@ -151,13 +151,13 @@ class ThreadConnection:
 
 
 def single_string(data: bytes) -> bytes | None:
-    """What these bytes are nearly always when one reply was asked for: one string, complete. Else None."""
+    """Fast path for the usual reply: returns the content if `data` is exactly one complete bulk string, else None."""
     head, _, text = data.partition(EOL)
     return text[:-2] if head == b"$%d" % (len(text) - len(EOL)) else None
 
 
 class LoopConnection(asyncio.Protocol):
-    """For one task of one event loop at a time, or for a listener."""
+    """A connection for one task of one event loop at a time, or for a listener."""
 
     def __init__(self) -> None:
         self.lost: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
@@ -171,7 +171,7 @@ class LoopConnection(asyncio.Protocol):
         self._done: asyncio.Future[list[Any]] | None = None
 
     async def open(self, server: Server, address: Address, deadline: float) -> None:
-        """As `ThreadConnection.open`, with a time limit only for its parts: the caller ends it at the deadline."""
+        """Like `ThreadConnection.open`, but only single steps have a timeout: the caller must enforce the deadline."""
         loop = asyncio.get_running_loop()
         tls, own = server.tls_context, lambda: self
         if server.path is not None:
@@ -215,11 +215,11 @@ class LoopConnection(asyncio.Protocol):
             self._done.set_exception(reason)
 
     def is_dead(self) -> bool:
-        """As for threads. A loop that did not run meanwhile does not know of the end; the socket does."""
+        """Also polls the socket: a loop that was not running has not noticed a disconnect yet."""
         return self.lost.done() or bool(self._poll.poll(0))
 
     def close(self) -> None:
-        """Returns at once; `lost` tells when it is done."""
+        """Returns at once; `lost` completes when the connection is closed."""
         if self._transport is not None:
             self._transport.abort()
 

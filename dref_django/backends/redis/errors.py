@@ -12,8 +12,8 @@ from dref_django.exceptions import DRefError, Unavailable
 CONNECTION_ERRORS: Final = (client.RedisError, OSError, TimeoutError)
 """What opening a connection, or an exchange on it, may raise."""
 NOT_PRIMARY: Final = (client.ReadOnlyError, client.MasterDownError, client.BusyLoadingError)
-"""After these answers the connections are given up: new ones may lead to the new primary."""
-# Complete answers of a server that did not run the command and may run it soon, or whose successor may.
+"""After these errors the pool closes its connections: new connections may reach the new primary."""
+# The server did not run the command, but a retry on this server or on its successor may succeed.
 TRANSIENT: Final = (*NOT_PRIMARY, client.ClusterDownError, client.TryAgainError, client.AskError)  # MOVED, too
 # Scripts that are denied their first write carry the reason inside another message on older servers.
 TRANSIENT_WORDS: Final = ("LOADING ", "READONLY ", "MASTERDOWN ", "CLUSTERDOWN ", "TRYAGAIN ", "BUSY ", "NOREPLICAS ")
@@ -79,5 +79,5 @@ def before_sending(error: BaseException, where: str) -> Exception:
 
 
 def after_sending(error: BaseException, where: str) -> Exception:
-    """The exception for an error after the first byte may have left."""
+    """The exception for an error after the first byte may have been sent."""
     return ReplyLost(f"{where}: {str(error) or type(error).__name__}")

@@ -1,7 +1,7 @@
 """How names become Redis keys and channels. `docs/format.md` lists them, for programs in other languages, too.
 
 An entry is `{prefix:name}`, its lease `{prefix:name}!`, a name inside a group `{prefix:group}:name`. The braces are the
-hash tag of Redis Cluster: what stands in them decides the slot.
+hash tag of Redis Cluster: the text between them decides the slot.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ def escape(name: str) -> str:
 
 
 def escape_glob(text: str) -> str:
-    """As a pattern of PSUBSCRIBE and MATCH, so that it stands for itself."""
+    """Escapes the text so that it matches literally in a pattern of PSUBSCRIBE or MATCH."""
     return re.sub(r"([*?\[\]\\])", r"\\\1", text)
 
 
@@ -41,7 +41,7 @@ class Keys:
         self.acl = f"~{self.opening}* &* +@all -@dangerous +info"
         """The rules for the server's user. `&prefix@*` is enough only where no prefix is watched: Redis compares the
         pattern of a subscription with the rules letter by letter."""
-        # A dict of one's own would have to be bounded, too; ref names are mostly few and used again and again.
+        # A plain dict would need a bound, too. Most projects use a few ref names again and again.
         self.entry = lru_cache(KEYS_REMEMBERED)(partial(self._key, mark=""))
         self.lease = lru_cache(KEYS_REMEMBERED)(partial(self._key, mark="!"))
 
@@ -54,11 +54,11 @@ class Keys:
         return f"{self.opening}{escape(group)}}}{mark}{suffix}".encode()
 
     def tag(self, name: str) -> str:
-        """What Redis Cluster computes the slot of `name` from."""
+        """The hash tag from which Redis Cluster computes the slot of `name`."""
         return f"{self.opening[1:]}{escape(name.partition(GROUP_SEPARATOR)[0])}"
 
     def name(self, key: bytes, mark: bytes = b"") -> bytes | None:
-        """The name (as UTF-8) whose entry, or with mark "!" lease, this key is; None when it is no such key."""
+        """Extracts the name (as UTF-8) from an entry key, or with mark "!" from a lease key. None for other keys."""
         if not key.startswith(self._tag_opening):
             return None
         tag, closed, suffix = key[len(self._tag_opening) :].partition(b"}")

@@ -1,8 +1,8 @@
 """Receives notifications on one connection of the process: changes of what is watched, and wake-ups of its waiters.
 
-What is published may be lost, so every heartbeat the listener publishes a probe to itself over another connection, and
-asks the server for its role and history. When two probes in a row do not arrive, or the answer is another one, the
-listener connects anew, and everything that is watched is read again.
+Published messages may be lost. So every heartbeat the listener publishes a probe to itself over another connection, and
+queries the server's role and epoch. When two probes in a row do not arrive, or the role or epoch changes, the listener
+reconnects, and all watched values are read again.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ class RedisFeed:
                 reason = await session.run()
             except TROUBLE as error:
                 reason = str(error) or type(error).__name__
-                if isinstance(error, DRefError) and reason != refused:  # time will not mend it
+                if isinstance(error, DRefError) and reason != refused:  # a retry will not fix it
                     refused = reason
                     logger.warning("dref: back end %r cannot listen: %s", self._backend.params.alias, reason)
             finally:
@@ -104,7 +104,7 @@ class Session:
     def __init__(self, backend: RedisBackend, sink: Sink, names: set[str], prefixes: set[str]) -> None:
         self._backend = backend
         self._sink = sink
-        self._names = names  # the feed's own sets: what is wanted
+        self._names = names  # shared with the feed: the wanted subscriptions
         self._prefixes = prefixes
         keys = backend.keys
         self._channels = keys.channels.decode()  # what the channels of names start with
@@ -112,13 +112,13 @@ class Session:
         self._probe = keys.probe_channels + f"{backend.node_id()}-{id(self):x}".encode()
         self._connection: LoopConnection | None = None
         self._waiting: deque[asyncio.Future[None]] = deque()
-        """Who waits until the server has done what was sent before each PING: it answers in order."""
+        """One future per pending PING. The server answers in order, so a PONG confirms all earlier commands."""
         self._latest: tuple[bytes, bytes] | None = None
         self._probes_received = 0
         self.is_up = False
 
     async def run(self) -> str:
-        """Returns, or raises, why the session has ended."""
+        """Runs until the session ends; returns or raises the reason."""
         self._connection = connection = await self._backend.open_listener()
         connection.listen(self._receive)
         staying = asyncio.ensure_future(self._stay_up(connection))
@@ -142,7 +142,7 @@ class Session:
         async with asyncio.timeout(self._backend.params.timeout):
             connection.send(pack(b"SUBSCRIBE", self._probe, self._wakes))
             await self._request(connection, self._names, self._prefixes)
-        state = await self._look()
+        state = await self._read_state()
         if not state.is_primary:
             return f"{self._backend.server.where} is a replica now"
         self.is_up = True
@@ -150,10 +150,10 @@ class Session:
         missed = 0
         while missed < PROBES_MISSED:
             received = self._probes_received
-            # An error counts as a probe missed: this connection may be well while the others are not.
+            # An error counts only as a missed probe: this connection may work while the others fail.
             with contextlib.suppress(*TROUBLE):
                 await self._ask(self._backend.operations.publish(self._probe, b""))
-                before, state = state, await self._look()
+                before, state = state, await self._read_state()
                 if state.epoch != before.epoch or not state.is_primary:
                     self._backend.close()  # threads that only read would go on with the old server
                     return "the server has another history: it was restarted, or a replica took over"
@@ -165,7 +165,7 @@ class Session:
     async def _ask(self, operation: Operation[Any]) -> Any:
         return await self._backend.arun(operation, time.monotonic() + self._backend.params.timeout)
 
-    async def _look(self) -> ServerState:
+    async def _read_state(self) -> ServerState:
         asked = time.monotonic()
         state: ServerState = await self._ask(self._backend.operations.state())
         self._backend.compare_clocks(self._backend.server.where, state.time, asked)
@@ -179,7 +179,7 @@ class Session:
             return
         request = self._request(self._connection, names, prefixes)
         _, late = await asyncio.wait([request], timeout=self._backend.params.timeout)
-        if late and self._connection is not None:  # it hangs; without it the session ends and another one begins
+        if late and self._connection is not None:  # the connection hangs; closing it starts a new session
             self._connection.close()
 
     def unsubscribe(self, names: Iterable[str], prefixes: Iterable[str]) -> None:
@@ -189,7 +189,7 @@ class Session:
     def _request(
         self, connection: LoopConnection, names: Iterable[str], prefixes: Iterable[str]
     ) -> asyncio.Future[None]:
-        """Subscribes; done when the server has confirmed it."""
+        """Subscribes. The returned future completes when the server has confirmed that."""
         self._send(connection, b"SUBSCRIBE", names, prefixes)
         connection.send(pack(b"PING"))
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -233,7 +233,7 @@ class Session:
         elif channel == self._wakes:
             name, owner = msgpack.unpackb(payload)
             self._sink.wake(Wake(name, owner))
-        elif self.is_up and (channel, payload) != self._latest:  # what came before is covered by `up`
+        elif self.is_up and (channel, payload) != self._latest:  # the resync after `up` covers earlier messages
             # Redis delivers a message once for its channel and once for every pattern, one right after the other.
             self._latest = channel, payload
             self._sink.notice([decode_notice(channel.decode()[len(self._channels) :], payload)])

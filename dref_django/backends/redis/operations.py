@@ -1,7 +1,7 @@
-"""Says for each operation of the back end what to send to which server, and what the answers mean. No I/O here.
+"""Defines for each operation of the back end what to send to which server, and what the answers mean. No I/O here.
 
-An operation is a generator: it yields requests, is sent their results, and returns its own. The back end runs it in the
-calling thread or on an event loop (`core/runner.py`). It raises `NotSent`, `ReplyLost`, or what no retry can mend.
+An operation is a generator: it yields requests, receives their results, and returns a result. The back end runs it in
+the calling thread or on an event loop (`core/runner.py`). It raises `NotSent`, `ReplyLost`, or a non-retryable error.
 """
 
 from __future__ import annotations
@@ -41,18 +41,18 @@ from .topology import Topology
 LAYOUT: Final = 1
 """The version of what the scripts store (docs/format.md)."""
 READABLE_FROM: Final = 1
-"""The oldest layout whose programs can still read and write beside this one."""
+"""The oldest layout version whose programs can still read and write data in this layout."""
 REDIRECTS: Final = 5
-"""How often a call follows a cluster that moves the slot, or is sent again with its source, before it starts over."""
+"""How often a call may follow a cluster redirect, or be resent with the script's source, before it raises NotSent."""
 SCAN_STEP: Final = 5000
-"""Keys that a cluster's node looks at in one step of a scan."""
+"""Keys that a cluster node examines per step of a scan."""
 WAIT_SHARE: Final = 0.8
-"""Of the time limit, what replicas get to confirm a write."""
+"""The fraction of the timeout that replicas get to confirm a write."""
 ASKING: Final = pack(b"ASKING")
 
 
 class Exchange(NamedTuple):
-    """Send these packed commands to that node; the result is the list of its `replies`, errors among them."""
+    """A request to send packed commands to a node. Its result is a list of `replies` answers, including errors."""
 
     address: Address
     payload: bytes
@@ -60,10 +60,10 @@ class Exchange(NamedTuple):
 
 
 class ServerState(NamedTuple):
-    """What a heartbeat learns."""
+    """The server state that the listener reads every heartbeat."""
 
     epoch: str
-    """Names the history that versions belong to: replication id and run id of every primary."""
+    """Identifies the history that versions belong to: replication id and run id of every primary."""
     is_primary: bool
     time: float
     """The server's clock, seconds."""
@@ -71,7 +71,7 @@ class ServerState(NamedTuple):
 
 T = TypeVar("T")
 Request: TypeAlias = Exchange | Callable[[], None]
-"""An exchange, or something that is to be called and may block."""
+"""An exchange, or a function to call that may block."""
 Operation: TypeAlias = Generator[Request, Any, T]
 
 
@@ -109,50 +109,50 @@ class Operations:
         return (yield from self.finish(call, answer))
 
     def call(self, commands: Sequence[Encodable], now: int | None) -> Call:
-        """One call for all of it, on one server. The answer goes to `decode`, or to `finish` when it is an error."""
+        """Builds one script call for all commands. Pass its answer to `decode`, or to `finish` if it is an error."""
         encoder = self._leases if isinstance(commands[0], LEASE_COMMANDS) else self._entries
         return Call(encoder, commands, now)
 
     def finish(self, call: Call, answer: Any, address: Address = None) -> Operation[list[Reply]]:
-        """Goes on from the first answer to `call`: none of the errors handled here comes with a change."""
+        """Decodes the first answer to `call`, or resends the call after an error that proves that nothing changed."""
         with_source, without_memory, asking = False, False, b""
         for _ in range(REDIRECTS):
             if isinstance(answer, NoScriptError):
                 with_source = True
             elif errors.is_out_of_memory(answer) and call.frees_memory() and not without_memory:
                 without_memory = True
-            elif isinstance(answer, AskError):  # MOVED, too; the slots are asked for again at the next call
-                host = answer.host or (address[0] if address else "")  # a node may leave out that it is the same host
+            elif isinstance(answer, AskError):  # includes MOVED; the next call reloads the slot map
+                host = answer.host or (address[0] if address else "")  # an empty host means the same host
                 address = (host, answer.port)
                 asking = b"" if isinstance(answer, MovedError) else ASKING
                 self.mark_stale()
             else:
-                return decode(self._good(answer))
+                return decode(self._checked(answer))
             payload = asking + call.packed(with_source=with_source, without_memory=without_memory)
             answer = (yield Exchange(address, payload, 1 + bool(asking)))[-1]
         raise NotSent(f"{self._where}: {answer}") from answer
 
     def _confirmed(self, call: Call, timeout: float) -> Operation[list[Reply]]:
-        """One call, and on the same connection a WAIT for replicas to have it (WAIT_REPLICAS)."""
-        patience = max(1, int(timeout * WAIT_SHARE * 1000))  # 0 would be for ever
-        # WAIT is for what this connection has written last. A notification counts, and comes after all earlier changes.
+        """Runs the call, then a WAIT on the same connection until replicas have confirmed it (WAIT_REPLICAS)."""
+        wait_ms = max(1, int(timeout * WAIT_SHARE * 1000))  # 0 would be for ever
+        # WAIT covers this connection's last write. PUBLISH counts as a write, and comes after all earlier changes.
         wait = pack(b"PUBLISH", self._keys.probe_channels, b"")
-        wait += pack(b"WAIT", b"%d" % self._replicas, b"%d" % patience)
-        # The source travels along: a script that the server does not know would be waited for in vain.
+        wait += pack(b"WAIT", b"%d" % self._replicas, b"%d" % wait_ms)
+        # Sends the source: if the server did not know the script, the WAIT would be wasted.
         packed = call.packed(with_source=True, without_memory=call.frees_memory())
         answer, _, confirmed = yield Exchange(None, packed + wait, 3)
-        replies = decode(self._good(answer))
+        replies = decode(self._checked(answer))
         if all(reply.status is not Status.APPLIED for reply in replies):
             return replies
-        if isinstance(confirmed, RedisError):  # such as the end of WAIT when this server becomes a replica
+        if isinstance(confirmed, RedisError):  # for example, the server became a replica during WAIT
             trouble = f"it refused to wait for replicas: {confirmed}"
         elif confirmed < self._replicas:
-            trouble = f"only {confirmed} of {self._replicas} replicas confirmed it within {patience} ms"
+            trouble = f"only {confirmed} of {self._replicas} replicas confirmed it within {wait_ms} ms"
         else:
             return replies
         raise OutcomeUnknown(f"It is done on the primary, but {trouble} (WAIT_REPLICAS). A fail-over may lose it.")
 
-    def _good(self, answer: Any) -> Any:
+    def _checked(self, answer: Any) -> Any:
         if isinstance(answer, RedisError):
             self.mark_stale()
             raise errors.refused(answer, self._where, self._keys.acl) from answer
@@ -161,7 +161,7 @@ class Operations:
     # --- a cluster ----------------------------------------------------------------------------------------------
 
     def mark_stale(self) -> None:
-        """A node moved or cannot be reached: on a cluster the next operation asks which node has which slots."""
+        """Makes the next operation reload a cluster's slot map, because a slot moved or a node is unreachable."""
         if self._topology is not None:
             self._topology.is_stale = True
 
@@ -183,7 +183,7 @@ class Operations:
         return chance.choice((yield from self._primaries()))
 
     def _by_slot(self, commands: Sequence[Encodable], now: int | None) -> Operation[list[Reply]]:
-        """Reads and lease commands go to every node in one pipeline; a change has one slot."""
+        """Sends reads and lease commands in one pipeline per node. A batch with a change must stay within one slot."""
         places: dict[str, list[int]] = {}
         for place, command in enumerate(commands):
             places.setdefault(self._keys.tag(command.name), []).append(place)  # type: ignore[union-attr]
@@ -240,7 +240,7 @@ class Operations:
             start = b"(" + after.encode() if after >= prefix and after else b"[" + prefix.encode() if prefix else b"-"
             end = b"(" + prefix.encode() + b"\xff" if prefix else b"+"
             request = pack(b"ZRANGE", index, start, end, b"BYLEX", b"LIMIT", b"0", b"%d" % limit)
-            found: Iterable[bytes] = self._good((yield Exchange(None, request, 1))[0])
+            found: Iterable[bytes] = self._checked((yield Exchange(None, request, 1))[0])
         else:
             every = yield from self._all_names(prefix, mark)
             found = heapq.nsmallest(limit, (name for name in every if name > after.encode()))
@@ -255,7 +255,7 @@ class Operations:
             cursor = b"0"
             while True:
                 request = pack(b"SCAN", cursor, b"MATCH", pattern, b"COUNT", b"%d" % SCAN_STEP)
-                cursor, keys = self._good((yield Exchange(address, request, 1))[0])
+                cursor, keys = self._checked((yield Exchange(address, request, 1))[0])
                 found = (self._keys.name(key, mark.encode()) for key in keys)
                 names.update(name for name in found if name is not None and name.startswith(prefix.encode()))
                 if cursor == b"0":
@@ -265,10 +265,10 @@ class Operations:
     # --- about the server ---------------------------------------------------------------------------------------
 
     def check_server(self) -> Operation[None]:
-        """Marks the layout of what is stored, and raises when this process must not go on.
+        """Stores the layout version if it is absent, and raises if this process must not use the server.
 
-        That is when it cannot read the layout; when the server is a replica, which refuses SET although the key exists;
-        and when nothing may be published, which a script would find out only after it has written.
+        It raises if this release cannot read the layout; if the server is a replica (which refuses SET even if the key
+        exists); and if PUBLISH is denied, which a script would find out only after it has written.
         """
         key = self._keys.layout
         mark = pack(b"SET", key, b"%d %d" % (LAYOUT, READABLE_FROM), b"NX") + pack(b"GET", key)
@@ -277,13 +277,13 @@ class Operations:
         try:
             marked, found, published = yield Exchange(address, mark, 3)
         except ReplyLost as error:
-            raise NotSent(str(error)) from error  # nothing was sent that the caller knows of
+            raise NotSent(str(error)) from error  # the caller's own commands were not sent yet
         if isinstance(marked, AskError):
             self.mark_stale()
             raise NotSent(str(marked)) from marked
-        self._good(published)
-        if self._good(found) is None or not errors.refuses_writes(marked):
-            self._good(marked)
+        self._checked(published)
+        if self._checked(found) is None or not errors.refuses_writes(marked):
+            self._checked(marked)
         if found is None:
             return
         written, _, readable_from = found.partition(b" ")
@@ -297,7 +297,7 @@ class Operations:
         marks, is_primary, time = [], True, 0.0
         for address in (yield from self._primaries()):
             request = pack(b"INFO", b"replication") + pack(b"INFO", b"server") + pack(b"TIME")
-            replication, server, clock = map(self._good, (yield Exchange(address, request, 3)))
+            replication, server, clock = map(self._checked, (yield Exchange(address, request, 3)))
             info = parse_info(replication + server)
             marks.append(f"{info.get('master_replid', '')}:{info.get('run_id', '')}")
             is_primary = is_primary and info.get("role") != "slave"
@@ -310,10 +310,10 @@ class Operations:
 
     def publish(self, channel: bytes, payload: bytes) -> Operation[None]:
         primaries = yield from self._primaries()
-        self._good((yield Exchange(primaries[0], pack(b"PUBLISH", channel, payload), 1))[0])
+        self._checked((yield Exchange(primaries[0], pack(b"PUBLISH", channel, payload), 1))[0])
 
     def ask(self, *commands: tuple[bytes, ...]) -> Operation[list[Any]]:
-        """What the first primary answers to each of these commands, errors among it."""
+        """Returns the first primary's answer to each of these commands, including errors."""
         primaries = yield from self._primaries()
         answers: list[Any] = yield Exchange(primaries[0], b"".join(pack(*each) for each in commands), len(commands))
         return answers

@@ -42,7 +42,7 @@ CONNECTION_ARGUMENTS: Final = (
     "client_name",
     "socket_keepalive_options",
 )
-"""Arguments of redis-py's connections that ours take, too; and all that begin with "ssl_"."""
+"""The redis-py connection arguments that this back end accepts, besides all that begin with "ssl_"."""
 HOW_TO_SET: Final = (
     'Set DREF_BACKEND = {"BACKEND": "redis", "OPTIONS": {"URL": "redis://host:6379/1"}}, or CACHE_ALIAS to a cache of '
     "Django's RedisCache or of django-redis."
@@ -51,7 +51,7 @@ HOW_TO_SET: Final = (
 
 @dataclass(frozen=True)
 class Server:
-    """Where Redis is and how to introduce oneself. `arguments` are named as redis-py names them."""
+    """The address and credentials of the Redis server. `arguments` uses redis-py's names."""
 
     arguments: Mapping[str, Any]
     tls: bool = False
@@ -67,7 +67,7 @@ class Server:
 
     @property
     def path(self) -> str | None:
-        """Of a unix socket."""
+        """The path of the unix socket, if one is used."""
         return self.arguments.get("path")
 
     @property
@@ -77,7 +77,7 @@ class Server:
 
     @property
     def where(self) -> str:
-        """For messages; never with a password."""
+        """Describes the server for messages; never includes a password."""
         if self.sentinels:
             return f"the Redis primary {self.service!r} of the Sentinels {self.sentinels}"
         kind = "Redis Cluster" if self.cluster else "Redis"
@@ -87,7 +87,7 @@ class Server:
         return f"{kind} at {'rediss' if self.tls else 'redis'}://{host}:{port}/{self.database}"
 
     def credentials(self) -> tuple[str, ...]:
-        """What AUTH is sent with: nothing, a password, or user and password."""
+        """The arguments of AUTH: nothing, a password, or user and password."""
         if provider := self.arguments.get("credential_provider"):
             given: tuple[str, ...] = provider.get_credentials()
             return given
@@ -98,7 +98,7 @@ class Server:
 
     @cached_property
     def tls_context(self) -> ssl.SSLContext | None:
-        """As redis-py makes it from the arguments that begin with "ssl_"."""
+        """The context that redis-py creates from the arguments that begin with "ssl_"."""
         if not self.tls:
             return None
         arguments = {name: value for name, value in self.arguments.items() if name.startswith("ssl_")}
@@ -174,7 +174,7 @@ def _from_cache(alias: str, where: str) -> Server:
 
 
 def _server(url: str, arguments: Mapping[str, Any], given: Mapping[str, Any], where: str) -> Server:
-    """What the URL says counts before `arguments`."""
+    """Values in the URL override `arguments`."""
     try:
         parsed = dict(PARSE_URL(url))
     except (ValueError, AttributeError, TypeError) as error:

@@ -1,9 +1,9 @@
 """Keeps open connections for the next exchange, for threads and for event loops, and closes those that are not needed.
 
-Nothing is sent twice here; an error says whether a byte may have left (`errors.py`). A connection returns to its pool
-only after its whole reply was read. What interrupts an exchange, such as a cancellation or an exception that a signal
-raises anywhere, leaves a connection that nobody refers to, and that closes itself. The connection that was used last is
-taken first, so those that a burst of work has left behind stay idle, and are closed after `IDLE_SECONDS`.
+The pools never resend; the type of an error shows whether a byte may have been sent (`errors.py`). A connection returns
+to its pool only after its whole reply was read. After an interruption, such as a cancellation or an exception from a
+signal handler, nothing refers to the connection and it closes itself. The most recently used connection is taken first,
+so the surplus from a burst stays idle and is closed after `IDLE_SECONDS`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from .options import Server
 
 IDLE_SECONDS: Final = 10.0
 CLOSING_SECONDS: Final = 1.0
-"""How long the end of an event loop waits for its connections to close."""
+"""How long an event loop waits at shutdown for its connections to close."""
 
 C = TypeVar("C", ThreadConnection, LoopConnection)
 
@@ -38,7 +38,7 @@ class Pool(Generic[C]):
         self._server = server
         self._address = address
         self._limit = limit
-        self._idle: list[C] = []  # used last: last
+        self._idle: list[C] = []  # the most recently used is last
         self._mutex = threading.Lock()
         self._open: WeakSet[C] = WeakSet()  # changed under the mutex only
         self._freed = threading.Condition(self._mutex)
@@ -55,15 +55,15 @@ class Pool(Generic[C]):
             self._close(connection)
 
     def _give_back(self, connection: C, replies: list[Any]) -> None:
-        """After a whole exchange."""
+        """Returns the connection to the pool after a complete exchange."""
         for reply in replies:
             if isinstance(reply, errors.NOT_PRIMARY):
                 self.close()
         self._idle.append(connection)
-        if connection.retired:  # looked at after the append, as `close` looks for idle ones after it has set this
+        if connection.retired:  # checked after the append, because `close` sets the flag before it reads `_idle`
             self._close_idle()
 
-    def _crowded(self) -> NotSent:
+    def _exhausted(self) -> NotSent:
         return NotSent(f"all {self._limit} connections are busy (MAX_CONNECTIONS)")
 
     def _close(self, connection: C) -> None:
@@ -73,7 +73,7 @@ class Pool(Generic[C]):
             self._freed.notify()
 
     def close(self) -> list[C]:
-        """Closes what is idle now, and what is in use when its exchange is over. Returns all that were open."""
+        """Closes idle connections now, and busy ones after their exchange. Returns all that were open."""
         with self._mutex:
             connections = list(self._open)
         for connection in connections:
@@ -82,13 +82,13 @@ class Pool(Generic[C]):
         return connections
 
     def _close_idle(self, unused_since: float = math.inf) -> None:
-        """Only those that were not used after `unused_since`."""
+        """Closes the idle connections that were not used after `unused_since`."""
         with contextlib.suppress(IndexError):
             while self._idle[0].used <= unused_since:
                 self._close(self._idle.pop(0))
 
     def close_unused(self) -> None:
-        """Closes what was idle for `IDLE_SECONDS`."""
+        """Closes connections that were idle for `IDLE_SECONDS`."""
         self._close_idle(time.monotonic() - IDLE_SECONDS)
 
     def _sweep_later(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -103,14 +103,14 @@ class Pool(Generic[C]):
 
 
 class ThreadPool(Pool[ThreadConnection]):
-    """For all threads."""
+    """The pool that all threads share."""
 
     _waiting = 0
 
     def exchange(self, payload: bytes, count: int, deadline: float) -> list[Any]:
         """Sends packed commands and returns their replies, errors of the server among them.
 
-        Raises `NotSent`, `ReplyLost`, or what no retry can mend.
+        Raises `NotSent`, `ReplyLost`, or a non-retryable error.
         """
         connection = self._take_idle()
         while connection is None:
@@ -127,13 +127,13 @@ class ThreadPool(Pool[ThreadConnection]):
             with self._mutex:
                 self._freed.notify()
         if len(self._idle) > 1 and not self._sweeping and not lifecycle.is_exiting():
-            # After a burst; in a process that listens each heartbeat calls `close_unused`, too.
+            # Cleans up after a burst. If the process has a listener, each heartbeat also calls `close_unused`.
             with contextlib.suppress(RuntimeError):  # no thread can be started now: the next exchange tries again
                 self._sweep_later(event_loop.get_loop())
         return replies
 
     def _open_or_wait(self, deadline: float) -> ThreadConnection | None:
-        """None when another one may have become idle."""
+        """Opens a connection. At the limit it waits instead, and returns None when the caller should try again."""
         with self._mutex:
             if len(self._open) >= self._limit:
                 self._waiting += 1
@@ -142,7 +142,7 @@ class ThreadPool(Pool[ThreadConnection]):
                         return None
                 finally:
                     self._waiting -= 1
-                raise self._crowded()
+                raise self._exhausted()
             connection = ThreadConnection()
             self._open.add(connection)
         try:
@@ -159,11 +159,11 @@ class ThreadPool(Pool[ThreadConnection]):
 
 
 class LoopPool(Pool[LoopConnection]):
-    """For the tasks of one event loop."""
+    """The pool that the tasks of one event loop share."""
 
     def __init__(self, server: Server, address: Address, limit: int) -> None:
         super().__init__(server, address, limit)
-        self._slots = asyncio.Semaphore(limit)  # one is opened only when none is idle, so this bounds their number
+        self._slots = asyncio.Semaphore(limit)  # also bounds the connections: a task opens one only if none is idle
 
     async def exchange(self, payload: bytes, count: int, deadline: float) -> list[Any]:
         """As `ThreadPool.exchange`."""
@@ -171,7 +171,7 @@ class LoopPool(Pool[LoopConnection]):
             async with asyncio.timeout(deadline - time.monotonic()):
                 await self._slots.acquire()
         except TimeoutError:
-            raise self._crowded() from None
+            raise self._exhausted() from None
         try:
             connection = self._take_idle()
             if connection is None:
@@ -195,7 +195,7 @@ class LoopPool(Pool[LoopConnection]):
 
 
 async def opened(server: Server, address: Address, deadline: float) -> LoopConnection:
-    """A new connection on the running loop. Raises `NotSent`, or what no retry can mend."""
+    """A new connection on the running loop. Raises `NotSent`, or a non-retryable error."""
     connection = LoopConnection()
     try:
         async with asyncio.timeout(deadline - time.monotonic()):
@@ -212,7 +212,7 @@ async def opened(server: Server, address: Address, deadline: float) -> LoopConne
 
 
 class LoopPools:
-    """All pools of one event loop. They close with it: a loop that shuts down finalizes asynchronous generators."""
+    """All pools of one event loop. An async generator closes them when the loop finalizes it at shutdown."""
 
     def __init__(self, server: Server, limit: int) -> None:
         self._server = server

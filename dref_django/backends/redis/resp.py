@@ -18,11 +18,11 @@ DEEPEST: Final = 16
 
 T = TypeVar("T")
 Parsing: TypeAlias = Generator[int, bytes, T]
-"""Yields how many bytes are missing at least; is sent those that arrived, which may be fewer or more."""
+"""Yields the minimum number of missing bytes, and receives the bytes that arrived, which may be fewer or more."""
 
 
 class _Heads(dict[int, bytes]):
-    """What stands between a string and the next one, which has so many bytes; made once for short ones."""
+    """Maps the size of a bulk string to the line end and header before it. Small sizes are precomputed."""
 
     def __missing__(self, size: int) -> bytes:
         return b"\r\n$%d\r\n" % size
@@ -32,7 +32,7 @@ _heads: Final = _Heads({size: _Heads()[size] for size in range(256)})
 
 
 def bulk_strings(*parts: bytes) -> bytes:
-    """Parts of a command as they are sent, after the line before them and without the end of their last line."""
+    """Encodes the parts as bulk strings. The result begins with the previous line's CRLF and lacks the final CRLF."""
     pieces: list[bytes] = []
     for part in parts:
         pieces += _heads[len(part)], part
@@ -54,7 +54,7 @@ class Parser:
         self._at = 0
 
     def replies(self, begin: bytes, count: int) -> Parsing[list[Any]]:
-        """So many replies, whose first bytes are `begin`. Raises InvalidResponse when anything follows them."""
+        """Parses `count` replies, whose first bytes are `begin`. Raises InvalidResponse if anything follows them."""
         self._data, self._at = begin, 0
         found = yield from self._several(count)
         if self._at != len(self._data):
@@ -62,12 +62,12 @@ class Parser:
         return found
 
     def endless(self, receive: Callable[[Any], None]) -> Parsing[None]:
-        """Hands over each reply as soon as it is complete."""
+        """Calls `receive` with each reply as soon as it is complete."""
         while True:
             receive((yield from self.reply()))
 
     def reply(self, depth: int = 0) -> Parsing[Any]:
-        """One reply; an error of the server is returned, not raised. Raises InvalidResponse for what is no RESP2."""
+        """Parses one reply; a server error is returned, not raised. Raises InvalidResponse for invalid RESP2."""
         line = yield from self._line()
         kind, rest = line[:1], line[1:]
         if kind == b"+":

@@ -40,7 +40,7 @@ from .resp import EOL, bulk_strings
 
 STATUSES: Final = {b"%d" % status: status for status in Status}
 FREEING: Final = (Renew, Release, Break, Delete)
-"""What must go on while the server is out of memory: held locks are kept and released, and values can be deleted."""
+"""Commands that must work while the server is out of memory: renewing and freeing locks, and deleting values."""
 NO_OP: Final = b"redis.call('HDEL', KEYS[1], '')\n"
 """Deletes a field that no hash has. Redis runs a whole script, `maxmemory` or not, if its first write only deletes."""
 
@@ -52,11 +52,11 @@ class Script:
         folder = Path(__file__).parent
         common = (folder / "common.lua").read_bytes()
         source = first_line + (folder / filename).read_bytes().replace(b"-- include common.lua\n", common)
-        sha = hashlib.sha1(source, usedforsecurity=False).hexdigest()  # Redis itself names scripts so
+        sha = hashlib.sha1(source, usedforsecurity=False).hexdigest()  # Redis identifies scripts by SHA-1
         self.by_name = b"\r\n$7\r\nEVALSHA\r\n$40\r\n%b" % sha.encode()
         self.by_source = b"\r\n$4\r\nEVAL\r\n$%d\r\n%b" % (len(source), source)
         self.without_memory = self if first_line else Script(filename, NO_OP)
-        """The same script, which runs although `maxmemory` is reached."""
+        """A variant of the script that runs even when `maxmemory` is reached."""
 
 
 ENTRIES: Final = Script("entries.lua")
@@ -84,12 +84,12 @@ class Encoder:
         self.end = bulk_strings(index, channels) + EOL
 
     def _opening(self, letter: bytes, name: str) -> bytes:
-        """The parts with which a call for one command begins, when the server's clock counts."""
+        """The first arguments of a call that has a single command and uses the server's clock."""
         return bulk_strings(b"1", self.key_of(name), b"", letter, name.encode())
 
 
 class Call:
-    """All of these commands in one call of their script."""
+    """One script call that runs a batch of commands."""
 
     __slots__ = ("_commands", "_encoder", "_now")
 
@@ -99,20 +99,20 @@ class Call:
         self._now = now
 
     def key(self) -> bytes:
-        """The first one; on a cluster it tells the node."""
+        """The key of the first command; on a cluster it selects the node."""
         return self._encoder.key_of(self._commands[0].name)  # type: ignore[union-attr]
 
     def frees_memory(self) -> bool:
         return all(isinstance(command, FREEING) for command in self._commands)
 
     def packed(self, *, with_source: bool = False, without_memory: bool = False) -> bytes:
-        """As it is sent. The source travels along to a server that does not know the script yet."""
+        """The bytes to send. `with_source` includes the script, for a server that does not know it yet."""
         script = self._encoder.script.without_memory if without_memory else self._encoder.script
         size, parts = self._parts()
         return b"*%d%b%b%b" % (size + 4, script.by_source if with_source else script.by_name, parts, self._encoder.end)
 
     def _parts(self) -> tuple[int, bytes]:
-        """Number of keys, keys, `now`, and of each command its letter, name and fields: how many, and packed."""
+        """The count and bytes of the arguments: number of keys, keys, `now`, each command's letter, name and fields."""
         encoder, commands = self._encoder, self._commands
         if len(commands) == 1 and self._now is None:
             name: str = commands[0].name  # type: ignore[union-attr]
@@ -159,7 +159,7 @@ def _value(data: Data | Splice) -> tuple[bytes, ...]:
 
 
 def _amounts(amount: int, initial: int) -> tuple[bytes, bytes]:
-    """What is added, in two halves where the server's integers are too small for it, and the sum without a value."""
+    """Encodes the amount (in two halves if it exceeds the server's integers), and the result for an absent entry."""
     packed, first = b"%d" % amount, initial + amount
     if not INT_MIN <= amount <= INT_MAX:
         half = amount // 2
@@ -168,9 +168,9 @@ def _amounts(amount: int, initial: int) -> tuple[bytes, bytes]:
 
 
 def decode(answer: Any) -> list[Reply]:
-    """The replies of either script: a line for each command, and behind the lines the strings that some refer to.
+    """Decodes the answer of either script: one line per command, then the strings that some lines refer to.
 
-    The last field of a line is "i" and an integer, "b" (bytes follow), "s" and the size of bytes that do not, "t" (the
+    The last field of a line is "i" and an integer, "b" (bytes follow), "s" and the size of omitted bytes, "t" (the
     number is a lease's token), "l" (the same, and a LeaseInfo follows), or "-". The size of a scanned row becomes
     `token`, which entries do not use.
     """

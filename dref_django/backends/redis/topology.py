@@ -1,7 +1,7 @@
-"""Which node of a Redis Cluster holds a key: the map of slots, as one node after the other is asked until one answers.
+"""Finds the node of a Redis Cluster that holds a key, using a slot map that it loads from the nodes.
 
-redis-py's `RedisCluster` knows the map, too, but its calls do not tell a command that never left from one whose reply
-was lost, and its connections outlive a client whose making failed. https://redis.io/docs/latest/commands/cluster-slots/
+redis-py's `RedisCluster` has such a map, too. But it does not distinguish an unsent command from a lost reply, and it
+leaks connections when its constructor fails. https://redis.io/docs/latest/commands/cluster-slots/
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ from .options import Server
 from .resp import pack
 
 NODE_SHARE = 0.25
-"""Of the time limit, what one node gets to tell the slots: the first one asked may be the one that hangs."""
+"""The fraction of the timeout that each node gets to return the slot map: the first node may hang."""
 CLUSTER_SLOTS = pack(b"CLUSTER", b"SLOTS")
 UNKNOWN_HOST = b"?"
-"""What a node answers for one whose name it has not been told yet."""
+"""The host that CLUSTER SLOTS reports for a node whose name is not known yet."""
 
 Node: TypeAlias = tuple[str, int]
 
@@ -38,34 +38,34 @@ class Topology:
 
     def __init__(self, server: Server, timeout: float) -> None:
         self._server = server
-        self._patience = timeout * NODE_SHARE
+        self._node_timeout = timeout * NODE_SHARE
         self._lock = threading.Lock()
         self._owners: dict[int, Node] = {}  # replaced, never changed
         self._known: set[Node] = set()  # replicas, too
         self.is_stale = True
-        """A node moved or cannot be reached: `load` asks again."""
+        """Whether `load` must query the nodes again, because a slot moved or a node is unreachable."""
 
     def load(self) -> None:
-        """Asks the nodes for the map unless it is known. Raises `NotSent` when none of them tells it."""
+        """Loads the slot map if it is stale. Raises `NotSent` if no node returns it."""
         with self._lock:
             if self.is_stale:
                 self._owners, self._known = self._ask_all()
                 self.is_stale = False
 
     def _ask_all(self) -> tuple[dict[int, Node], set[Node]]:
-        """A node that was cut off or has just joined may know but a part: the fullest answer counts."""
+        """Uses the most complete answer: a node that was cut off or has just joined may know only some slots."""
         owners: dict[int, Node] = {}
         known: set[Node] = set()
         trouble: Exception | None = None
         for node in self._in_any_order():
             try:
-                told, met = parse_slots(self._ask(node), node)
+                slots, addresses = parse_slots(self._ask(node), node)
             except (NotSent, DRefError) as error:
                 trouble = trouble if isinstance(trouble, DRefError) else error
                 continue
-            known |= met
-            if len(told) > len(owners):
-                owners = told
+            known |= addresses
+            if len(slots) > len(owners):
+                owners = slots
             if len(owners) == REDIS_CLUSTER_HASH_SLOTS:
                 break
         if owners:
@@ -75,13 +75,13 @@ class Topology:
         raise NotSent(f"{self._server.where}: no node tells who has which slots ({trouble})") from trouble
 
     def _in_any_order(self) -> list[Node]:
-        """Not all processes ask the same node first."""
+        """Shuffles the nodes, so that not all processes query the same node first."""
         nodes = list(self._known | {self._server.address})
         chance.shuffle(nodes)
         return nodes
 
     def _ask(self, node: Node) -> Any:
-        deadline = time.monotonic() + self._patience
+        deadline = time.monotonic() + self._node_timeout
         try:
             with contextlib.closing(ThreadConnection()) as connection:
                 connection.open(self._server, node, deadline)
@@ -91,7 +91,7 @@ class Topology:
         except ResponseError as error:
             raise errors.refused(error, self._server.where) from error
         except errors.CONNECTION_ERRORS as error:
-            raise errors.before_sending(error, self._server.where) from error  # it asks only: nothing can be lost
+            raise errors.before_sending(error, self._server.where) from error  # only a read: safe to retry
         return reply
 
     def node_of(self, key: bytes) -> Node:
@@ -107,12 +107,12 @@ class Topology:
 
 
 def parse_slots(answer: Iterable[Any], asked: Node) -> tuple[dict[int, Node], set[Node]]:
-    """Of the answer to CLUSTER SLOTS, the owner of each slot, and all nodes. No host means the one that was asked."""
+    """Parses CLUSTER SLOTS into the owner of each slot and the set of all nodes. An empty host means `asked`."""
     owners: dict[int, Node] = {}
     known: set[Node] = set()
     for first, last, *nodes in answer:
-        met = [(host.decode() if host else asked[0], port) for host, port, *_ in nodes if host != UNKNOWN_HOST]
-        known.update(met)
+        addresses = [(host.decode() if host else asked[0], port) for host, port, *_ in nodes if host != UNKNOWN_HOST]
+        known.update(addresses)
         if nodes and nodes[0][0] != UNKNOWN_HOST:
-            owners.update(dict.fromkeys(range(first, last + 1), met[0]))
+            owners.update(dict.fromkeys(range(first, last + 1), addresses[0]))
     return owners, known

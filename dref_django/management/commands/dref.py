@@ -68,7 +68,7 @@ class Command(BaseCommand):
 
 
 def _add_django_options(parser: argparse.ArgumentParser) -> None:
-    """What Django reads before the subcommand's parser sees it may stand behind the subcommand, too."""
+    """Also accepts Django's common options after the subcommand; Django itself evaluates them."""
     group = parser.add_argument_group("as in every command of manage.py")
     for option in ("--settings", "--pythonpath"):
         group.add_argument(option, default=argparse.SUPPRESS, help=argparse.SUPPRESS)

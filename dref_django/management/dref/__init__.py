@@ -1,1 +1,1 @@
-"""The subcommands of `manage.py dref`, written as commands of Django's; `commands/dref.py` lists them."""
+"""The subcommands of `manage.py dref`, written as Django commands; `commands/dref.py` lists them."""

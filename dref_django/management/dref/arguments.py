@@ -66,7 +66,7 @@ def number(least: float, what: str) -> Callable[[str], float]:
 
 
 def user_name() -> str:
-    """Who runs the command."""
+    """The name of the system user who runs the command."""
     try:
         return getpass.getuser()
     except (KeyError, OSError, ImportError):  # a container's user may have no name

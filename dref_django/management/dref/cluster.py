@@ -1,4 +1,4 @@
-"""`manage.py dref cluster`, the members of the embedded cluster and changes of them; `dref node` runs one of them."""
+"""`manage.py dref cluster` shows and changes the members of the embedded cluster; `dref node` runs one member."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ class Node(BaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         backend = raft_backend(options["using"])
-        stopping = Waker()  # an Event may not be set by a signal that interrupts its wait
+        stopping = Waker()  # not an Event: a signal handler that interrupts its wait() cannot safely set it
         for signum in (signal.SIGINT, signal.SIGTERM):
             signal.signal(signum, lambda *_: stopping.set())
         attachment = backend.attach()

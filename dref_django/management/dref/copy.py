@@ -1,4 +1,4 @@
-"""`manage.py dref copy --from redis --to postgres`: takes all refs to another back end, while the site runs."""
+"""`manage.py dref copy --from redis --to postgres`: copies all refs to another back end, while the site runs."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def _backend(name: str) -> Backend:
 
 
 def _rows(backend: Backend) -> Iterator[Row]:
-    """All entries, without the presence of processes: it belongs to leases, which are not copied."""
+    """All entries except presence entries: those depend on leases, which are not copied."""
     for page in pages(backend, Scan(values=True)):
         for row in page:
             if not row.name.startswith(presence_publisher.GROUP + GROUP_SEPARATOR):
@@ -69,19 +69,19 @@ def _rows(backend: Backend) -> Iterator[Row]:
 
 
 class Copier:
-    """Keeps the refs of `target` like those of `source`.
+    """Keeps the refs of `target` in sync with those of `source`.
 
     Integers are copied as differences after the first time: workers of a new release may be counting in the target
-    while those of the old one still count in the source. Of other values the last change wins.
+    while those of the old release still count in the source. For other values the last change wins.
     """
 
     def __init__(self, source: Backend, target: Backend) -> None:
         self._source, self._target = source, target
         self.copied: dict[str, tuple[int, int | None]] = {}
-        """Name to the version that was copied, and its value if that is an integer."""
+        """Maps each name to the version that was copied, and to its value if that is an integer."""
 
     def refresh(self) -> int:
-        """Copies what has changed since the last call. Returns how many refs that were."""
+        """Copies the refs that have changed since the last call, and returns their number."""
         changed, found = 0, set()
         for row in _rows(self._source):
             found.add(row.name)

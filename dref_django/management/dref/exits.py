@@ -1,4 +1,4 @@
-"""Exit codes of `manage.py dref`. From 69 on they are those of BSD's sysexits.h, where few commands have their own."""
+"""Exit codes of `manage.py dref`. Codes 69 to 76 are in the range of BSD's sysexits.h, which few commands use."""
 
 from __future__ import annotations
 
@@ -6,17 +6,17 @@ from typing import Final
 
 OK: Final = 0
 NO: Final = 1
-"""The answer is no: nothing is stored, nobody leads, it was changed meanwhile, something is wrong with the set-up."""
+"""A negative result: nothing is stored, nobody leads, the value was changed meanwhile, or the set-up has a problem."""
 USAGE: Final = 2
 """The arguments make no sense, or the value does not fit the ref."""
 UNAVAILABLE: Final = 69
 """The back end cannot be reached. Nothing was changed."""
 OUTCOME_UNKNOWN: Final = 70
-"""It cannot be proven whether the change was applied: look before doing it again."""
+"""The change may or may not have been applied: check before you repeat it."""
 BUSY: Final = 75
 """The lock was not free, or the election not won, in time."""
 LOST: Final = 76
-"""`run`: the lease was lost, and the command was ended for it."""
+"""`run`: the command was terminated because the lease was lost."""
 NOT_FOUND: Final = 127
 """`run`: there is no such command; as in a shell."""
 NOT_EXECUTABLE: Final = 126

@@ -1,4 +1,4 @@
-"""`manage.py dref status` says how the back ends are, `manage.py dref doctor` what is wrong."""
+"""`manage.py dref status` reports the state of the back ends; `manage.py dref doctor` diagnoses problems."""
 
 from __future__ import annotations
 
@@ -71,9 +71,9 @@ class Doctor(BaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         style = self.style
         paint = {checks.INFO: style.NOTICE, checks.WARNING: style.WARNING, checks.ERROR: style.ERROR}
-        sick = False
+        has_problems = False
         for message in _findings():
-            sick = sick or message.level >= checks.WARNING
+            has_problems = has_problems or message.level >= checks.WARNING
             if options["json"]:
                 record = {"id": message.id, "level": WORDS[message.level], "message": str(message.msg)}
                 write_json(self.stdout, record | {"hint": message.hint})
@@ -81,14 +81,14 @@ class Doctor(BaseCommand):
             self.stdout.write(paint[message.level](f"{WORDS[message.level]} {message.id}: {message.msg}"))
             if message.hint:
                 self.stdout.write(f"    {message.hint}")
-        if sick:
+        if has_problems:
             sys.exit(exits.NO)
         if not options["json"]:
             self.stdout.write(style.SUCCESS("Nothing is wrong."))
 
 
 def _findings() -> Iterator[checks.CheckMessage]:
-    """Those of the settings first; servers are only tried where their settings can be read."""
+    """Runs the system checks first, and probes the servers only if those checks found no error."""
     found = checks.run_checks(tags=["dref"], include_deployment_checks=True)
     yield from found
     if any(message.level >= checks.ERROR for message in found):
@@ -103,7 +103,7 @@ def _findings() -> Iterator[checks.CheckMessage]:
 
 
 def _misfits(alias: str) -> Iterator[checks.CheckMessage]:
-    """Stored values that the declared type does not take any more: a renamed member of an enumeration, say."""
+    """Finds stored values that no longer fit their declared type, such as a renamed member of an enumeration."""
     for name in declared_names(using=alias):
         ref = catalog.find(name, using=alias)
         try:

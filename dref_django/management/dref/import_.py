@@ -1,4 +1,4 @@
-"""`manage.py dref import waffle`, `... import constance`: takes over the flags and settings of these packages."""
+"""`manage.py dref import waffle`, `... import constance`: imports the flags and settings of these packages."""
 
 from __future__ import annotations
 
@@ -24,17 +24,17 @@ from .printing import to_json_or_repr
 
 
 class Found(NamedTuple):
-    """What the other package has under a name."""
+    """One flag, switch, sample or setting of the other package."""
 
     name: str
     kind: str
     value: Any = None
-    """For everybody; None: the rules decide."""
+    """The value for everybody; None if the rules decide."""
     rules: Rules | None = None
     default: Any = None
-    """Of a setting."""
+    """The default value; only settings have one."""
     problem: str = ""
-    """Why it cannot be taken over."""
+    """The reason why the item cannot be imported, if any."""
 
 
 class Import(BaseCommand):
@@ -67,14 +67,14 @@ class Import(BaseCommand):
 
 
 def _flag(one: Found, using: str, overwrite: bool) -> str:
-    """Writes it, and returns what it is now."""
+    """Writes the flag and returns a description of its new state."""
     flag = flag_for(one.name, using)
     _refuse(not overwrite and (flag.for_everybody.get() is not None or flag.rollout.get() is not None))
     if one.value is None and not flag.can_roll_out:
         raise InvalidValue("it is on by default here, so it cannot be on for some")
     rules = None if one.rules is None else changed(None, one.rules)
     if one.value is not None:
-        flag.set(one.value)  # first: what is off for everybody must not be on for some meanwhile
+        flag.set(one.value)  # before the rules: a flag that is off for everybody must not be briefly on for some
     if rules is None:
         flag.rollout.delete()
     else:
@@ -104,7 +104,7 @@ def _waffle() -> Iterator[Found]:
     waffle = import_module("waffle")
     cookie = import_module("waffle.utils").get_setting("COOKIE")
     for flag in waffle.get_waffle_flag_model().objects.order_by("name"):
-        # Each of these is enough in waffle, while a rollout counts the percentage among those who fit.
+        # waffle combines these with OR, while a rollout applies the percentage only to visitors who match.
         several = [name for name in ("percent", "authenticated", "languages") if getattr(flag, name)]
         if len(several) < 2:
             yield Found(flag.name, "flag", flag.everyone, _rules(flag, cookie % flag.name))

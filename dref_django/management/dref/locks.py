@@ -1,4 +1,4 @@
-"""`manage.py dref locks`, `break` and `leader`: who holds what, and taking it from them."""
+"""`manage.py dref locks`, `break` and `leader`: show lock holders and leaders, and break locks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How answers are printed: a table for people, JSON lines for programs."""
+"""Prints results: tables for people, JSON lines for programs."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from dref_django.locks.inspection import LockInfo
 from dref_django.refs.catalog import StoredRef, label
 
 WIDEST: Final = 60
-"""Characters of one column's cell in a table."""
+"""The most characters in one table cell."""
 
 
 def write_json(out: OutputWrapper, record: Mapping[str, Any]) -> None:
@@ -25,7 +25,7 @@ def write_json(out: OutputWrapper, record: Mapping[str, Any]) -> None:
 
 
 def write_table(out: OutputWrapper, heads: Sequence[str], rows: Iterable[Sequence[Any]]) -> None:
-    """Every row at once: for pages, not for all that is stored."""
+    """Holds all rows in memory, so pass one page at a time."""
     shown = [[_cell(cell) for cell in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(heads, *shown, strict=True)]
     for row in (heads, *shown):
@@ -33,7 +33,7 @@ def write_table(out: OutputWrapper, heads: Sequence[str], rows: Iterable[Sequenc
 
 
 def shown_value(ref: StoredRef) -> str:
-    """One line: JSON where the value is one, else how Python writes it."""
+    """The value on one line: as JSON if possible, else its `repr`."""
     try:
         return to_json_or_repr(ref.value())
     except DRefError as error:
@@ -48,7 +48,7 @@ def to_json_or_repr(value: Any) -> str:
 
 
 def ref_record(ref: StoredRef) -> dict[str, Any]:
-    """What `--json` says of a ref; `value` only where it was read."""
+    """The `--json` record of a ref. It includes `value` only if the value was read."""
     record = {
         **name_record(ref.name),
         "type": ref.type,

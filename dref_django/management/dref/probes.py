@@ -1,4 +1,4 @@
-"""What `manage.py dref doctor` tries out, beyond the system checks. Leaves nothing behind."""
+"""The probes that `manage.py dref doctor` runs after the system checks. They leave nothing behind."""
 
 from __future__ import annotations
 
@@ -23,21 +23,21 @@ from dref_django.streams.stream import Stream
 GROUP: Final = "dref.doctor"
 MEMORY_IN_MANY: Final = "dref.W070"
 CLOCK_SKEW: Final = "dref.W071"
-DEAF: Final = "dref.E072"
+NO_NOTIFICATION: Final = "dref.E072"
 SLOW: Final = "dref.W073"
 FAILED: Final = "dref.E074"
 MOST_SKEW: Final = 1.0
 """Seconds by which the clocks of this host and of the server may differ."""
 SLOW_AFTER: Final = 0.1
-"""Seconds of one exchange with the server."""
+"""Seconds above which one exchange with the server counts as slow."""
 PATIENCE: Final = 5.0
-"""Seconds that a change may take to be heard."""
+"""Seconds to wait for the notification of a change."""
 TTL: Final = 10_000_000
-"""Microseconds after which the probes vanish though this process be killed."""
+"""Microseconds after which the probes' data expires, even if this process is killed."""
 
 
 def examine(alias: str) -> Iterator[CheckMessage]:
-    """Takes a lease, and writes a value that it listens for. Nothing is said of what is well."""
+    """Takes a lease, then writes a value and waits for its notification. Reports only problems."""
     backend = backends.get_backend(alias)
     where = backend.params.setting
     if isinstance(backend, MemoryBackend):
@@ -68,7 +68,7 @@ def _memory(where: str) -> Iterator[CheckMessage]:
 
 
 def _clock(backend: Backend, where: str) -> Iterator[CheckMessage]:
-    """The server stamps a lease with its time; that moment lies between our sending and our hearing of it."""
+    """Measures clock skew: the server's timestamp of a lease should lie between our request and its reply."""
     lease, owner = f"lock:{GROUP}.{secrets.token_hex(8)}", f"{backend.node_id()}/doctor"
     before, started = time.time(), time.monotonic()
     try:
@@ -92,22 +92,22 @@ def _clock(backend: Backend, where: str) -> Iterator[CheckMessage]:
 
 
 def _listener(alias: str, backend: Backend, where: str) -> Iterator[CheckMessage]:
-    """Writing was tried before this: what does not work now is listening."""
+    """Tests notifications. `_clock` has already tested writing, so a failure here means that listening fails."""
     name, mark = grouped(secrets.token_hex(8), GROUP), secrets.randbits(50)
     trouble = ""
     try:
         with Stream(alias, lambda _, data: data, name=name, timeout=PATIENCE) as stream:
             backend.execute([Write(name, mark, ttl=TTL, op=new_idempotency_key())])
             try:
-                heard = any(change.value == mark for change in stream if not change.deleted or change.version)
+                received = any(change.value == mark for change in stream if not change.deleted or change.version)
             finally:
                 backend.execute([Delete(name, op=new_idempotency_key())])
     except Unavailable as error:
-        heard, trouble = False, f" {error}"
-    if not heard:
+        received, trouble = False, f" {error}"
+    if not received:
         yield Error(
             f"{where}: a change was not heard of within {PATIENCE:g} s.{trouble}",
             hint="A pooler in transaction mode swallows LISTEN: set OPTIONS['LISTEN_DSN']. On Redis, may the user "
             "SUBSCRIBE to these channels?",
-            id=DEAF,
+            id=NO_NOTIFICATION,
         )

@@ -26,7 +26,7 @@ from .signals import handling
 from .supervision import MOST_GRACE, Ended, Supervised
 
 TTL: Final = 30.0
-"""Seconds. Longer than that of a lock in a process: the command must have time to end within it."""
+"""Seconds. Longer than the default lease of a `Lock`: the command needs time to exit before the lease expires."""
 GRACE: Final = 10.0
 """Seconds between SIGTERM and SIGKILL, where the lease is long enough for that."""
 SHORTEST: Final = 1.0

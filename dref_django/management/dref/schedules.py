@@ -28,7 +28,7 @@ ACTIONS: Final[dict[str, Callable[[str, str], bool]]] = {
     "run": records.run_now,
 }
 OF_RUN: Final = ("planned", "started", "ended", "outcome", "error", "host", "attempt", "actor")
-"""What `--json` says of a run."""
+"""The fields of a run that `--json` prints."""
 
 
 class Schedule(BaseCommand):
@@ -57,7 +57,7 @@ class Schedule(BaseCommand):
                 "There are no schedules: declare them in the schedules.py of an app.", returncode=exits.NO
             )
         gc.collect()
-        gc.freeze()  # else each full collection searches all modules again, and what is due then starts 50 ms late
+        gc.freeze()  # else each full collection scans all modules again, which delays due schedules by 50 ms
         run_until_ended([Scheduler(using, threads=options["threads"], stop_within=options["grace"]) for using in used])
 
 

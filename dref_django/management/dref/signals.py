@@ -10,9 +10,9 @@ from typing import Any, Final
 
 from dref_django.core.background import Service
 
-LOOK: Final = 0.5
-"""Seconds between two looks whether a signal has come. The system may hand it to any thread, and only the main thread
-can handle it, which does not wake for that."""
+SIGNAL_CHECK_INTERVAL: Final = 0.5
+"""Seconds between two checks for a signal. The system may deliver a signal to any thread, which does not wake the main
+thread, and only the main thread can handle it."""
 
 
 @contextmanager
@@ -27,7 +27,7 @@ def handling(numbers: Iterable[int], handler: Callable[[int, Any], object]) -> I
 
 
 def run_until_ended(services: Sequence[Service]) -> None:
-    """Runs each on a thread of its own, until SIGTERM or Ctrl-C."""
+    """Runs each service on its own thread, until SIGTERM or Ctrl-C."""
 
     def stop(*_: object) -> None:
         for service in services:
@@ -40,6 +40,6 @@ def run_until_ended(services: Sequence[Service]) -> None:
                 thread.start()
             for thread in threads:
                 while thread.is_alive():
-                    thread.join(LOOK)
+                    thread.join(SIGNAL_CHECK_INTERVAL)
         finally:
             stop()

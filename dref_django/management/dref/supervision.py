@@ -19,14 +19,14 @@ from .watchdog import FORWARDED
 
 WATCHDOG: Final = Path(__file__).with_name("watchdog.py")
 MARGIN: Final = 0.05
-"""The part of a lease that lies between SIGKILL and the moment from which this process would not trust the lease."""
+"""SIGKILL is sent this fraction of a lease before this process would stop trusting the lease."""
 MOST_GRACE: Final = 0.3
-"""The part of a lease that may lie between SIGTERM and SIGKILL. More would let a late renewal kill."""
+"""The largest fraction of a lease between SIGTERM and SIGKILL. With more, a late renewal would end the command."""
 CHECKS: Final = 20
-"""Times in one lease that its deadline is checked, and sent to the watchdog when it has moved."""
+"""How often per lease period the deadline is checked, and sent to the watchdog if it has moved."""
 ASK_TO_END: Final = frozenset({signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT})
 END_TIMEOUT: Final = 5.0
-"""Seconds that the watchdog gets to end after its command."""
+"""Seconds to wait for the watchdog to exit after its command has ended."""
 
 
 class Ended(NamedTuple):
@@ -35,9 +35,9 @@ class Ended(NamedTuple):
     code: int
     lost: bool
     error: int = 0
-    """The errno for which it could not be started."""
+    """The errno, if the command could not be started."""
     asked: bool = False
-    """Somebody sent this process a signal that asks it to end."""
+    """Whether this process received a termination signal."""
 
 
 class Supervised:
@@ -54,7 +54,7 @@ class Supervised:
         self._signals: list[int] = []
 
     def run(self) -> Ended:
-        """Returns when the command, and all that it left in its process group, has ended. Passes signals on."""
+        """Returns when the command and the rest of its process group have ended. Forwards signals."""
         status, theirs = os.pipe()
         with handling(FORWARDED, self._forward):
             try:
@@ -62,7 +62,7 @@ class Supervised:
                     self._watchdog, self._pipe = self._spawn(theirs)
                 finally:
                     os.close(theirs)
-                for number in tuple(self._signals):  # that came too early
+                for number in tuple(self._signals):  # signals that arrived before the watchdog started
                     self._send(f"signal {int(number)}")
                 self._watch(status)
             finally:
@@ -77,7 +77,7 @@ class Supervised:
         stdin = _own_stdin()
         try:
             arguments = [str(status), str(stdin), str(self._grace), repr(self._sent_deadline), *self._command]
-            watchdog = subprocess.Popen(  # noqa: S603 (what it is for)
+            watchdog = subprocess.Popen(  # noqa: S603 (running the user's command is the purpose)
                 [sys.executable, "-I", "-S", str(WATCHDOG), *arguments],
                 stdin=subprocess.PIPE,
                 pass_fds=(status, stdin),
@@ -136,7 +136,7 @@ class Supervised:
                 os.killpg(self._child, signal.SIGKILL)
 
     def _reap(self) -> None:
-        """Waits for the watchdog. One that was killed has not ended the command: then it is ended here."""
+        """Waits for the watchdog. If the watchdog was killed before it ended the command, kills the command."""
         if self._pipe is None:
             return
         if self._ended is None:
@@ -152,5 +152,5 @@ class Supervised:
 def _own_stdin() -> int:
     try:
         return os.dup(0)
-    except OSError:  # a daemon's may be closed
+    except OSError:  # a daemon's stdin may be closed
         return os.open(os.devnull, os.O_RDONLY)

@@ -1,15 +1,15 @@
 """The process between `manage.py dref run` and its command: ends the command before the lease ends.
 
 It is run by its path (`python -I -S watchdog.py STATUS_FD STDIN_FD GRACE DEADLINE COMMAND ...`) and imports nothing of
-Django or of this package: small, in a session of its own, and with one thing to do. On stdin it reads lines:
+Django or of this package. It stays small and runs in its own session. It reads these lines on stdin:
 
 - `deadline SECONDS`: the lease was renewed, the command may run until then (by the clock below);
-- `signal NUMBER`: for the command;
+- `signal NUMBER`: forward this signal to the command;
 - `kill`: the lease is lost, somebody else may have it already.
 
 The end of stdin means that `run` has ended. A `run` that is stopped or frozen sends nothing: the last deadline holds.
 SIGTERM is sent GRACE seconds before the deadline, SIGKILL at it, both to the command's process group. To STATUS_FD it
-writes `started PID`, then `exited CODE`, `ended CODE` (it was ended for its lease) or `failed ERRNO`.
+writes `started PID`, then `exited CODE`, `ended CODE` (the watchdog terminated the command) or `failed ERRNO`.
 
 Whatever the command leaves behind in its process group ends with it. When this process is killed, Linux ends the
 command; elsewhere, and for the command's own children, `run` does.
@@ -29,7 +29,7 @@ import time
 CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 """The clock of leases, see dref_django/core/clock.py."""
 LONGEST_WAIT = 1.0
-"""Seconds between two looks at the clock, which goes on while the machine sleeps; `select` does not notice that."""
+"""The most seconds between two clock readings. The clock advances during system sleep; `select`'s timeout does not."""
 FORWARDED = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
 PR_SET_PDEATHSIG = 1
 LIBC = ctypes.CDLL(None) if sys.platform == "linux" else None
@@ -47,7 +47,7 @@ class Watchdog:
         self._deadline = deadline
         self._command = command
         self._buffer = b""
-        self._ending = False  # the command is being ended; no renewal takes that back
+        self._ending = False  # the command is being terminated; a later renewal does not undo that
 
     def run(self) -> None:
         read, write = os.pipe()
@@ -77,7 +77,7 @@ class Watchdog:
 
     def _start(self) -> bool:
         try:
-            self._process = subprocess.Popen(  # noqa: S603 (what it is for)
+            self._process = subprocess.Popen(  # noqa: S603 (running the user's command is the purpose)
                 self._command,
                 stdin=self._stdin,
                 process_group=0,
@@ -91,7 +91,7 @@ class Watchdog:
         return True
 
     def _has_exited(self) -> bool:
-        """Where the system lets us, without reaping it: its process group keeps its number until then."""
+        """Does not reap the command, if the system allows that, so that its process group id cannot be reused yet."""
         if not hasattr(os, "waitid"):
             return self._process.poll() is not None
         return os.waitid(os.P_PID, self._process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
@@ -101,7 +101,7 @@ class Watchdog:
         return min(max(moment - now(), 0.0), LONGEST_WAIT)
 
     def _receive(self) -> bool:
-        """Reads what `run` sends; False when it has ended."""
+        """Reads the lines that `run` sends. Returns False when `run` has ended."""
         received = os.read(0, 4096)
         *lines, self._buffer = (self._buffer + received).split(b"\n")
         for line in lines:

@@ -1,6 +1,6 @@
 """Records what was done in the admin, as Django's log entries and in the log.
 
-Values are in neither, since they may be secrets: the history of a ref keeps them.
+Neither contains values, because they may be secrets. Only the history of a ref keeps values.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ class NothingDone(Exception):
 def recorded(request: HttpRequest, what: str, message: str, *, object_id: str = "") -> Iterator[None]:
     """Writes the entry, runs the block, and removes the entry again if the block raises.
 
-    In this order, so that nothing is done that could not be recorded. `object_id`: the name of a ref with a page.
+    This order ensures that no change goes unrecorded. `object_id`: the name of the ref that the entry links to.
     """
     database = router.db_for_write(LogEntry)
     with transaction.atomic(using=database):
         LogEntry.objects.using(database).create(
-            user_id=cast("int", request.user.pk),  # only who is logged in gets here
+            user_id=cast("int", request.user.pk),  # only logged-in users get here
             content_type=ContentType.objects.db_manager(database).get_for_model(Ref),
             object_id=object_id or None,
             object_repr=what[:200],

@@ -1,4 +1,4 @@
-"""The admin's pages of flags: which there are, and for whom one is on."""
+"""The admin's pages of flags: the list, and the rollout of one flag."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
 
 
 def flag_of(name: str, ref: StoredRef | None, using: str) -> Flag | None:
-    """The flag of that stored name, if it is one that can be on for some."""
+    """Returns the flag with that stored name, if it supports a rollout."""
     known = known_ref(name, using)
     if isinstance(known, Flag):
         return known if known.can_roll_out else None
@@ -55,7 +55,7 @@ def rollout_of(flag: Flag) -> dict[str, Any]:
 
 
 def _seen(flag: Flag) -> str:
-    """The versions that a form is about, so that it replaces no others."""
+    """Returns the versions of the flag and its rollout. The form sends them back, to detect concurrent changes."""
     return f"{flag.version()}-{flag.rollout.version()}"
 
 

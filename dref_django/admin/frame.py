@@ -52,8 +52,8 @@ class Frame:
         everything = {**self._admin.admin_site.each_context(request), **own, **context}
         return TemplateResponse(request, f"admin/dref_django/{template}", everything, status=status)
 
-    def trouble(self, error: Exception) -> TemplateResponse:
-        """Instead of the page: why it cannot be shown."""
+    def error_page(self, error: Exception) -> TemplateResponse:
+        """Renders an error page in place of the requested page."""
         status = HTTPStatus.SERVICE_UNAVAILABLE
         return self.render("trouble.html", {"title": "Not available", "trouble": str(error)}, status)
 

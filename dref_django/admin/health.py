@@ -1,4 +1,4 @@
-"""How the back ends are: what `manage.py dref status` and the system checks say."""
+"""The admin's health page: shows the same findings as `manage.py dref status` and the system checks."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def _of_this_process(backend: Backend) -> dict[str, Any]:
 
 
 def _members(backend: Backend) -> list[dict[str, Any]]:
-    """Of the embedded cluster, as its leader sees them."""
+    """Returns the members of the embedded cluster, as its leader sees them."""
     from dref_django.backends.raft.cluster.diagnosis import leader_status, members
 
     return members(leader_status(cast("Any", backend)), {})

@@ -1,4 +1,4 @@
-"""Locks and elections: who holds what, and taking it from them."""
+"""The admin's pages that list locks and elections with their holders, and break them."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from .frame import Frame
 PAGE: Final = 100
 ELECTION: Final = "election"
 KINDS: Final = ("lock", "ref", "semaphore", "rwlock")
-"""What the page of locks shows; a ref's own lock is that of `edit()` and queued updates."""
+"""The kinds on the page of locks. "ref" is a ref's own lock, which `edit()` and queued updates take."""
 
 
 def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
@@ -56,7 +56,7 @@ def _row(frame: Frame, info: LockInfo) -> dict[str, Any]:
 
 
 def breaking(frame: Frame, request: HttpRequest) -> HttpResponse:
-    """Asks first, then takes the lock from the holder that the user saw, and from no other."""
+    """Asks for confirmation, then breaks the lock only if it still has the holder that the user saw."""
     rights.demand(rights.may(request, rights.BREAK))
     kind, name, token = _named(request)
     back = frame.url("elections" if kind == ELECTION else "locks", kind="" if kind in (KINDS[0], ELECTION) else kind)

@@ -48,7 +48,7 @@ class RefAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         return rights.may(request, rights.CHANGE)
 
     def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        """Whether any page is there for the user; each page asks for itself."""
+        """Whether the user may see at least one page. Each page also checks its own permission."""
         return rights.may_see_locks(request)
 
     def _framed(self, view: View) -> View:
@@ -59,7 +59,7 @@ class RefAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
             try:
                 return view(frame, request, **kwargs)
             except DRefError as error:
-                return frame.trouble(error)
+                return frame.error_page(error)
 
         return framed
 

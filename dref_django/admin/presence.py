@@ -1,4 +1,4 @@
-"""Who is where: the rooms of `Presence`, and their members."""
+"""The admin's page of `Presence` rooms and their members."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from . import rights
 from .frame import Frame
 
 PAGE: Final = 25
-"""Rooms; the members of each are read."""
+"""Rooms per page; the members of each room are read."""
 NAMED: Final = 20
 """Members of a room that are named; the others are only counted."""
 _LAST: Final = "\U0010ffff"
@@ -38,11 +38,11 @@ def presence(frame: Frame, request: HttpRequest) -> HttpResponse:
 
 
 def _rooms(prefix: str, after: str, using: str) -> tuple[list[str], bool]:
-    """The next rooms in the order of their names, and whether there are more. It jumps from one to the next: each
-    process has an entry in each room."""
+    """Returns the next rooms in the order of their names, and whether there are more. Each scan skips to the next room,
+    because a room has one entry per process."""
     backend = backends.get_backend(using)
     rooms: list[str] = []
-    cursor = _behind(after) if after else ""
+    cursor = _cursor_after(after) if after else ""
     while len(rooms) < PAGE:
         (reply,) = backend.execute([Scan(grouped(prefix, GROUP) if prefix else GROUP + GROUP_SEPARATOR, cursor, 1)])
         names = [row.name for row in reply.page if isinstance(row, Row)]
@@ -50,11 +50,11 @@ def _rooms(prefix: str, after: str, using: str) -> tuple[list[str], bool]:
             rooms.append(names[0].split(GROUP_SEPARATOR)[1])
         if not reply.cursor:
             return rooms, False
-        cursor = _behind(rooms[-1]) if names else reply.cursor
+        cursor = _cursor_after(rooms[-1]) if names else reply.cursor
     return rooms, True
 
 
-def _behind(room: str) -> str:
+def _cursor_after(room: str) -> str:
     return grouped(room, GROUP) + GROUP_SEPARATOR + _LAST
 
 

@@ -25,14 +25,14 @@ from .sparkline import sparkline
 
 PAGE: Final = 50
 SHOWN: Final = 2048
-"""Bytes of a value up to which the list shows it."""
+"""The list shows values of up to this many bytes."""
 LEAST_ROWS: Final = 4
 MOST_ROWS: Final = 24
 """Lines of the text area in which a value is changed."""
 
 
 def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
-    """A page of names in their order; never more is read than it shows."""
+    """Shows one page of refs, sorted by name. Reads only the values that it shows."""
     rights.demand(rights.may_see_refs(request))
     prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
     found, following = catalog.page(prefix, after, PAGE, using=frame.using)
@@ -82,9 +82,9 @@ def _crumbs(frame: Frame, prefix: str) -> list[tuple[str, str]]:
 
 
 def one(frame: Frame, request: HttpRequest, object_id: str) -> HttpResponse:
-    """The value, and with the permission a form that changes this version of it and no other.
+    """Shows one ref. Users with the change permission get a form, which writes only if the version is unchanged.
 
-    A declared ref that was never set is there with its default, to be set for the first time.
+    A declared ref that was never set shows its default, and can be set here.
     """
     rights.demand(rights.may_see_refs(request))
     name = unquote(object_id)
@@ -145,7 +145,7 @@ def _change(frame: Frame, request: HttpRequest, name: str, before: catalog.Store
 
 
 def _changes(frame: Frame, name: str) -> list[dict[str, Any]]:
-    """The history, each with the text that brings the value before it back, where there is such a text."""
+    """Returns the history. Each record comes with the JSON text that restores its old value, if there is one."""
     found = []
     for record in catalog.records(name, using=frame.using):
         text = None if isinstance(record.old, Missing | None) else catalog.text_of(name, record.old, using=frame.using)

@@ -19,7 +19,7 @@ def may(request: HttpRequest, *permissions: str) -> bool:
 
 
 def may_see_refs(request: HttpRequest) -> bool:
-    """Who may change a value sees it, as everywhere in Django's admin."""
+    """The change permission includes viewing, as everywhere in Django's admin."""
     return may(request, VIEW, CHANGE)
 
 

@@ -38,8 +38,8 @@ def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
     prefix = request.GET.get("q", "")
     try:
         rows = [_row(each) for each in records.statuses(frame.using) if each.schedule.name.startswith(prefix)]
-    except (ImportError, ValueError) as error:  # of a timetable, which `manage.py check` reports as well
-        return frame.trouble(error)
+    except (ImportError, ValueError) as error:  # an invalid timetable, which `manage.py check` reports as well
+        return frame.error_page(error)
     schedulers = [f"{info.host} pid {info.pid}" for info in records.schedulers(frame.using)]
     return frame.render("schedules.html", {"title": "Schedules", "prefix": prefix, "rows": rows, "hosts": schedulers})
 

@@ -13,11 +13,11 @@ from dref_django.refs.history import Record
 WIDTH: Final = 320
 HEIGHT: Final = 48
 MARGIN: Final = 4
-"""Around the line, so that its dots are not cut off. All are in the units of the picture."""
+"""Space around the line, so that its dots are not cut off. All three sizes are in SVG units."""
 
 
 class Sparkline(NamedTuple):
-    """`line` and `end` are paths in SVG's words, `text` says the same to who does not see them."""
+    """`line` and `end` are SVG path data; `text` is the alternative text for screen readers."""
 
     line: str
     end: str
@@ -27,10 +27,10 @@ class Sparkline(NamedTuple):
 
 
 def sparkline(records: Sequence[Record]) -> Sparkline | None:
-    """Of the values before and after each of the records, which come newest first; None unless two are numbers.
+    """Plots the old and new values of the records (given newest first). None if fewer than two are numbers.
 
-    The steps are equally wide, however long each took. Flags are 0 and 1. What is no number
-    leaves a hole, unless it was before the first number.
+    The steps are equally wide, however long each took. Flags are 0 and 1. A value that is not a number interrupts the
+    line; such values at the start are skipped.
     """
     values = [records[-1].old, *(record.new for record in reversed(records))] if records else []
     values = list(dropwhile(lambda value: _number(value) is None, values))
@@ -72,7 +72,7 @@ def _point(place: int, count: int, height: float | None, least: float, most: flo
 
 
 def _path(points: Sequence[str]) -> str:
-    """One line from number to number; a number between two holes is a dot."""
+    """Connects consecutive points. A point without a neighbour is drawn as a dot."""
     steps = []
     for before, point in zip(["", *points], points, strict=False):
         if point:

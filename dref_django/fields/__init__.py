@@ -11,7 +11,7 @@
 - `row_refs.py`: the ref of one row, and `Article.views`, which makes it without the row;
 - `definitions.py`: the fields themselves, as Django sees them;
 - `saving.py`: saving and deleting rows;  `querysets.py`: `with_refs`;
-- `mirror_columns.py`, `mirror_flusher.py`: mirrored columns, and who brings them up to date;
+- `mirror_columns.py`, `mirror_flusher.py`: mirrored columns, and the thread that updates them;
 - `forms.py`, `admin.py`, `checks.py`, `serializers/`, `rest_framework.py`: what Django and DRF ask of a field;
 - `operations.py`: from an existing column to refs, and back;  `orphans.py`: refs whose row is gone.
 """

@@ -52,7 +52,7 @@ class _RefColumns(_Admin):
 
 @cache
 def _column(field: DRefField[Any]) -> Callable[[models.Model], Any]:
-    """What the admin lists for a ref field: a function, as it would compare a field's ref with other values."""
+    """Returns a function for `list_display`. Given the field itself, the admin would compare its ref with values."""
 
     def show(row: models.Model) -> Any:
         value = field.value_from_object(row)
@@ -71,7 +71,7 @@ def _column(field: DRefField[Any]) -> Callable[[models.Model], Any]:
 if TYPE_CHECKING:
 
     class DRefAdminMixin:
-        """Has no base of its own here, so that a type checker takes all else from `admin.ModelAdmin[Article]`."""
+        """Has no base class here, so that a type checker takes all members from `admin.ModelAdmin[Article]`."""
 
 else:
     DRefAdminMixin = _RefColumns

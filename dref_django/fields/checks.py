@@ -45,7 +45,7 @@ def _error(number: int, text: str, hint: str, obj: object) -> checks.CheckMessag
 
 
 def _pair(one: DRefField[Any], other: DRefField[Any]) -> list[checks.CheckMessage]:
-    if one.ref_using != other.ref_using or not one.pattern.may_meet(other.pattern):
+    if one.ref_using != other.ref_using or not one.pattern.may_collide(other.pattern):
         return []
     text = f"A ref of {one} may have the name of one of {other}: {one.pattern} and {other.pattern}."
     return [_error(81, text, "Put {app}, {model} and {field} into the patterns, or leave name= away.", one.owner)]
@@ -97,7 +97,7 @@ def _without_column(model: type[models.Model], path: str) -> DRefField[Any] | No
 
 
 def _names(items: Iterable[Any] | None) -> list[str]:
-    """Of `ordering`, which may hold expressions, and of `list_filter`, which may hold pairs and classes."""
+    """Returns the field names in `ordering` (which may hold expressions) or `list_filter` (pairs and classes)."""
     found = [item[0] if isinstance(item, list | tuple) else getattr(item, "expression", item) for item in items or ()]
     return [name for name in (getattr(item, "name", item) for item in found) if isinstance(name, str)]
 

@@ -41,7 +41,7 @@ COLUMN_OPTIONS: Final = (
 """Options of Django's that need a column. `checks.py` refuses them."""
 
 STORED: Final = "dref.msgpack"
-"""The only key of what stands for a value that JSON cannot hold."""
+"""The only key of the JSON object that wraps a value which JSON cannot represent."""
 
 
 class DRefField(models.Field, Generic[T]):
@@ -62,12 +62,12 @@ class DRefField(models.Field, Generic[T]):
     empty_values = ()  # Model.clean_fields() would compare them with the ref
     owner: type[models.Model]
     copied_from: type[models.Model] | None = None
-    """The model of the field that some package has copied for a model of its own."""
+    """If a package has copied this field to a model of its own: the model of the original field."""
     pattern: names.Pattern
     mti_inherited: bool = False
     form_class: type[forms.RefFormField] | None = None
     column_class: type[models.Field[Any, Any]] | None = None
-    """Of the column that mirrors the value."""
+    """The field class of the mirrored column."""
     columns: Columns | None = None
 
     @overload
@@ -87,7 +87,7 @@ class DRefField(models.Field, Generic[T]):
         verbose_name: str | None = None,
         *,
         default: T | Callable[[], T] | Unset = UNSET,
-        type: Any = None,  # noqa: A002 -- as that of DRef
+        type: Any = None,  # noqa: A002 -- the same name as in DRef
         name: str | None = None,
         group: str | None = None,
         using: str = conf.DEFAULT_ALIAS,
@@ -156,7 +156,7 @@ class DRefField(models.Field, Generic[T]):
         return name, path, args, kwargs | self._given
 
     def get_col(self, alias: str, output_field: Any = None) -> Col:
-        """What a query means by the field's name: its mirrored column."""
+        """Resolves the field's name in a query to its mirrored column."""
         if self.columns is not None:
             return self.columns.value.get_col(alias)
         raise FieldError(
@@ -172,7 +172,7 @@ class DRefField(models.Field, Generic[T]):
         )
 
     def get_internal_type(self) -> str:
-        """What packages choose their own field by."""
+        """Other packages choose their own field class by this name."""
         return "TextField" if self.value_type is str else "DRefField"
 
     # --- values -----------------------------------------------------------------------------------------------------
@@ -218,7 +218,7 @@ class DRefField(models.Field, Generic[T]):
         return ref.loaded
 
     def to_plain(self, value: T) -> Any:
-        """The value as JSON has it; what JSON has not (a date, a tuple, a number as key), as stored bytes."""
+        """Returns the value as JSON data. A value that JSON cannot hold (date, tuple, number key) becomes msgpack."""
         try:
             data = self.schema("json").encode(value)
         except InvalidValue:
@@ -226,16 +226,16 @@ class DRefField(models.Field, Generic[T]):
         return data if isinstance(data, int) else json.loads(data)
 
     def of_plain(self, plain: Any) -> T:
-        """The inverse. Raises `InvalidValue` for what is no value of this field."""
+        """The inverse of `to_plain`. Raises `InvalidValue` if the value does not fit this field."""
         if isinstance(plain, dict) and plain.keys() == {STORED}:
             return cast("T", self.schema("msgpack").decode(b64decode(str(plain[STORED]))))
         data = plain if isinstance(plain, int) and not isinstance(plain, bool) else json.dumps(plain).encode()
         return cast("T", self.schema("json").decode(data))
 
     def value_to_string(self, obj: models.Model) -> Any:
-        """What serializers write where the value is neither None nor a number or date: as JSON has it, not as text.
+        """Returns JSON data, not text. Serializers call this unless the value is None, a number or a date.
 
-        Only a text that `to_python` would take for JSON is quoted.
+        A string is quoted only if `to_python` would otherwise parse it as JSON.
         """
         plain = self.to_plain(self.value_from_object(obj))
         if isinstance(plain, str) and self.value_type is not str:
@@ -245,7 +245,7 @@ class DRefField(models.Field, Generic[T]):
         return plain
 
     def to_python(self, value: Any) -> T:
-        """The value that a serializer or a person has written: as it is, or as the text of its JSON."""
+        """Converts input from a serializer or a person, given as JSON data or as JSON text."""
         if isinstance(value, str) and self.value_type is not str:
             with suppress(ValueError):
                 value = json.loads(value)
@@ -257,7 +257,7 @@ class DRefField(models.Field, Generic[T]):
     def clean(self, value: Any, model_instance: models.Model | None) -> Any:
         """Validates what is assigned to the row. `Model.full_clean()` passes the ref, and assigns what it gets back.
 
-        What other processes have written is not this row's to validate.
+        Stored values, which other processes may have written, are not validated.
         """
         if isinstance(value, RowRef) and not value.is_assigned:
             return value

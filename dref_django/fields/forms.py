@@ -25,14 +25,14 @@ if TYPE_CHECKING:
     from .definitions import DRefField
 
 SHOWN: Final = "_dref_shown"
-"""On the instance of a form between its validation and its saving: what the form had shown, by field."""
+"""An attribute of the form's instance from validation until saving: the values that the form showed, by field."""
 
 
 class _Marks(Enum):
     NEW = 1
     """The row is not in the database yet: what is entered is staged."""
     DONE = 2
-    """The instance has been given what was entered."""
+    """The entered value has been passed to the instance."""
 
 
 NEW, DONE = _Marks.NEW, _Marks.DONE
@@ -47,7 +47,7 @@ class RefFormField(forms.Field):
         self._form: forms.BaseForm | None = None
 
     def get_bound_field(self, form: forms.BaseForm, field_name: str) -> forms.BoundField:
-        self._form = form  # a form has copies of its own of the fields that it is declared with
+        self._form = form  # safe: each form has its own copies of its declared fields
         return super().get_bound_field(form, field_name)
 
     def clean(self, value: Any) -> Any:
@@ -65,7 +65,7 @@ class RefFormField(forms.Field):
         return new
 
     def _stored(self, row: models.Model, shown: Any) -> Any:
-        """The value now, which must be the one that the form had shown."""
+        """Returns the current value. Raises ValidationError if it differs from the value that the form showed."""
         ref = getattr(row, self.ref_field.name)
         current = ref._run(ref._now())
         if self._as_sent(current) != shown:
@@ -77,7 +77,7 @@ class RefFormField(forms.Field):
         return current
 
     def _as_sent(self, value: Any) -> Any:
-        """What `to_python` makes of a value that was shown and sent back."""
+        """Returns the value as `to_python` would, after a browser has sent it back unchanged."""
         return value
 
     def _shown(self) -> Any:
@@ -93,7 +93,7 @@ class RefFormField(forms.Field):
         return self._value_of(text)
 
     def _value_of(self, text: str) -> Any:
-        """Of what the hidden input has sent."""
+        """Parses the text of the hidden input."""
         return self.to_python(text)
 
 
@@ -114,7 +114,7 @@ class TextFormField(RefFormField, forms.CharField):
     def get_bound_field(self, form: forms.BaseForm, field_name: str) -> forms.BoundField:
         shown = form.get_initial_for_field(self, field_name)
         if isinstance(self.widget, forms.TextInput) and "\n" in (shown or ""):
-            self.widget = forms.Textarea(self.widget.attrs)  # a single line would lose the others
+            self.widget = forms.Textarea(self.widget.attrs)  # a single-line input would lose the line breaks
         return super().get_bound_field(form, field_name)
 
     def to_python(self, value: Any) -> Any:
@@ -168,7 +168,7 @@ class JsonFormField(RefFormField):
 
 
 def save_edit(field: DRefField[Any], row: models.Model, new: Any) -> None:
-    """Called by the form when it is valid, and once more when the row is saved; the row is given the edit once."""
+    """Passes the edit to the row once, although the form calls this after validation and again when saving."""
     shown: dict[str, Any] = vars(row).get(SHOWN, {})
     if field.name not in shown:
         raise TypeError(

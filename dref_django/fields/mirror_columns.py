@@ -57,7 +57,7 @@ class MirroredBoolean(_Kept, _Boolean):
 
 
 class Target(NamedTuple):
-    """What the columns of one row are to show."""
+    """The new content of one row's mirrored columns."""
 
     pk: Any
     data: Data | None
@@ -96,7 +96,7 @@ class Columns:
         return self.value.attname, self.version.attname
 
     def keep(self, row: models.Model, using: str) -> None:
-        """For `loaddata`, which writes what stands on the instance: that is what stands in the row."""
+        """Copies the stored columns to the instance, so that the raw save of `loaddata` does not change them."""
         rows = self.model._base_manager.using(using).filter(pk=row.pk).values_list(*self.names)
         for values in rows:
             vars(row).update(zip(self.names, values, strict=True))
@@ -106,7 +106,7 @@ class Columns:
         return pages(self.model._base_manager.using(using), *self.names)
 
     def update(self, using: str, targets: Sequence[Target]) -> set[Any]:
-        """Writes those whose version is newer than the row's. Returns the keys of the rows that are not there."""
+        """Writes the targets whose version is newer than their row's. Returns the keys of rows that do not exist."""
         absent: set[Any] = set()
         connection = connections[using]
         rows = ROWS if connection.vendor == "postgresql" else CASES
@@ -114,7 +114,7 @@ class Columns:
             batch = targets[start : start + rows]
             sql, parameters = self.statement(connection, batch)
             with connection.cursor() as cursor:
-                cursor.execute(sql, parameters or None)  # without any, drivers need not read it
+                cursor.execute(sql, parameters or None)  # with None, drivers need not scan for placeholders
                 if cursor.rowcount < len(batch):
                     keys = [target.pk for target in batch]
                     there = self.model._base_manager.using(using).filter(pk__in=keys).values_list("pk", flat=True)
@@ -122,8 +122,8 @@ class Columns:
         return absent
 
     def set_back(self, using: str, targets: Sequence[tuple[Target, int]]) -> None:
-        """Writes those whose row still has the version that was seen, though it is no older one than the ref's: the ref
-        was set back by a fail-over, or has been absent for so long that its last version is forgotten."""
+        """Writes targets that are not newer than their row, if the row still has the version that was read. Needed when
+        a fail-over has set the ref back, or the ref has been absent so long that its version is forgotten."""
         value, number = self.names
         for target, version in targets:
             rows = self.model._base_manager.using(using).filter(pk=target.pk, **{number: version})
@@ -152,7 +152,7 @@ class Columns:
 
 
 class _Names(NamedTuple):
-    """Quoted."""
+    """Quoted SQL identifiers."""
 
     table: str
     pk: str
@@ -167,7 +167,7 @@ class _Row(NamedTuple):
 
 
 def _join(names: _Names, rows: Sequence[_Row], key_type: str) -> tuple[str, list[Any]]:
-    """For PostgreSQL, which would look at every WHEN of a CASE for every row."""
+    """Builds the UPDATE for PostgreSQL, which would evaluate every WHEN of a CASE for every row."""
     parameters: list[Any] = []
     listed = ", ".join(
         f"({_literal(pk, parameters, key_type)}, {_literal(value, parameters)}, {version})"
@@ -182,7 +182,7 @@ def _join(names: _Names, rows: Sequence[_Row], key_type: str) -> tuple[str, list
 
 
 def _cases(names: _Names, rows: Sequence[_Row]) -> tuple[str, list[Any]]:
-    """For every database."""
+    """Builds an UPDATE that works on every database."""
     table, pk, value, version = names
     parameters: list[Any] = []
 
@@ -200,7 +200,7 @@ def _cases(names: _Names, rows: Sequence[_Row]) -> tuple[str, list[Any]]:
 
 
 def _literal(value: Any, parameters: list[Any], cast: str = "") -> str:
-    """Integers, nearly all there is, as they are: drivers take as long for a thousand parameters as for the rest."""
+    """Inlines integers (nearly all values) and booleans: a thousand parameters cost drivers as much as all else."""
     if type(value) is int:
         return str(value)
     if type(value) is bool:

@@ -39,17 +39,17 @@ from .orphans import databases_of, fields_with_tables
 logger = logging.getLogger("dref_django")
 
 LOCK: Final = "dref.fields.mirror"
-"""Whoever holds it flushes."""
+"""The process that holds this lock flushes."""
 LAG: Final = 1.0
 """Seconds within which a column follows its ref, while the flusher and the database keep up."""
 TTL: Final = 5.0
-"""Seconds of the lock's lease: so long nobody flushes after a flusher was killed."""
+"""Seconds of the lock's lease. After a flusher is killed, no process flushes for up to this time."""
 ROWLESS_TIME: Final = 600.0
-"""Seconds for which a change whose row is not there is kept."""
+"""Seconds to keep a change whose row does not exist."""
 ROWLESS_COUNT: Final = 1000
-"""How many of these are kept, the latest ones."""
+"""Maximum number of such changes; the oldest are dropped first."""
 LATE: Final = 2.0
-"""How many times the lag that was asked for is worth a warning."""
+"""A warning is logged when the lag exceeds the configured lag by this factor."""
 
 
 class Source(NamedTuple):
@@ -64,7 +64,7 @@ class Source(NamedTuple):
 
 
 class Differences(NamedTuple):
-    """Of one page of rows: what to write, and what to write only where the row still has the version that was read."""
+    """The updates for one page of rows. Those in `older` apply only if the row still has the version that was read."""
 
     database: str
     newer: list[Target]
@@ -72,7 +72,7 @@ class Differences(NamedTuple):
 
 
 def mirrored_columns() -> list[Columns]:
-    """Of all models of the project."""
+    """Returns the mirrored columns of all models of the project."""
     return [field.columns for field in fields_with_tables() if field.columns is not None]
 
 
@@ -105,7 +105,7 @@ class Flusher:
 
     @staticmethod
     def lags() -> dict[str, float]:
-        """Of the flushers in this process that lead, or cannot write, by the alias of the back end."""
+        """Returns, by back-end alias, the lag of each flusher in this process that leads or cannot write."""
         return {flusher.using: flusher.lag for flusher in list(_flushers) if flusher.leads or flusher.lag}
 
     # --- the loop -------------------------------------------------------------------------------------------------
@@ -133,7 +133,7 @@ class Flusher:
             finally:
                 self.leads = False
                 close_old_connections()
-                with suppress(DRefError):  # then it runs out by itself
+                with suppress(DRefError):  # then the lease expires
                     lock.release(held)
 
     def _lead(self, held: LockHandle) -> None:
@@ -146,7 +146,7 @@ class Flusher:
             for prefix in {source.prefix for source in sources}:
                 hub.add(buffer, prefix=prefix).result(backend.params.timeout)
             notified.clear()
-            _drain(buffer)  # the snapshot: comparing covers it, and what is absent as well
+            _drain(buffer)  # drop the snapshot: compare() covers these values, and absent ones too
             self.compare(sources)
             self._waiting_since = None
             self.leads = True
@@ -178,11 +178,11 @@ class Flusher:
         ]
 
     def flush(self, sources: list[Source], changes: list[RawChange]) -> None:
-        """Writes changes that were notified; a deleted or expired ref as the default. After a gap it compares."""
+        """Writes the changes; a deleted or expired ref gets the default. After a gap, compares all rows instead."""
         newest = {change.name: change for change in (*self._rowless, *changes)}
         if any(change.gap for change in changes):
             self.compare(sources)
-            rowless = set(newest)  # perhaps
+            rowless = set(newest)  # compare() does not report missing rows, so assume that all are missing
         else:
             rowless = {name for source in sources for name in self._write(source, newest.values())}
         since = (time.time() - ROWLESS_TIME) * 1e6

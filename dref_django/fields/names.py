@@ -29,7 +29,7 @@ DEFAULT_PATTERN: Final = "{app}.{model}.{pk}.{field}"
 NAMESPACE_END: Final = "/"
 _PLACEHOLDER: Final = re.compile(r"{(\w*)}")
 _UNSAFE: Final = re.compile(r"[%\x00-\x1f\x7f-\x9f\ud800-\udfff]")
-"""What a name cannot hold, and the sign that stands for it."""
+"""Characters that a name cannot contain, and the escape character `%`."""
 _ESCAPED: Final = re.compile(r"%([0-9A-F]{2,4});")
 _KEYS: Final[dict[type[models.Field[Any, Any]], str]] = {
     models.IntegerField: "[-0-9]*",
@@ -39,7 +39,7 @@ _KEYS: Final[dict[type[models.Field[Any, Any]], str]] = {
     models.TextField: ".*",
     models.GenericIPAddressField: "[0-9a-f:.]*",
 }
-"""Keys that are written in one way only, and what is in their texts."""
+"""Key types that have exactly one text per value, and the characters that this text can contain."""
 
 
 def check_pattern(pattern: str, group: str | None) -> None:
@@ -71,12 +71,12 @@ class Pattern:
     def __str__(self) -> str:
         return grouped_pattern(self._name, self._group).replace(GROUP_SEPARATOR, "/")
 
-    def may_meet(self, other: Pattern) -> bool:
-        """Whether some row's name here could be another row's name there."""
+    def may_collide(self, other: Pattern) -> bool:
+        """Whether this pattern and `other` can produce the same name."""
         if (self._group is None) is not (other._group is None):
             return False
         pairs = [(self._name, other._name), (self._group or "", other._group or "")]
-        return all(_may_meet(mine, _alphabet(self._model), theirs, _alphabet(other._model)) for mine, theirs in pairs)
+        return all(_collide(mine, _alphabet(self._model), theirs, _alphabet(other._model)) for mine, theirs in pairs)
 
     def name(self, pk: Any, alias: str) -> str:
         """The ref's name. Raises `InvalidName` when it gets longer than names may be."""
@@ -91,7 +91,7 @@ class Pattern:
         return namespace(self._model, alias) + self._parts[0]
 
     def may_name(self, name: str) -> bool:
-        """Whether `pk` is worth asking. It is asked about every changed ref that a process watches."""
+        """A cheap test to make before `pk()`, because every change of a watched ref causes a lookup."""
         return self._parts[0] in name and self._parts[-1] in name
 
     def pk(self, name: str, alias: str) -> Any:
@@ -102,7 +102,7 @@ class Pattern:
 
 
 def _short(name: str) -> str:
-    """Its characters are fine: the pattern's and the namespace's were looked at, the key's are escaped."""
+    """Checks only the length: the pattern and the namespace are already checked, and the key is escaped."""
     return name if len(name) <= MAX_NAME_LENGTH else check_name(name)
 
 
@@ -110,8 +110,8 @@ def grouped_pattern(name: str, group: str | None) -> str:
     return name if group is None else f"{group}{GROUP_SEPARATOR}{name}"
 
 
-def _may_meet(one: str, one_keys: str, other: str, other_keys: str) -> bool:
-    """Of two patterns: what one has more than the other before or behind the key has to be part of the other's key."""
+def _collide(one: str, one_keys: str, other: str, other_keys: str) -> bool:
+    """Two patterns can collide only if the extra text that one has around its key fits into the other's key."""
     if one == other:
         return True
     if "{pk}" not in one or "{pk}" not in other:
@@ -126,7 +126,7 @@ def _may_meet(one: str, one_keys: str, other: str, other_keys: str) -> bool:
 
 
 def key_fields(model: type[models.Model]) -> Sequence[models.Field[Any, Any]]:
-    """Of the primary key; several of a composite one, and of a relation the ones that it points at."""
+    """Returns the fields of the primary key (several if composite). A relation is replaced by its target's key."""
     fields: list[models.Field[Any, Any]] = []
     for field in model._meta.pk_fields:
         fields += [field] if field.remote_field is None else key_fields(field.remote_field.model)
@@ -134,7 +134,7 @@ def key_fields(model: type[models.Model]) -> Sequence[models.Field[Any, Any]]:
 
 
 def has_one_text(field: models.Field[Any, Any]) -> bool:
-    """Whether equal keys are written in one way, and others in others."""
+    """Whether equal keys always have the same text, and different keys different texts."""
     return isinstance(field, tuple(_KEYS)) and not isinstance(field, models.DateTimeField)
 
 
@@ -145,7 +145,7 @@ def _alphabet(model: type[models.Model]) -> str:
 
 
 def pk_text(model: type[models.Model], pk: Any) -> str:
-    """One text for one key, however it is written: 7 and "7", a UUID and its hex."""
+    """Returns the canonical text of a key: the same for 7 and "7", or for a UUID and its hex string."""
     if type(pk) is int and isinstance(model._meta.pk, models.IntegerField):
         return str(pk)
     fields = model._meta.pk_fields
@@ -182,7 +182,7 @@ def _plain(text: str) -> str:
 
 
 def namespace(model: type[models.Model], alias: str) -> str:
-    """What stands before the name, with its end; "" for none."""
+    """Returns the namespace with its trailing separator, or "" if there is none."""
     found = _function()(model, alias)
     if not found:
         return ""
@@ -192,7 +192,7 @@ def namespace(model: type[models.Model], alias: str) -> str:
 
 
 def by_database(model: type[models.Model], alias: str) -> str:
-    """The namespace unless the setting names another function."""
+    """The default namespace function."""
     return "" if alias == DEFAULT_DB_ALIAS else alias
 
 

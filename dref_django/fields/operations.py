@@ -26,10 +26,10 @@ from .mirror_columns import pages
 from .saving import Task, apply
 
 ROWS = 200
-"""Rows of one UPDATE that brings values back; it names each."""
+"""Rows per UPDATE when a migration is reversed; the statement lists every row."""
 
 
-class _Carry(Operation):
+class _CopyOperation(Operation):
     """`model_name` as in Django's operations; `column` and `ref` are the names of the two fields."""
 
     reversible = True
@@ -47,9 +47,9 @@ class _Carry(Operation):
     def _rows(
         self, app_label: str, schema_editor: Any, state: ProjectState, *, add_column: bool = True
     ) -> models.QuerySet[Any] | None:
-        """All rows, by a model that has the column of copied values as well.
+        """Returns all rows, through a model that also has the column of copied values.
 
-        None where the table is not migrated, and where that column is missing and is not to be added.
+        Returns None if the table is not migrated here, or if that column is missing and `add_column` is false.
         """
         connection = schema_editor.connection
         if connection.in_atomic_block:
@@ -67,14 +67,14 @@ class _Carry(Operation):
             return None
         with connection.cursor() as cursor:
             known = connection.introspection.get_table_description(cursor, model._meta.db_table)
-        if self.copied not in {each.name for each in known}:  # else it was interrupted, and runs again
+        if self.copied not in {each.name for each in known}:  # the column may exist from an interrupted run
             if not add_column:
                 return None
             schema_editor.add_field(model, model._meta.get_field(self.copied))
         return cast("models.QuerySet[Any]", model._base_manager.using(connection.alias))
 
     def _write(self, rows: models.QuerySet[Any], values: Iterable[tuple[Any, Any, Any]]) -> None:
-        """Of rows as (pk, value, copied): sets the value where nothing was copied before, else adds the difference."""
+        """Takes (pk, value, copied) per row. Adds the difference to a counter copied before; else sets the value."""
         field: Any = ref_field(apps.get_model(rows.model._meta.app_label, self.model_name), self.ref)
         default = field.decode(None)
         tasks = []
@@ -109,7 +109,7 @@ class _Carry(Operation):
             rows.bulk_update(changed, [self.column], batch_size=ROWS)
 
 
-class CopyToRefs(_Carry):
+class CopyToRefs(_CopyOperation):
     """Copies the values of a column into the refs of a field, in pages; no lock is held for longer than a page."""
 
     def describe(self) -> str:
@@ -133,7 +133,7 @@ class CopyToRefs(_Carry):
             schema_editor.remove_field(rows.model, rows.model._meta.get_field(self.copied))
 
 
-class FinishCopyToRefs(_Carry):
+class FinishCopyToRefs(_CopyOperation):
     """Adds what was written to the column after it was copied, when nobody writes it any more."""
 
     def describe(self) -> str:

@@ -26,7 +26,7 @@ class Orphan(NamedTuple):
     version: int
 
     def delete(self) -> bool:
-        """Unless somebody has changed it meanwhile. Returns whether it did."""
+        """Deletes the ref unless it has changed since it was found. Returns whether it was deleted."""
         (reply,) = backends.get_backend(self.field.ref_using).execute([Delete(self.name, self.version)])
         return reply.status is Status.APPLIED
 
@@ -40,7 +40,7 @@ def fields_with_tables(labels: list[str] | None = None) -> list[DRefField[Any]]:
 
 
 def databases_of(field: DRefField[Any], chosen: list[str] | None = None) -> list[list[str]]:
-    """The databases that have the field's table; those whose rows share names (a namespace of tenants) as one list."""
+    """Returns the databases that have the field's table, grouped by the namespace of their refs."""
     found: dict[str, list[str]] = {}
     for alias in chosen or connections:
         if router.allow_migrate_model(alias, field.owner):
@@ -51,7 +51,7 @@ def databases_of(field: DRefField[Any], chosen: list[str] | None = None) -> list
 
 
 def orphans(field: DRefField[Any], databases: list[str], older_than: float) -> Iterator[Orphan]:
-    """The refs of a field that have a row in none of these databases, which share their names; in order of name.
+    """Yields, sorted by name, the refs whose row is in none of `databases`. These must share one namespace.
 
     Those that changed less than `older_than` seconds ago are left out: their row may be in a transaction that has not
     committed yet. (A version is the time of the change, by the back end's clock.)

@@ -53,7 +53,7 @@ _Wanted = list[tuple[models.Model, row_state.Key, str, str]]
 
 
 def _wanted(rows: Iterable[models.Model], names: Sequence[str]) -> dict[str, _Wanted]:
-    """By the alias of the back end."""
+    """Returns the refs to read, grouped by the alias of their back end."""
     wanted: dict[str, _Wanted] = {}
     fields: dict[type[models.Model], list[definitions.DRefField[Any]]] = {}
     for row in rows:
@@ -83,7 +83,7 @@ def _load(using: str, wanted: _Wanted) -> Flow[None]:
 
 
 class _RowsWithRefs(ModelIterable):  # type: ignore[type-arg]
-    """What a queryset fetches its rows with, in whatever way it is iterated."""
+    """Fetches rows and prefetches their refs. Every way to iterate the queryset uses this class."""
 
     queryset: Any
 
@@ -114,7 +114,7 @@ class DRefQuerySet(models.QuerySet[M, Row]):
         return clone
 
     def bulk_create(self, objs: Iterable[M], *args: Any, **kwargs: Any) -> list[M]:
-        """As Django's; staged values are written when it commits, for which the rows' primary keys must be known."""
+        """Like Django's, and writes staged values on commit. That requires the primary keys of the new rows."""
         rows = list(objs)
         if not any(row_state.notes(row, Staged) for row in rows):
             return super().bulk_create(rows, *args, **kwargs)

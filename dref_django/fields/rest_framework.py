@@ -20,5 +20,5 @@ class CounterField(serializers.ModelField):
 
 
 def register() -> None:
-    """Makes it what every `ModelSerializer` takes for a `DRefCounterField`."""
+    """Makes every `ModelSerializer` use `CounterField` for a `DRefCounterField`."""
     serializers.ModelSerializer.serializer_field_mapping[DRefCounterField] = CounterField

@@ -31,9 +31,9 @@ R_co = TypeVar("R_co", covariant=True)
 class RowRef(DRef[T]):
     """A ref that belongs to a field of one row.
 
-    With an instance it shows in templates and in f-strings as its value: the one that is staged, else the one that
-    `with_refs` has loaded, else the one that is read now. `get()` and the other operations always ask the back end.
-    Each of them raises `UnsavedRow` while the row is not in the database.
+    With an instance, templates and f-strings show its value: the staged one, else the one that `with_refs` has loaded,
+    else one that is read now. `get()` and the other operations always use the back end. They raise `UnsavedRow` while
+    the row is not in the database.
     """
 
     def __init__(self, field: DRefField[T], alias: str | None, pk: Any, row: models.Model | None = None) -> None:
@@ -68,7 +68,7 @@ class RowRef(DRef[T]):
         return f"<{type(self).__name__} {self._field.name!r} of {self._field.owner._meta.label} {self._pk!r}>"
 
     def __eq__(self, other: object) -> bool:
-        """The admin asks of everything that it shows whether it is one of these; any other value is still refused."""
+        """Allows the comparison with `EMPTY_VALUES` that the admin makes; other values are still refused."""
         if any(other is empty for empty in EMPTY_VALUES):
             return False
         return super().__eq__(other)
@@ -86,12 +86,12 @@ class RowRef(DRef[T]):
 
     @property
     def do_not_call_in_templates(self) -> bool:
-        """Nobody but a template asks, and calls the ref right after."""
+        """Only a template reads this attribute, and it calls the ref right afterwards."""
         self._in_template = True
         return super().do_not_call_in_templates
 
     def __call__(self) -> T | None:
-        """`loaded`, for packages that call whatever attribute of a row can be called; in templates as any ref."""
+        """Returns `loaded`, for packages that call each callable attribute of a row. Templates see a normal ref."""
         return super().__call__() if self._in_template else self.loaded
 
     # --- what the instance shows --------------------------------------------------------------------------------
@@ -139,7 +139,7 @@ class RowRef(DRef[T]):
         return self._decode(self.name, reply.data)
 
     def _version_of(self, shown: T) -> Flow[int | None]:
-        """What a write is to expect while `shown` is the value; None when it is not any more."""
+        """Returns the version that a write must expect, or None if the stored value is no longer `shown`."""
         reply: Reply = yield Read(self.name)
         return expected_version(reply) if self._decode(self.name, reply.data) == shown else None
 
@@ -164,18 +164,18 @@ class RowRef(DRef[T]):
         return note
 
     def _note(self, version: int, data: Data | None, left: int | None) -> None:
-        """What this ref has read or written is what its row shows from now on, if the row shows an older value."""
+        """Also replaces the row's loaded value with the one that was read or written, unless the row's is newer."""
         super()._note(version, data, left)
         note = self._note_of_row()
         if self._row is None or not isinstance(note, Loaded) or version < note.version:
             return
-        if not self._bind().is_apart():
+        if not self._bind().in_transaction():
             row_state.put(self._row, self._field.name, Loaded(row_state.key_of(self._row), version, data))
 
     # --- with the row's database --------------------------------------------------------------------------------
 
     def on_commit(self, using: str | None = None, *, robust: bool = False) -> OnCommit[T]:
-        """`ref.on_commit()`; by default of the transaction of the row's own database."""
+        """Like `DRef.on_commit()`, but `using` defaults to the row's own database."""
         return OnCommit(self, using or self.database, robust)
 
 
@@ -192,7 +192,7 @@ class RowFlag(RowRef[bool], Flag):
 
 
 class FieldRefs(Generic[R_co]):
-    """What stands on the model class under the field's name: `Article.views`, and on a row its ref."""
+    """The descriptor of a ref field, `Article.views`. On an instance it returns the row's ref."""
 
     def __init__(self, field: DRefField[Any], model: type[models.Model]) -> None:
         self.field = field
@@ -202,7 +202,7 @@ class FieldRefs(Generic[R_co]):
         return f"<refs of {self.model._meta.label}.{self.field.name}>"
 
     def at(self, pk: Any, *, using: str | None = None) -> R_co:
-        """The ref of the row with that primary key, without loading the row, nor asking whether there is one.
+        """Returns the ref of the row with that primary key. Does not load the row or check that it exists.
 
         `using`: the alias of the row's database; None: the one that rows of this model are written to.
         """
@@ -215,6 +215,6 @@ class FieldRefs(Generic[R_co]):
     def __set__(self, row: models.Model, value: Any) -> None:
         """Stages the value. Raises `InvalidValue` at once for one that the field cannot hold."""
         if isinstance(value, RowRef) and value._row is row and value._field.name == self.field.name:
-            return  # Django's full_clean() assigns what it has looked at
+            return  # Django's full_clean() assigns the ref back after validating it
         self.field.check_value(value)
         row_state.put(row, self.field.name, Staged(value))

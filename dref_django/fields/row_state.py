@@ -18,11 +18,11 @@ CACHE: Final = "_prefetched_objects_cache"
 
 
 class UnsavedRow(DRefError, ValueError):
-    """The ref of a row that is not in the database, or whose assigned value is not written yet."""
+    """A ref was used while its row is not in the database, or while its assigned value is not written yet."""
 
 
 Key: TypeAlias = tuple[Any, str | None]
-"""Of a row: its primary key, and the alias of its database."""
+"""A row's primary key and the alias of its database."""
 
 
 class Staged(NamedTuple):
@@ -46,7 +46,7 @@ class Loaded(NamedTuple):
     """Read together with the rows of a page."""
 
     key: Key
-    """A copy of the row that was given another primary key, or database, must not show it."""
+    """A copy of the row with another primary key or database must not show this value."""
     version: int
     data: Data | None
 
@@ -74,5 +74,5 @@ def drop(row: models.Model, field: str) -> None:
 
 
 def notes(row: models.Model, kind: type[N]) -> list[tuple[str, N]]:
-    """Those of one kind, each with the name of its field."""
+    """Returns the row's notes of one kind, each with the name of its field."""
     return [(name, note) for name, note in row.__dict__.get(CACHE, {}).items() if isinstance(note, kind)]

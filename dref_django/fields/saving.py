@@ -31,7 +31,7 @@ BATCH: Final = 200
 
 
 def connect(model: type[models.Model]) -> None:
-    """Listening to deletions also keeps Django from deleting the rows of this model without looking at them."""
+    """Connects the signals. The `post_delete` receiver also turns off Django's fast delete, which loads no rows."""
     signals.post_save.connect(_saved, sender=model, dispatch_uid="dref_django.fields")
     signals.pre_save.connect(_saving, sender=model, dispatch_uid="dref_django.fields")
     signals.post_delete.connect(_deleted, sender=model, dispatch_uid="dref_django.fields")
@@ -67,11 +67,11 @@ def _saved(
     if update_fields is None or _is_all_loaded(instance, update_fields):
         _stage_edited(instance)
         write_staged(instance, using)
-    # Else only what it names is saved, and a field without column is never among it.
+    # Otherwise only `update_fields` are saved, and they never include a field without a column.
 
 
 def _is_all_loaded(row: models.Model, update_fields: Iterable[str]) -> bool:
-    """Whether some columns are deferred, and these are all others: so Django itself calls a plain `save()` then."""
+    """Whether `update_fields` has all loaded columns of a row with deferred ones, as after a plain `save()`."""
     deferred = row.get_deferred_fields()
     keys = row._meta.pk_fields
     columns = {field.attname for field in row._meta.concrete_fields if not field.primary_key and field not in keys}
@@ -104,7 +104,7 @@ def write_staged(row: models.Model, using: str) -> None:
 
 def _deleted(sender: type[models.Model], instance: models.Model, using: str, **_: object) -> None:
     for field in definitions.ref_fields(sender):
-        if field.owner is sender._meta.concrete_model:  # else the row of the parent, which goes by itself, or stays
+        if field.owner is sender._meta.concrete_model:  # a parent's row sends its own signal if it is deleted
             ref = field.pattern.name(instance.pk, using)
             _at_commit(using, Task(field.ref_using, Delete(ref, op=new_idempotency_key())))
 
@@ -137,9 +137,9 @@ def _at_commit(using: str, task: Task) -> None:
 
 
 class _Batch:
-    """Tasks in the order in which they came; the last one for a name counts."""
+    """Tasks in the order of arrival. A later task for the same name replaces the earlier one."""
 
-    __qualname__ = "dref_django.fields"  # Django names a hook that raises by it
+    __qualname__ = "dref_django.fields"  # Django logs this name if the hook raises
 
     def __init__(self, task: Task) -> None:
         self._tasks: dict[tuple[str, str], Task] = {}
@@ -149,20 +149,20 @@ class _Batch:
         self._tasks[task.using, task.command.name] = task
 
     def __call__(self) -> None:
-        with unit_of_work.outside():  # the database has committed, whatever becomes of a transaction() of refs
+        with unit_of_work.outside():  # the database has committed, even if a transaction() of refs fails
             self._delete([task for task in self._tasks.values() if task.staged is None])
             self._write([task for task in self._tasks.values() if task.staged is not None])
 
     def _delete(self, tasks: list[Task]) -> None:
         try:
             apply(tasks)
-        except DRefError as error:  # the rows are gone, whoever deleted them can do nothing about it
+        except DRefError as error:  # the rows are deleted, and the caller can do nothing about the error
             logger.warning("dref: refs of deleted rows stay until `manage.py dref prune` removes them: %s", error)
 
     def _write(self, tasks: list[Task]) -> None:
-        """What is raised is raised by the commit; the values stay staged, so that another `save()` writes them.
+        """The commit raises any error from here. The values stay staged, so that another `save()` writes them.
 
-        Only what was edited in a form can be refused; then the rest of its batch is written without it.
+        Only a value that was edited in a form can conflict; the rest of its batch is then written without it.
         """
         refused = ""
         while tasks:

@@ -1,6 +1,6 @@
 """One connected page: answers its requests and decides what it may watch, change and join.
 
-It knows the protocol; what carries the messages is in `consumers.py` and `sse.py`.
+This module implements the protocol; the transports are in `consumers.py` and `sse.py`.
 """
 
 from __future__ import annotations
@@ -41,8 +41,8 @@ Close = Callable[[int], Awaitable[None]]
 class Connection:
     """The server's end of the protocol for one page, on one event loop.
 
-    `send` and `close` reach the page, `scope` is that of ASGI. The carrier awaits `open`, then `receive` for every
-    message, one after the other, and `end` when the page is gone, however it went.
+    `send` and `close` act on the transport; `scope` is the ASGI scope. The transport awaits `open`, then `receive` for
+    each message in turn, and `end` when the page has disconnected for any reason.
     """
 
     def __init__(
@@ -68,7 +68,7 @@ class Connection:
         self._names: set[str] = set()
         self._prefixes: set[str] = set()
         self._resumed: set[str] = set()
-        """Names under a prefix that the page held before: watched by themselves, as they may have been deleted."""
+        """Names under a prefix that the page held before. Each is watched singly, as it may have been deleted."""
         self._tokens = float(limits.burst)
         self._refilled = time.monotonic()
         self._closing = False
@@ -163,7 +163,7 @@ class Connection:
             case "leave":
                 self._reply(wire.answer("left", request.id, rooms=self._rooms.leave(request.names("rooms"))))
             case "pong":
-                pass  # of a ping that was answered before
+                pass  # its ping was already answered
             case other:
                 text = f"version {wire.PROTOCOL} has no message of type {str(other)[:40]!r}"
                 raise wire.BadRequest("unknown-type", text)
@@ -208,7 +208,7 @@ class Connection:
         self._begin(may, may_prefixes, resume)
 
     def _exceeded(self, names: int, prefixes: int) -> str:
-        """Which limit is exceeded by so many more; "" when none is."""
+        """Describes the limit that these additional names and prefixes would exceed; "" if there is none."""
         most, most_prefixes = self._limits.max_subscriptions, self._limits.max_prefixes
         if len(self._prefixes) + prefixes > most_prefixes:
             return f"a page watches up to {most_prefixes} prefixes (MAX_PREFIXES)"
@@ -217,7 +217,7 @@ class Connection:
         return ""
 
     async def _watchable(self, user: Any, names: Iterable[str]) -> set[str]:
-        """Those that the user may watch: refs, flags for itself, and rooms whose members it may see."""
+        """Returns the names that the user may watch: refs, flag results and member lists of rooms."""
         rooms = {room: name for name in names if (room := room_of(name)) is not None}
         refs = {name: flag_of(name) or name for name in names if room_of(name) is None}
         seen = await policies.allowed(self._policy.allows, user, rooms, PRESENCE)
@@ -246,7 +246,7 @@ class Connection:
 
     async def _join_own_rooms(self) -> None:
         try:
-            rooms = list(await policies.asked(self._policy.rooms, self._user))
+            rooms = list(await policies.call(self._policy.rooms, self._user))
         except Exception:
             logger.exception("dref: the policy raised when it was asked for the rooms of a page")
             return
@@ -369,7 +369,7 @@ class Connection:
                 await self._close(close_code)
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Runs it as a task that ends with the page at the latest."""
+        """Runs `work` as a task that is cancelled when the connection ends."""
         task: asyncio.Task[None] = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)

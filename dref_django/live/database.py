@@ -18,7 +18,7 @@ from django.db import close_old_connections
 
 R = TypeVar("R")
 
-BATCH: Final = 100  # calls in a row, after which others may have the thread
+BATCH: Final = 100  # consecutive calls, after which other code may use the thread
 
 
 class _Call(NamedTuple):
@@ -28,7 +28,7 @@ class _Call(NamedTuple):
 
 
 class _Calls:
-    """The calls of one event loop. While some are made, further ones wait, and are then made together."""
+    """The calls of one event loop. Calls that arrive while a batch runs wait for the next batch."""
 
     def __init__(self) -> None:
         self._waiting: list[_Call] = []
@@ -37,8 +37,8 @@ class _Calls:
     def add(self, call: _Call) -> None:
         self._waiting.append(call)
         if self._task is None:
-            # In a context of its own: the view that logs a user out may occupy the one thread in which this has to run,
-            # and asgiref takes what inherits the view's context for a deadlock.
+            # Use an empty context: the view that logs a user out may occupy the one thread in which this must run, and
+            # asgiref reports a deadlock for a call that inherits the view's context.
             run = self._run()
             self._task = asyncio.get_running_loop().create_task(run, context=contextvars.Context())
 
@@ -48,7 +48,7 @@ class _Calls:
                 del self._waiting[:BATCH]
                 try:
                     results = await sync_to_async(_make)(batch)
-                except Exception as failure:  # no call was made, or none could be finished: nobody may wait for ever
+                except Exception as failure:  # the whole batch failed; no caller may be left waiting
                     results = [(None, failure)] * len(batch)
                 for call, (value, error) in zip(batch, results, strict=True):
                     if call.result.done():  # the page is gone
@@ -68,7 +68,7 @@ def _make(batch: list[_Call]) -> list[tuple[Any, Exception | None]]:
         for call in batch:
             try:
                 results.append((call.context.run(call.make), None))
-            except StopIteration as error:  # which a future does not take
+            except StopIteration as error:  # a future refuses this exception
                 results.append((None, RuntimeError(f"{error!r} was raised")))
             except Exception as error:
                 results.append((None, error))
@@ -81,7 +81,7 @@ _loops: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Calls] = weakref.W
 
 
 async def in_thread(function: Callable[..., R], *args: Any) -> R:
-    """What `function(*args)` returns or raises. It is called in the thread of `sync_to_async`."""
+    """Calls `function(*args)` in the thread of `sync_to_async`; returns its result or raises its exception."""
     loop = asyncio.get_running_loop()
     result: asyncio.Future[R] = loop.create_future()
     _loops.setdefault(loop, _Calls()).add(_Call(partial(function, *args), contextvars.copy_context(), result))

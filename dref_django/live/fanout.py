@@ -80,7 +80,7 @@ class Fanout:
         self._raws: dict[str, RawChange] = {}
         """The newest change of each name that the encoder has not seen."""
         self._changed: dict[str, Entry] = {}
-        """Has a new frame, of which the outboxes do not know yet."""
+        """Entries with a new frame that are not yet marked in the outboxes."""
 
     @property
     def stale(self) -> bool:
@@ -89,7 +89,7 @@ class Fanout:
     # --- on the loop of the pages -------------------------------------------------------------------------------
 
     def watch(self, outbox: Outbox, *, name: str | None = None, prefix: str = "") -> None:
-        """Marks what is known of the name (or of all names with the prefix), then every change."""
+        """Marks the known value of the name (or of all names with the prefix) in the outbox, then every change."""
         watched, key = (self._prefixes, prefix) if name is None else (self._names, name)
         with self._mutex:
             if key not in watched:
@@ -101,7 +101,7 @@ class Fanout:
                 outbox.mark(entry)
 
     def unwatch(self, outbox: Outbox, *, name: str | None = None, prefix: str = "") -> None:
-        """What nobody watches any more is forgotten."""
+        """Removes the outbox, and drops the subscription and the entries that no page watches any more."""
         watched, key = (self._prefixes, prefix) if name is None else (self._names, name)
         subscription = watched[key]
         subscription.outboxes.discard(outbox)
@@ -120,7 +120,7 @@ class Fanout:
         return [entry for entry in self.entries.values() if entry.name.startswith(prefix)]
 
     def _watching(self, name: str) -> list[Subscription]:
-        """Those that include the name."""
+        """Returns the subscriptions that include the name."""
         found = [self._prefixes[prefix] for prefix in prefixes_of(name, self._prefixes)]
         return [*found, self._names[name]] if name in self._names else found
 
@@ -156,7 +156,7 @@ class Fanout:
     # --- on the encoder thread ----------------------------------------------------------------------------------
 
     def encode(self) -> None:
-        """Makes the frames of all that was pushed since the last time. Wakes the loop once for all that gathers."""
+        """Makes the frames for all changes pushed since the last call. Wakes the loop once for all pending frames."""
         with self._mutex:
             raws, self._raws = self._raws, {}
             watched = [raw for raw in raws.values() if self._watching(raw.name)]
@@ -171,7 +171,7 @@ class Fanout:
             self._call(self._mark)
 
     def _call(self, function: Callable[[], None]) -> None:
-        """Calls it on the loop of the pages. If that was closed before they had gone, nothing is watched any more."""
+        """Calls `function` on the loop of the pages. If that loop is closed, closes all subscriptions instead."""
         try:
             self._loop.call_soon_threadsafe(function)
         except RuntimeError:
@@ -183,13 +183,13 @@ class Fanout:
 
 
 def _is_change(raw: RawChange) -> bool:
-    """A new value as it comes, whose version is the moment at which the back end made it, in microseconds."""
+    """Whether this is a fresh write, whose version is the back end's time of the write in microseconds."""
     return not (raw.first or raw.gap or raw.data is None) and room_of(raw.name) is None
 
 
 _encoder: Worker[Fanout] = Worker("dref-fanout", Fanout.encode, "a change did not reach the pages")
-"""Decodes and writes JSON, so that neither the hub's loop nor a server's waits for 1 MiB of it."""
+"""Decodes values and writes JSON, so that a 1 MiB value blocks neither the hub's loop nor the server's."""
 lifecycle.register(lifecycle.Stage.LIVE, after_fork=_encoder.forget)
 
 fanout_of: Final = lifecycle.PerBackend(lifecycle.Stage.LIVE, Fanout, on_discard=Fanout.end, weak=True)
-"""The fan-out of a back end to the pages of an event loop, for as long as there are any. Connects to nothing."""
+"""Returns the fan-out of a back end for an event loop. It lives as long as pages use it. Opens no connection."""

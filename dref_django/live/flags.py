@@ -1,4 +1,4 @@
-"""Flags on live pages: sends a page what a flag is for its own visitor, and again when that changes.
+"""Flags on live pages: sends each page a flag's result for its visitor, and again when the result changes.
 
 Pages watch the name "dref.flag:<name>", like a ref whose value is true or false. The rules stay on the server.
 """
@@ -28,12 +28,12 @@ PREFIX: Final = "dref.flag:"
 
 
 def flag_of(name: str) -> str | None:
-    """The name of the flag whose result that name stands for; None for the name of a ref."""
+    """Returns the flag name in "dref.flag:<name>"; None for any other name."""
     return name[len(PREFIX) :] if name.startswith(PREFIX) and len(name) > len(PREFIX) else None
 
 
 def visitor_of_scope(scope: Mapping[str, Any], user: Any) -> Visitor:
-    """The visitor behind a connection, with the cookies that it came with, so that it is the one of its page."""
+    """Returns the visitor of a connection. The connection's cookies make it the same visitor as on the page."""
     request: Any = request_of(scope)
     request.user = user
     if "session" in scope:
@@ -61,8 +61,8 @@ class VisitorFlags:
         self._sent: dict[str, bool] = {}
         self._epoch = token_hex(8)
         self._version = 0
-        self._one_by_one = asyncio.Lock()
-        """So that an older answer never follows a newer one."""
+        self._send_lock = asyncio.Lock()
+        """Serializes evaluations, so that an older result is never sent after a newer one."""
 
     def watch(self, name: str) -> None:
         flag = flag_for(name.removeprefix(PREFIX), self._alias)
@@ -90,7 +90,7 @@ class VisitorFlags:
                 await asyncio.sleep(RETRY)
 
     async def _send(self, name: str, flag: Flag) -> None:
-        async with self._one_by_one:
+        async with self._send_lock:
             try:
                 self._visitor = self._visitor or visitor_of_scope(self._scope, self._user)
                 is_on = await flag.aon(self._visitor)

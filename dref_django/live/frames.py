@@ -32,7 +32,7 @@ class Frame:
         self.problem = problem
         """Why there is no text: the stored value does not fit the ref's type, or has no view."""
         self.follows = 0
-        """Serial of the frame that `splice` continues; 0: none, it takes the snapshot."""
+        """Serial of the frame that `splice` applies to. 0: there is no splice, so clients need the snapshot."""
         self.splice = ""
         if before is None or before.text is None or text is None or before.position[0] != raw.epoch:
             return
@@ -61,7 +61,7 @@ class Entry:
         self._ref: DRef[Any] | None = None
 
     def take(self, raw: RawChange, alias: str) -> bool:
-        """On the encoder thread. Returns whether there is something new to send."""
+        """Makes the frame of a change, on the encoder thread. Returns whether there is something new to send."""
         before = self.frame
         if before is not None and before.position == (raw.epoch, raw.version):
             return False

@@ -11,9 +11,9 @@ from django.core.exceptions import ImproperlyConfigured
 
 class Limits(NamedTuple):
     url: str = "/dref/ws/"
-    """Path of the websocket, as `{% dref_script %}` tells it to the page. "": pages use Server-Sent Events only."""
+    """Path of the websocket, which `{% dref_script %}` passes to the page. "": pages use Server-Sent Events only."""
     events_url: str = ""
-    """Path of the view `live.sse.events`, which pages use where they get no websocket. "": they do not."""
+    """Path of the view `live.sse.events`, the fallback for pages that cannot open a websocket. "": no fallback."""
     origins: tuple[str, ...] = ()
     """Origins besides the site's own and CSRF_TRUSTED_ORIGINS whose pages may connect: "https://shop.example"."""
     max_message_size: int = 64 * 1024
@@ -25,17 +25,17 @@ class Limits(NamedTuple):
     max_names: int = 10_000
     """Names whose values one client is sent, those under its prefixes included."""
     rate: float = 20.0
-    """Messages a second that a client may send for long."""
+    """Messages per second that a client may send on average."""
     burst: int = 100
-    """Messages that it may send at once."""
+    """Messages that a client may send at once."""
     heartbeat: float = 20.0
     """Seconds between two pings; a client that leaves two of them unanswered is dropped."""
     recheck: float = 60.0
     """Seconds after which the policy is asked again about everything that a client watches."""
     window: int = 256 * 1024
-    """Characters on the way to a client that it has not yet acknowledged; beyond that its changes conflate."""
+    """Unacknowledged characters per client. Beyond that, only the newest value of each name is kept for it."""
     presence_lease: float = 10.0
-    """Seconds for which those who were connected to a process that died are still shown in their rooms."""
+    """Seconds for which the clients of a process that died are still shown in their rooms."""
 
 
 _LEAST: Final[dict[str, float]] = {
@@ -53,7 +53,7 @@ _LEAST: Final[dict[str, float]] = {
 
 
 def configured() -> Limits:
-    """The limits with what `DREF_LIVE` says. Raises ImproperlyConfigured with a sentence that says what to change."""
+    """Returns the limits set by `DREF_LIVE`. Raises ImproperlyConfigured with a message that explains the fix."""
     given = getattr(settings, "DREF_LIVE", {})
     if not isinstance(given, Mapping):
         raise ImproperlyConfigured(f"DREF_LIVE must be a dict, it is {given!r}.")

@@ -34,10 +34,10 @@ logger = logging.getLogger("dref_django")
 
 
 class DRefConsumerMixin:
-    """Before `AsyncWebsocketConsumer`, `AsyncJsonWebsocketConsumer` or another asynchronous consumer.
+    """A mixin to list before `AsyncWebsocketConsumer`, `AsyncJsonWebsocketConsumer` or another async consumer.
 
-    Subscriptions end with the connection. The consumer decides what it watches: where that comes from the client, ask
-    `dref_allows` first.
+    Subscriptions end with the connection. The consumer decides what it watches: if a name comes from the client, check
+    it with `dref_allows` first.
     """
 
     scope: Any
@@ -51,7 +51,7 @@ class DRefConsumerMixin:
                 await self.dref_unwatch(pattern, using=using)
 
     async def dref_watch(self, pattern: str, *, using: str = conf.DEFAULT_ALIAS) -> None:
-        """Calls `dref_changed` with the value now and after each change, with only the newest one if it is slow.
+        """Calls `dref_changed` with the current value and after each change. A slow handler gets only the newest.
 
         `pattern`: as in `dref_django.watch`. Raises `Unavailable` when the value cannot be read.
         """
@@ -63,17 +63,17 @@ class DRefConsumerMixin:
             self._dref_tasks[pattern, using] = asyncio.get_running_loop().create_task(self._dref_listen(stream))
 
     async def dref_unwatch(self, pattern: str, *, using: str = conf.DEFAULT_ALIAS) -> None:
-        """Safe to call for what is not watched."""
+        """Stops watching the pattern. Does nothing if it is not watched."""
         task = (self._dref_tasks or {}).pop((pattern, using), None)
         if task is not None and task is not asyncio.current_task():
             task.cancel()
             await asyncio.wait([task])
 
     async def dref_changed(self, change: Change[Any]) -> None:
-        """To be overridden. Called for one pattern one after the other; what it raises is logged."""
+        """Override this. Calls for the same pattern never overlap. Exceptions are logged."""
 
     async def dref_allows(self, ref_name: str, action: str = WATCH) -> bool:
-        """Whether `DREF_POLICY` lets the connection's user, as it is now, do that."""
+        """Reloads the connection's user, and returns whether `DREF_POLICY` allows the action."""
         user = await user_of(session_key(self.scope.get("session")), self.scope.get("user"))
         return ref_name in await policy.allowed(policy.configured().allows, user, [ref_name], action)
 
@@ -96,7 +96,7 @@ class GroupBridge:
 
     Start it in every process: an election lets one of them send at a time. A message has the `type` (default
     "dref.changed", so consumers have a method `dref_changed`), `name`, `value` (the JSON view), `version` and
-    `deleted`. Who takes over sends the values of then once more; a channel layer that is slow gets the newest ones.
+    `deleted`. A process that takes over resends the current values; a slow channel layer gets only the newest ones.
     """
 
     def __init__(
@@ -114,7 +114,7 @@ class GroupBridge:
         self._election = Election(f"dref.bridge:{layer}:{group}"[:200], using=using)
 
     def start(self) -> threading.Thread:
-        """Runs it on a daemon thread with a loop of its own, to the end of the process."""
+        """Runs the bridge on a daemon thread with its own event loop, until the process exits."""
         thread = threading.Thread(target=lambda: asyncio.run(self.run()), name=f"dref-bridge-{self.group}", daemon=True)
         thread.start()
         return thread
@@ -134,7 +134,7 @@ class GroupBridge:
     async def _send_all(self) -> None:
         async with watch(self.pattern, using=self.using) as stream:
             async for change in stream:
-                while not await self._sent(change):  # noqa: ASYNC110 - a layer does not announce its return
+                while not await self._sent(change):  # noqa: ASYNC110 - no event signals that a layer has recovered
                     await asyncio.sleep(RETRY)
 
     async def _sent(self, change: Change[Any]) -> bool:

@@ -2,7 +2,7 @@
 
     urlpatterns = [..., path("", include("dref_django.live.ofrep"))]
 
-They answer for the flags that the project declares, where the policy of live pages lets the visitor watch them.
+They evaluate the flags that the project declares, if the policy of live pages lets the visitor watch them.
 Only results leave the server, never rules.
 """
 
@@ -31,14 +31,14 @@ from . import policy
 from .sse import event_stream
 
 MAX_BODY: Final = 16 * 1024
-"""Bytes of a request."""
+"""Maximum bytes of a request body."""
 PING: Final = 20.0
-"""Seconds between two signs of life on a stream of changes."""
+"""Seconds between two pings on a stream of changes."""
 REFETCH: Final = 'data: {"type": "refetchEvaluation"}\n\n'
 
 
 class _Refused(Exception):
-    """The request makes no sense. `answer`: what the protocol has for that."""
+    """The request is invalid. `answer` is the protocol's error body."""
 
     def __init__(self, code: str, details: str) -> None:
         self.answer = {"errorCode": code, "errorDetails": details}
@@ -50,7 +50,7 @@ class _Refused(Exception):
 @csrf_exempt
 @require_POST
 async def evaluate(request: HttpRequest, key: str, using: str = conf.DEFAULT_ALIAS) -> HttpResponse:
-    """What one flag is for the visitor."""
+    """Evaluates one flag for the visitor."""
     try:
         visitor = await _visitor(request)
     except _Refused as refused:
@@ -64,7 +64,7 @@ async def evaluate(request: HttpRequest, key: str, using: str = conf.DEFAULT_ALI
 @csrf_exempt
 @require_http_methods(["GET", "POST"])
 async def evaluate_all(request: HttpRequest, using: str = conf.DEFAULT_ALIAS) -> HttpResponseBase:
-    """What all flags are for the visitor; with GET, under an ASGI server, a stream that says when to ask again."""
+    """POST evaluates all flags for the visitor. GET (ASGI only) streams an event when the client should refetch."""
     if request.method == "GET":
         return await _changes(request, using)
     try:
@@ -95,9 +95,9 @@ async def _allowed(request: HttpRequest, flags: list[Flag]) -> list[Flag]:
 
 
 async def _visitor(request: HttpRequest) -> Visitor:
-    """Who asks: by the session and the cookie, as on every page, and never by what the client says of itself.
+    """Identifies the visitor by session and cookie, as on every page, never by attributes that the client sends.
 
-    Its targeting key is taken for the percentage, of clients that have neither: phones, programs.
+    For clients that have neither (phones, programs), percentage rollouts use the targeting key.
     """
     try:
         body = json.loads(request.body if len(request.body) <= MAX_BODY else b"")
@@ -131,7 +131,7 @@ async def _changes(request: HttpRequest, using: str) -> HttpResponseBase:
 
 
 async def _refetches(flags: list[Flag]) -> AsyncIterator[str]:
-    """An event after each change of a flag; the first one at once, for changes since the client has asked."""
+    """Yields an event after each change of a flag, and one at once, to cover changes since the client's request."""
     loop, changed = asyncio.get_running_loop(), asyncio.Event()
     subscriptions = on_flag_change(lambda _: loop.call_soon_threadsafe(changed.set), flags)
     try:

@@ -17,7 +17,7 @@ from django.core.handlers.asgi import ASGIRequest
 from django.http import HttpRequest
 from django.utils.http import is_same_domain
 
-LONGEST: Final = 200  # characters of a header that the reason repeats
+LONGEST: Final = 200  # maximum characters of a header that a refusal quotes
 
 
 def request_of(scope: Mapping[str, Any]) -> ASGIRequest:
@@ -30,8 +30,8 @@ def request_of(scope: Mapping[str, Any]) -> ASGIRequest:
 def refusal(request: HttpRequest, origins: Iterable[str]) -> str:
     """Why the page of this handshake may not connect, with what to do about it; "" when it may.
 
-    It may from the site's own origin (under a host of ALLOWED_HOSTS), from CSRF_TRUSTED_ORIGINS and `origins`. Browsers
-    always send an Origin; a client without one is refused too.
+    The allowed origins are the site's own (with a host in ALLOWED_HOSTS), CSRF_TRUSTED_ORIGINS and `origins`. Browsers
+    always send an Origin header; a client without one is refused.
     """
     try:
         host = request.get_host().lower()

@@ -39,13 +39,13 @@ class Outbox:
         self._replies: deque[str] = deque()
         self._pending: dict[str, Entry] = {}
         self._sent: dict[str, int] = {}
-        """By name the serial of the frame that the page holds; negative when another process made its text."""
+        """The serial of the frame that the page holds, by name; negative if another process made its text."""
         self._resume: dict[str, wire.Position] = {}
         self._characters = 0
         self._acknowledged = 0
         self._pinged = 0
         self._pings: deque[tuple[int, float]] = deque()
-        """Unanswered ones: the characters sent before it, and when."""
+        """Unanswered pings, each as (characters sent before the ping, time of sending)."""
         self._ping_due: float | None = None
 
     # --- filling the queue --------------------------------------------------------------------------------------
@@ -55,7 +55,7 @@ class Outbox:
         self._work.set()
 
     def reply(self, message: str) -> None:
-        """Queues an answer; before all values that are marked later. Raises `TooManyReplies`."""
+        """Queues an answer, which is sent before any pending value. Raises `TooManyReplies`."""
         if len(self._replies) >= REPLIES:
             raise TooManyReplies
         self._replies.append(message)
@@ -80,7 +80,7 @@ class Outbox:
 
     @property
     def names(self) -> list[str]:
-        """The names of which something was sent or is still to be."""
+        """The names whose values the page holds or is about to receive."""
         return [*{*self._sent, *self._pending, *self._resume}]
 
     @property
@@ -101,7 +101,7 @@ class Outbox:
         return now - since < (PINGS_MISSED - 0.5) * self._limits.heartbeat
 
     def pong(self, ping: int) -> bool:
-        """The page has received all before that ping. Returns False when no such ping was waiting for its answer."""
+        """Acknowledges everything sent before that ping. Returns False if no such ping was waiting for its answer."""
         if all(number != ping for number, _ in self._pings):
             return False
         while self._pings.popleft()[0] != ping:
@@ -122,7 +122,7 @@ class Outbox:
             await self._work.wait()
 
     async def flush(self) -> None:
-        """Sends the answers that wait, and nothing else: before a close."""
+        """Sends only the queued answers. Called before the connection is closed."""
         while self._replies:
             await self._send(self._replies.popleft())
 

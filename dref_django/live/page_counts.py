@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Counts(NamedTuple):
-    """Of one alias in this process, without what a project's own consumers watch."""
+    """The counts for one alias in this process. A project's own consumers are not included."""
 
     sockets: int
     """Connected pages, over websockets or Server-Sent Events."""
@@ -27,13 +27,13 @@ class Counts(NamedTuple):
     dropped: Mapping[str, int]
     """Pages that the server has disconnected since the process started, by the protocol's error code."""
     lag: float | None
-    """Seconds from the last change until it was ready to be sent; a difference between the back end's clock and this
-    machine's is part of it. None before the first change."""
+    """Seconds from the last change until it was ready to be sent, including any offset between the back end's clock and
+    this machine's. None before the first change."""
 
 
 @dataclass(eq=False, slots=True)
 class Tally:
-    """What is counted of one alias. Each part is changed and copied in one step, so threads need no lock."""
+    """The running counts for one alias. Each field is changed and copied atomically, so threads need no lock."""
 
     pages: set[Connection] = field(default_factory=set)
     dropped: Counter[str] = field(default_factory=Counter)

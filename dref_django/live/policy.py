@@ -29,18 +29,18 @@ INCREMENT: Final = "increment"
 SET: Final = "set"
 COMPARE_AND_SET: Final = "compare_and_set"
 PRESENCE: Final = "presence"
-"""To see who is in a room. This and the next are asked about the name of the room."""
+"""The action of seeing a room's members. For PRESENCE and JOIN, the policy receives the name of the room."""
 JOIN: Final = "join"
 PERMISSIONS: Final = {WATCH: "dref_django.view_ref", PRESENCE: "dref_django.view_ref"}
 """The permission that each action needs by default; others, changes among them, are denied."""
 
 
 class Policy:
-    """The default: active staff with the permission `dref_django.view_ref` may watch everything, nobody else anything.
+    """The default: active staff with the permission `dref_django.view_ref` may watch any ref; others are denied.
 
-    A subclass may answer otherwise. The methods run in a thread, so they may query the database; for coroutine
-    functions derive from `AsyncPolicy`. What raises is logged and counts as no. The answer holds for
-    `DREF_LIVE["RECHECK"]` seconds (60), then it is asked for again with the user read anew.
+    Subclass it to change the rules. The methods run in a thread, so they may query the database; for coroutine
+    functions derive from `AsyncPolicy`. An exception is logged and denies access. A result is valid for
+    `DREF_LIVE["RECHECK"]` seconds (60); then the user is reloaded and the policy is called again.
     """
 
     def allows(self, user: Any, ref_name: str, action: str) -> bool:
@@ -52,18 +52,18 @@ class Policy:
         return self._has_permission(user, action)
 
     def allows_prefix(self, user: Any, prefix: str, action: str) -> bool:
-        """Whether the user may do `action` with every ref, of now and later, whose name begins with `prefix`.
+        """Whether the user may do `action` with every existing or future ref whose name begins with `prefix`.
 
-        Asked apart from `allows`, so that a policy that forbids single names does not give them away by prefix.
+        This is separate from `allows`, so that a policy that forbids single names does not expose them by prefix.
         """
         return self._has_permission(user, action)
 
     def rooms(self, user: Any) -> Iterable[str]:
-        """The rooms in which each page of the user is for as long as it is connected, where it may "join"."""
+        """The rooms that each page of the user joins while it is connected, if `allows` permits "join"."""
         return ()
 
     def member(self, user: Any, room_name: str) -> tuple[str, dict[str, Any]]:
-        """As whom the user is in a room, and what others see of it. An empty name: each page by itself."""
+        """Returns the user's member name and the data that others see. With an empty name, each page is a member."""
         if getattr(user, "is_authenticated", False):
             return str(user.pk), {"name": user.get_username()}
         return "", {}
@@ -110,8 +110,8 @@ def configured() -> EitherPolicy:
     return policy
 
 
-async def asked(method: Callable[..., Any], *args: Any) -> Any:
-    """What a method of a policy answers, whether it is a coroutine function or is to be called in a thread."""
+async def call(method: Callable[..., Any], *args: Any) -> Any:
+    """Calls a policy method and returns its result. A synchronous method runs in a thread."""
     return await method(*args) if inspect.iscoroutinefunction(method) else await in_thread(method, *args)
 
 
@@ -122,7 +122,7 @@ _RAISED: Final = "dref: the policy raised for %r; access is denied"
 async def allowed(ask: Ask, user: Any, names: Iterable[str], action: str) -> set[str]:
     """Those of the names with which the user may do `action`. `ask` is a policy's `allows` or `allows_prefix`.
 
-    No policy is asked about records of our own: histories name users, and lie behind the names of public refs.
+    Internal records are always denied: histories contain user names, and share their prefix with public refs.
     """
     names = [name for name in names if not is_reserved(name)]
     if not names:

@@ -32,7 +32,7 @@ PREFIX: Final = "dref.presence:"
 
 
 def room_of(name: str) -> str | None:
-    """The room whose members that name stands for; None for the name of a ref."""
+    """Returns the room name in "dref.presence:<room>"; None for any other name."""
     return name[len(PREFIX) :] if name.startswith(PREFIX) and len(name) > len(PREFIX) else None
 
 
@@ -42,7 +42,7 @@ class Rooms:
     def __init__(self, alias: str, lease: float, policy: EitherPolicy) -> None:
         self._alias, self._lease, self._policy = alias, lease, policy
         self._members: dict[str, str] = {}
-        """By room the member as which it has joined."""
+        """The client's member name in each room."""
         self._own = f"page-{secrets.token_hex(8)}"
         self._gone = False
 
@@ -53,7 +53,7 @@ class Rooms:
         return room in self._members
 
     async def join(self, user: Any, rooms: Iterable[str]) -> list[str]:
-        """Joins those that the policy allows; returns them. Raises `DRefError` when that cannot be written."""
+        """Joins and returns the rooms that the policy allows. Raises `DRefError` if the write fails."""
         wanted = [room for room in rooms if room not in self._members]
         allowed = await policies.allowed(self._policy.allows, user, wanted, JOIN)
         joined = [room for room in wanted if room in allowed]
@@ -65,7 +65,7 @@ class Rooms:
         return joined
 
     async def _join(self, user: Any, room: str) -> None:
-        member, info = await policies.asked(self._policy.member, user, room)
+        member, info = await policies.call(self._policy.member, user, room)
         if self._gone:
             return
         member = member or self._own
@@ -74,29 +74,29 @@ class Rooms:
         self._leave_if_gone(room)
 
     def _leave_if_gone(self, room: str) -> None:
-        """The client may have gone while it joined."""
+        """The client may have disconnected while it was joining."""
         if self._gone:
             self.leave([room])
 
     def leave(self, rooms: Iterable[str]) -> list[str]:
-        """Leaves those that it is in; returns them. Written in the background."""
+        """Leaves and returns those of `rooms` that the client is in. The change is written in the background."""
         left = [room for room in rooms if room in self._members]
         for room in left:
             self._room(room).leave_soon(self._members.pop(room))
         return left
 
     def leave_all(self) -> None:
-        """The client is gone."""
+        """Called when the client has disconnected."""
         self._gone = True
         self.leave(list(self._members))
 
     async def change_user(self, user: Any) -> list[str]:
-        """Leaves what this user may not be in, and is in the others as who it is now; returns the lost ones."""
+        """Leaves and returns the rooms that this user may not join. Rejoins others if the member name has changed."""
         rooms = list(self._members)
         allowed = await policies.allowed(self._policy.allows, user, rooms, JOIN)
         lost = self.leave([room for room in rooms if room not in allowed])
         for room in rooms:
-            member, _ = await policies.asked(self._policy.member, user, room) if room in allowed else ("", {})
+            member, _ = await policies.call(self._policy.member, user, room) if room in allowed else ("", {})
             if room in self._members and self._members[room] != (member or self._own):
                 self.leave([room])
                 await self._join(user, room)
@@ -113,7 +113,7 @@ class MemberList:
         self._name = name
         self._stream = Presence(room_of(name) or "", using=backend.params.alias).changes()
         self._codec = get_codec(backend.params.codec)
-        # Each process counts its own versions: one that another process has sent is no base for them.
+        # Each process counts its own versions, so versions from another process are not comparable with them.
         self._epoch = new_owner(backend)
         self._version = 0
         self._closed = False
@@ -132,7 +132,7 @@ class MemberList:
             try:
                 async for change in self._stream:
                     receiver.push(self._raw(change))
-                if not self._closed:  # by the hub, then: its back end is out of use, for every page
+                if not self._closed:  # the hub ended the stream: its back end is out of use, for every page
                     receiver.end()
                 return
             except DRefError as error:

@@ -34,7 +34,7 @@ class Session:
 
     @classmethod
     def join(cls, page: Connection, key: str, user: Any, recheck: float) -> Session:
-        """Adds the page to its session. Without a `key` it has one of its own, with the `user` that it came with."""
+        """Adds the page to its session. A page without a `key` gets a session of its own, for `user`."""
         place = key, asyncio.get_running_loop()
         session = _sessions.get(place)
         if session is None:
@@ -53,7 +53,7 @@ class Session:
             _sessions.pop((self._key, self._loop), None)
 
     def log_out(self) -> None:
-        """The session has ended; from any thread."""
+        """Makes the session's pages anonymous. May be called from any thread."""
         with contextlib.suppress(RuntimeError):  # the loop is closed, and its pages with it
             self._loop.call_soon_threadsafe(self._change_user, AnonymousUser())
 
@@ -83,7 +83,7 @@ def session_key(session: Any) -> str:
 
 
 async def user_of(key: str, user: Any) -> Any:
-    """The user as the session, or without one the database, has it now, not as it was when the page connected."""
+    """Reads the user again from the session, or from the database if there is no session."""
     if not key and getattr(user, "pk", None) is None:
         return AnonymousUser() if user is None else user
     return await in_thread(_read_user, key, user)
@@ -94,7 +94,7 @@ def _read_user(key: str, user: Any) -> Any:
         request = HttpRequest()
         request.session = import_module(settings.SESSION_ENGINE).SessionStore(key)
         return get_user(request)
-    # Another middleware than Django's sessions has brought it.
+    # The user was set by a middleware that does not use Django's sessions.
     return user._meta.default_manager.filter(pk=user.pk).first() or AnonymousUser()
 
 

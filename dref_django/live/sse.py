@@ -53,7 +53,7 @@ def event_stream(texts: AsyncIterator[str]) -> StreamingHttpResponse:
     response = StreamingHttpResponse(texts, content_type="text/event-stream")
     response["Cache-Control"] = "no-store"
     response["X-Accel-Buffering"] = "no"  # nginx
-    response["Content-Encoding"] = "identity"  # GZipMiddleware would make a file of each event, and browsers read one
+    response["Content-Encoding"] = "identity"  # GZipMiddleware would gzip each event alone; browsers read only one
     return response
 
 
@@ -65,7 +65,7 @@ class _Stream:
         self._key = session_key(getattr(request, "session", None))
         self._texts: asyncio.Queue[str | None] = asyncio.Queue(1)
         self._positions: dict[str, list[Any]] | None = {}
-        """What the page holds; None for good once it no longer fits into an event's id."""
+        """The positions that the page holds. Stays None once they no longer fit into an event's id."""
 
     async def run(self) -> AsyncIterator[str]:
         user = getattr(self._request, "user", None)
@@ -116,7 +116,7 @@ class _Stream:
 
 
 def _resumed(last: str) -> dict[str, Any]:
-    """The positions in a `Last-Event-ID`, or in the query of dref.js; none when it is something else."""
+    """Parses the positions in a `Last-Event-ID` or in the query of dref.js. Ignores invalid input."""
     try:
         positions = json.loads(last) if len(last) <= MAX_ID else {}
     except (ValueError, RecursionError):

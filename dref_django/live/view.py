@@ -20,9 +20,9 @@ from dref_django.exceptions import InvalidValue
 MAX_SAFE_INTEGER: Final = 2**53 - 1
 
 _PLAIN: Final = frozenset({str, bool, type(None)})
-_SCALARS: Final = (datetime, date, time, timedelta, Decimal, UUID, bytes)  # datetime is a date: it stands first
+_SCALARS: Final = (datetime, date, time, timedelta, Decimal, UUID, bytes)  # datetime is a date, so it comes first
 _BASES: Final[tuple[Any, ...]] = (int, float, str, dict, list, tuple)
-"""Whose subclasses only pickle stores."""
+"""Only the pickle codec stores subclasses of these types."""
 _ENCODER: Final = json.JSONEncoder(ensure_ascii=True, allow_nan=False, check_circular=False, separators=(",", ":"))
 
 
@@ -32,7 +32,7 @@ def to_json(view: object) -> str:
 
 
 def view_of(value: Any) -> Any:
-    """The view as what a JSON parser would return. Raises `InvalidValue` for an object that has none."""
+    """Converts a value to plain JSON data, its view. Raises `InvalidValue` if the value cannot be converted."""
     kind = type(value)
     if kind in _PLAIN:
         return value

@@ -42,7 +42,7 @@ class BadRequest(Exception):
 
 
 class Request:
-    """A message from a client. Making it, and reading what is not as the protocol has it, raises `BadRequest`."""
+    """A message from a client. The constructor and the accessors raise `BadRequest` if it violates the protocol."""
 
     def __init__(self, text: str) -> None:
         try:
@@ -90,7 +90,7 @@ class Request:
         return number
 
     def value(self) -> str:
-        """Its JSON."""
+        """Returns the field `value` as JSON text."""
         if "value" not in self._message:
             raise BadRequest("malformed", "there is no value")
         try:
@@ -99,7 +99,7 @@ class Request:
             raise BadRequest("malformed", f"value is not JSON: {error}") from error
 
     def positions(self) -> dict[str, Position]:
-        """By name, what the client holds already."""
+        """Returns the positions that the client already holds, by name."""
         given = self._message.get("resume", {})
         if not isinstance(given, dict):
             raise BadRequest("malformed", "resume is an object of name to [epoch, version]")

@@ -1,7 +1,7 @@
 """Makes the changes that pages ask for: `increment`, `set`, `compare_and_set`.
 
-Values come as JSON. A ref that this process declared reads them through its type, so that a wrong one is refused; under
-any other name they are stored as they are.
+Values arrive as JSON. If this process declared the ref, a value that does not fit its type is refused. Otherwise the
+value is stored as it is.
 """
 
 from __future__ import annotations
@@ -38,12 +38,12 @@ _CODES: Final[tuple[tuple[type[DRefError], str], ...]] = (
 
 
 def code_of(error: DRefError) -> str:
-    """The protocol's word for what went wrong."""
+    """Returns the protocol's error code for an exception."""
     return next((code for kind, code in _CODES if isinstance(error, kind)), "failed")
 
 
 async def increment(name: str, alias: str, amount: int) -> dict[str, object]:
-    """Returns the fields of the answer, and raises what the ref's own method raises; as does `put`."""
+    """Like `put`, returns the fields of the answer and raises the same errors as the ref's own method."""
     counter = counter_for(name, alias)
     if isinstance(counter, BufferedCounter):
         await counter.aincrement(amount)

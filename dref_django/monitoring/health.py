@@ -35,7 +35,7 @@ TIMEOUT: Final = 2.0
 PROBE: Final = grouped("probe", "dref.health")
 """A name that is only read, never written."""
 NAMED: Final = 5
-"""Schedules that a reason names; the others are counted."""
+"""A reason lists this many schedules by name and only counts the rest."""
 
 
 class State(StrEnum):
@@ -49,7 +49,7 @@ class State(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Health:
-    """Of one back end, as this process sees it. `latency`: seconds of one read; None when it failed."""
+    """The health of one back end, as this process sees it. `latency`: seconds for one read; None if it failed."""
 
     alias: str
     backend: str
@@ -59,7 +59,7 @@ class Health:
 
 
 def check(alias: str = conf.DEFAULT_ALIAS, *, timeout: float = TIMEOUT) -> Health:
-    """Reads once from the back end and checks the listener. A server that is away is a result, not an error."""
+    """Reads once from the back end and checks the listener. An unreachable server gives DOWN, not an exception."""
     try:
         backend = backends.get_backend(alias)
     except ImproperlyConfigured as error:
@@ -86,7 +86,7 @@ def ping(backend: Backend, timeout: float = TIMEOUT) -> float:
 
 
 def why_late(backend: Backend) -> tuple[str, ...]:
-    """Why schedules that this process has declared are not started at their times. Nothing when they are, or paused."""
+    """Returns the reasons why this process's declared schedules are not started on time. Ignores paused schedules."""
     alias, is_shared = backend.params.alias, not isinstance(backend, MemoryBackend)
     try:
         active = [each for each in records.statuses(alias) if not each.state.paused_by]
@@ -109,7 +109,7 @@ def _listed(names: list[str]) -> str:
 
 
 def check_all(*, timeout: float = TIMEOUT) -> list[Health]:
-    """Of every back end in the settings, one after the other."""
+    """Checks every back end in the settings, one after the other."""
     try:
         return [check(alias, timeout=timeout) for alias in conf.aliases()]
     except ImproperlyConfigured as error:
@@ -125,7 +125,7 @@ class HealthView(View):
 
     Reasons may name hosts, so only users with `dref_django.view_ref` see them, or everybody with `details=True`.
     `stale_status`: the status code for STALE (200: old values are better than none). `late_status`: for LATE (200: this
-    process is not to blame). `timeout`: seconds a back end.
+    process is not the cause). `timeout`: seconds per back end.
     """
 
     details = False

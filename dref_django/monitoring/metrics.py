@@ -134,7 +134,7 @@ class Metrics:
         yield from _schedules()
 
     def describe(self) -> Iterator[Metric]:
-        """Nothing in advance: registering must not use a back end."""
+        """Describes no metrics, so that registering does not call `collect`, which uses the back ends."""
         return iter(())
 
 
@@ -173,7 +173,7 @@ def _mirror() -> Metric:
 
 
 def _schedules() -> Iterator[Metric]:
-    """What the back end knows of all hosts, so it is enough to scrape one process. Nothing while it is away."""
+    """These gauges cover all hosts, so it is enough to scrape one process. An unreachable back end is skipped."""
     running = GaugeMetricFamily("dref_schedulers", "Processes that start schedules, on all hosts.", labels=["alias"])
     late = GaugeMetricFamily("dref_schedules_late", "Schedules that were not started in time.", labels=["alias"])
     failed = GaugeMetricFamily("dref_schedules_failed", "Schedules whose last run failed.", labels=["alias"])

@@ -43,7 +43,7 @@ LONGEST_BLOCK: Final = 1.0
 
 @dataclass(slots=True, eq=False)
 class _Bound:
-    """What a ref knows while the back ends of one `backends.generation` are in use."""
+    """A ref's binding to its back end. It is valid for one `backends.generation`."""
 
     generation: int
     backend: Backend
@@ -53,8 +53,8 @@ class _Bound:
     decoded: tuple[Data | Unset | None, Any] = (UNSET, None)
     """The last data that `peek` saw, and its value: one object, since threads race to replace it."""
 
-    def is_apart(self) -> bool:
-        """Whether the caller sees and makes what others do not see yet: it is in a transaction of either kind."""
+    def in_transaction(self) -> bool:
+        """Whether the caller is in `transaction()` or `join_transaction()`, where others do not see its changes."""
         return unit_of_work.current.get() is not None or (self.backend.supports_join and self.backend.is_joined())
 
 
@@ -163,7 +163,7 @@ class BaseRef(Generic[T]):
     def _no_comparison(self, other: object) -> NoReturn:
         raise TypeError(f"{self!r} is a ref, not a value, and cannot be compared with {other!r}: use .value or .get()")
 
-    if not TYPE_CHECKING:  # a type checker reports what it does not find
+    if not TYPE_CHECKING:  # so that type checkers report such comparisons
         __lt__ = __le__ = __gt__ = __ge__ = _no_comparison
 
     # --- in Django's templates, which call what is callable -----------------------------------------------------
@@ -181,12 +181,12 @@ class BaseRef(Generic[T]):
     def _near(self, in_loop: bool = False) -> Flow[NearValue]:
         """This process's copy. If there is none, the hub reads the value now, and watches it from now on.
 
-        `in_loop`: does not wait for long.
+        `in_loop`: the caller blocks an event loop, so the wait is limited to `LONGEST_BLOCK`.
         """
         bound = self._bind()
         read = Read(self.name)
         step: Step = read
-        if not bound.is_apart():
+        if not bound.in_transaction():
             near = bound.hub.copy_of(self.name)
             if near is None:
                 half = bound.backend.params.timeout / 2
@@ -197,7 +197,7 @@ class BaseRef(Generic[T]):
                 except Unavailable:
                     if in_loop:
                         raise
-                    step = Within(half, read)  # the listener may be away, and the back end not
+                    step = Within(half, read)  # the back end may be reachable although the feed is down
             if near is not None:
                 bound.entry = bound.hub.entries.get(self.name)
                 return near
@@ -241,7 +241,7 @@ class BaseRef(Generic[T]):
 
     def _note(self, version: int, data: Data | None, left: int | None) -> None:
         bound = self._bind()
-        if not bound.is_apart():  # what a transaction has not committed is nobody else's to see
+        if not bound.in_transaction():  # uncommitted values must not enter the near cache
             bound.hub.note(self.name, version, data, left)
 
     def _bind(self) -> _Bound:
@@ -274,7 +274,7 @@ class BaseRef(Generic[T]):
         return await adrive(self._executor(), flow)
 
     def _copy(self, value: T) -> T:
-        """Another object than `value` where a caller could change it in place."""
+        """Returns a copy of `value` if it is mutable, else `value` itself."""
         schema = self._bind().schema
         return value if schema.shares(value) else cast("T", schema.decode(schema.encode(value)))
 
@@ -292,14 +292,14 @@ def _checked_history(number: Any) -> int:
 
 
 def checked_default(kind: type[T], default: T) -> T:
-    """Refuses the text of an environment variable: the default "False" would be true."""
+    """Requires the exact type: the string "False" from an environment variable would count as true."""
     if type(default) is not kind:
         raise ValueError(f"the default is of type {kind.__name__}, not {default!r}")
     return default
 
 
 def checked_amount(name: str, amount: Any) -> int:
-    """What counters are changed by, or `InvalidValue`, `CounterOverflow`."""
+    """Returns `amount` if it is a signed 64-bit integer, else raises `InvalidValue` or `CounterOverflow`."""
     if isinstance(amount, bool) or not isinstance(amount, int):
         raise InvalidValue(f"{name!r} is changed by integers, not by {amount!r}")
     if not INT_MIN <= amount <= INT_MAX:

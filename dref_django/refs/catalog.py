@@ -31,12 +31,12 @@ from .ref import ref_for
 PAGE: Final = 100
 SEPARATORS: Final = "./:" + GROUP_SEPARATOR
 """Characters that set the parts of a name apart, for the tree of prefixes."""
-JUMPS: Final = 60
+SCANS_PER_LEVEL: Final = 60
 """Scans that one level of the tree may take."""
 _LAST: Final = "\U0010ffff"
-"""Comes after every character that a name goes on with."""
-LOOKS: Final = 20
-"""Scans that one page may take when most of what it meets is not to be shown."""
+"""Sorts after every character that a name can contain."""
+SCANS_PER_PAGE: Final = 20
+"""Maximum scans per page; several are needed when most names are internal records, which are skipped."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +69,7 @@ class StoredRef:
 
     @property
     def type(self) -> str:
-        """The declared type; of an unknown ref what its bytes decode to, "" when they were not read."""
+        """The name of the declared type, else of the decoded value's type; "" if the value was not read."""
         ref = known_ref(self.name, self.using)
         declared = None if ref is None else ref._value_type()
         if declared is not None:
@@ -131,13 +131,13 @@ def page(
 ) -> tuple[list[StoredRef], str]:
     """The next refs in the order of their names, and where the page after begins; "" at the end.
 
-    Never more than `limit`. Fewer do not mean the end. Refs that this process has declared and nobody has set are among
-    them, records of our own only if `reserved`.
+    Returns at most `limit` refs; a shorter page need not be the last one. Includes refs that this process has declared
+    but that have no stored value. Includes internal records only if `reserved` is true.
     """
     backend = backends.get_backend(using)
     found: list[StoredRef] = []
     end = after
-    for _ in range(LOOKS):
+    for _ in range(SCANS_PER_PAGE):
         (reply,) = backend.execute([Scan(prefix, end, limit - len(found), values)])
         rows = [row for row in reply.page if isinstance(row, Row)]
         found += [_stored(row, using) for row in rows if reserved or not is_reserved(row.name)]
@@ -152,8 +152,8 @@ def page(
 
 
 def with_values(refs: Sequence[StoredRef], *, largest: int) -> list[StoredRef]:
-    """The same as they are now, read in one round trip, without those that are gone; values beyond `largest` bytes
-    are not read."""
+    """Reads the refs again, with their values, in one round trip, and leaves out those that no longer exist. Refs
+    larger than `largest` bytes are returned unread."""
     small = [ref for ref in refs if ref.size <= largest]
     if not small:
         return list(refs)
@@ -163,15 +163,15 @@ def with_values(refs: Sequence[StoredRef], *, largest: int) -> list[StoredRef]:
 
 
 def branches(prefix: str, *, using: str = conf.DEFAULT_ALIAS) -> tuple[list[str], bool]:
-    """The longer prefixes into which the names under `prefix` fall, each up to its next separator; and whether that is
-    all of them. It jumps from one to the next, so what it costs does not depend on how many names there are.
+    """Returns the prefixes one level below `prefix`, each up to its next separator, and whether the list is complete.
+    Each scan skips a whole branch, so the cost does not depend on the number of names.
 
     Names that this process has declared and nobody has set are among them.
     """
     backend = backends.get_backend(using)
     found = {_branch(name, prefix) for name in declared_names(prefix, using)}
     after = ""
-    for _ in range(JUMPS):
+    for _ in range(SCANS_PER_LEVEL):
         (reply,) = backend.execute([Scan(prefix, after, 1)])
         after = reply.cursor
         for row in reply.page:
@@ -187,7 +187,7 @@ def branches(prefix: str, *, using: str = conf.DEFAULT_ALIAS) -> tuple[list[str]
 
 
 def _own_group(name: str) -> str:
-    """What all names of that group begin with, "" where others are among them (the history of a ref)."""
+    """Returns the prefix of an internal record's group; "" for a history, which is stored among ordinary refs."""
     return name.partition(GROUP_SEPARATOR)[0] + GROUP_SEPARATOR if name.startswith(RESERVED) else ""
 
 
@@ -267,7 +267,7 @@ def records(name: str, *, using: str = conf.DEFAULT_ALIAS) -> list[history.Recor
 
 
 def similar(name: str, *, using: str = conf.DEFAULT_ALIAS) -> list[str]:
-    """Declared names that somebody may mean who writes this one."""
+    """Returns declared names that are similar to `name`, as suggestions."""
     names = declared_names(using=using)
     longer = [known for known in names if known.endswith("." + name)]
     return longer or get_close_matches(name, names)
@@ -301,6 +301,6 @@ def _schema(name: str, using: str) -> Schema:
 
 
 def _json_schema(name: str, using: str) -> Schema:
-    """The same type, as text. It is bounded by what the text stands for, not by its own length."""
+    """Returns the ref's schema with the JSON codec. Its size limit is higher: the real limit is on the stored form."""
     own = _schema(name, using)
     return Schema(name, own.type_, get_codec("json"), 8 * own.max_size)

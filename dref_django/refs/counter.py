@@ -41,7 +41,7 @@ class _Integer(DRef[int], Generic[N]):
         return self._count(checked_amount(self.name, amount))
 
     def _count(self, amount: int) -> Flow[N]:
-        """Each kind of counter has its own way."""
+        """Each kind of counter implements this."""
         raise NotImplementedError
 
     def on_commit(self, using: str | None = None, *, robust: bool = False) -> CounterOnCommit:
@@ -121,11 +121,11 @@ def counter_for(name: str, using: str = conf.DEFAULT_ALIAS) -> Counter | Buffere
 class BufferedCounter(_Integer[None]):
     """What `Counter(..., flush_interval=seconds)` makes: it counts in this process, and writes in intervals.
 
-    So `increment` takes no round trip, and returns None: nobody knows the sum at that moment. A process that is killed
-    loses what it counted in the last `flush_interval`, and what it was just writing; one that exits, or is forked from,
-    loses nothing. While the back end cannot be reached it goes on counting.
+    So `increment` takes no round trip, and returns None because the total is unknown. A process that is killed loses
+    the increments of the last `flush_interval` and those that it was writing. A normal exit or a fork loses nothing.
+    Counting continues while the back end cannot be reached.
 
-    All other operations are about what has been written, by this process too; `flush()` writes now.
+    All other operations ignore unwritten increments, even those of this process; `flush()` writes them now.
     """
 
     def __init__(
@@ -145,7 +145,7 @@ class BufferedCounter(_Integer[None]):
     def flush(self) -> None:
         """Writes what this process has counted and not written yet, and waits for it.
 
-        Raises `Unavailable` when it could not be written now (it stays counted), `OutcomeUnknown` when that is unknown.
+        Raises `Unavailable` if nothing was written (the increments are kept), `OutcomeUnknown` if that is unknown.
         """
         refuse_running_loop()
         for error in write_behind.flush(self._bind().backend, self.name):
@@ -156,7 +156,7 @@ class BufferedCounter(_Integer[None]):
 
     def _count(self, amount: int) -> Flow[None]:
         bound = self._bind()
-        if bound.is_apart():
+        if bound.in_transaction():
             raise DRefError(
                 f"{self.name!r} is written after its flush_interval, apart from any transaction. Use on_commit(), or a "
                 "counter without flush_interval."

@@ -1,7 +1,7 @@
 """The refs that this process has declared: for code that knows a ref only by its name (admin, shell, pages, streams).
 
-A ref is declared when it is made with a name, or when the class exists that it is an attribute of. It is forgotten when
-nobody holds it any more.
+A ref is declared when it is created with a name, or, as a class attribute, when its class is created. It is removed
+when it is garbage-collected.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ if TYPE_CHECKING:
     Refs: TypeAlias = weakref.WeakValueDictionary[Any, BaseRef[Any]]
 
 _first: Refs = weakref.WeakValueDictionary()
-"""By back end and name; the first of several."""
+"""The first ref that was declared for each (back-end alias, name)."""
 _others: Refs = weakref.WeakValueDictionary()
-"""By id: refs whose name another one had first. They may outlive it."""
+"""Later refs with the same name, by id. They may outlive the first one."""
 _attributes: Refs = weakref.WeakValueDictionary()
 """By id: attributes of classes, whose names depend on Django's app registry and are not known yet."""
 
@@ -65,7 +65,7 @@ def declared_names(prefix: str = "", using: str = conf.DEFAULT_ALIAS) -> list[st
 
 
 def clashes() -> dict[str, list[str]]:
-    """Names that were derived for attributes of several classes, which share one value by mistake; and the attributes.
+    """Returns each name that attributes of several classes derive (and so share by mistake), with those attributes.
 
     Classes inside functions do not count: they are made anew at each call.
     """
@@ -83,13 +83,13 @@ def _all() -> Iterator[BaseRef[Any]]:
 
 
 def _living(refs: Refs) -> list[BaseRef[Any]]:
-    """As `values()`, which fails when another thread makes a ref meanwhile."""
+    """Replaces `values()`, which fails if another thread creates a ref during the iteration."""
     return [ref for reference in refs.valuerefs() if (ref := reference()) is not None]
 
 
 def _name_attributes() -> None:
     if _attributes and apps.apps_ready:
         for ref in _living(_attributes):
-            with suppress(InvalidName):  # one that is too long is refused when it is used
+            with suppress(InvalidName):  # a name that is too long raises when the ref is used
                 declare(ref, ref.name)
-            _attributes.pop(id(ref), None)  # now: another thread may look for it meanwhile
+            _attributes.pop(id(ref), None)  # only after declare(): another thread may be looking the ref up

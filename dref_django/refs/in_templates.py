@@ -28,10 +28,10 @@ def refs_as_they_are() -> Iterator[None]:
 
 
 def value_of(ref: Any) -> Any:
-    """A row's loaded value, else what `peek` returns, also where an event loop is running; None for what has no value.
+    """Returns a row's loaded value, else the result of `peek`, else None. Also works in a running event loop.
 
-    A page must neither fail nor wait for a back end that is down: the first look waits a second at most, the next ones
-    show defaults at once.
+    A page must neither fail nor hang when the back end is down: the first call waits a second at most, and later calls
+    return defaults at once.
     """
     try:
         if getattr(ref, "is_loaded", False):

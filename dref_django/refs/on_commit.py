@@ -26,8 +26,8 @@ T = TypeVar("T")
 class OnCommit(Generic[T]):
     """The changing methods of a ref, each applied when the transaction commits. They return None.
 
-    Values are checked and encoded at the call: what is wrong raises there, and an object that is changed afterwards is
-    written as it was. The function given to `update` is called after the commit.
+    Values are checked and encoded at the call, so an invalid value raises at once, and later changes to the object are
+    not written. The function given to `update` is called after the commit.
     """
 
     def __init__(self, ref: DRef[T], using: str | None, robust: bool) -> None:
@@ -37,10 +37,10 @@ class OnCommit(Generic[T]):
 
     def _later(self, flow: Flow[Any]) -> None:
         def apply() -> None:
-            with unit_of_work.outside():  # the database has committed, whatever becomes of a transaction() of refs
+            with unit_of_work.outside():  # the database has committed, even if a transaction() of refs fails
                 self._ref._run(flow)
 
-        apply.__qualname__ = f"{self._ref!r}.on_commit"  # Django names a hook that raises by it
+        apply.__qualname__ = f"{self._ref!r}.on_commit"  # Django logs this name if the hook raises
         transaction.on_commit(apply, using=self._using, robust=self._robust)
 
     def set(self, value: T, *, ttl: float | None = None) -> None:

@@ -78,8 +78,8 @@ class DRef(BaseRef[T]):
     def get(self, *, max_staleness: float | None = None) -> T:
         """The current value; the default when there is none.
 
-        With `max_staleness` (seconds), this process's own copy if a read confirmed it no longer ago than that: at most
-        one round trip per name, process and `max_staleness`, and still pushed changes at once.
+        With `max_staleness` (seconds), returns this process's copy if a read confirmed it within that time. That costs
+        at most one round trip per name, process and `max_staleness`; notifications still update the copy at once.
         """
         return self._run(self._get(max_staleness))
 
@@ -94,8 +94,8 @@ class DRef(BaseRef[T]):
     def peek(self) -> T:
         """This process's copy of the value, without a round trip; the first call reads it and watches the name.
 
-        Never older than what this process itself read or wrote, otherwise behind by the delivery of a change
-        (`status` says STALE while the connection is down). Mutable values are decoded anew: each caller has its own.
+        It is never older than what this process has read or written. Other changes appear when their notification
+        arrives (`status` is STALE while the feed is down). Each caller gets its own copy of a mutable value.
 
         While the back end cannot be reached, a value that this process has never read is its default, if it has one:
         the first such call waits for TIMEOUT, later ones return at once. `get()` raises `Unavailable` instead.
@@ -107,7 +107,7 @@ class DRef(BaseRef[T]):
             if entry is not None:
                 near = entry.near
                 seen, value = bound.decoded
-                if near is not None and near.data is seen and near.expires is None and not bound.is_apart():
+                if near is not None and near.data is seen and near.expires is None and not bound.in_transaction():
                     return cast("T", value)
         in_loop = is_in_loop()
         return drive(self._executor(), self._peek(in_loop), in_loop=in_loop)
@@ -124,7 +124,7 @@ class DRef(BaseRef[T]):
 
     @property
     def status(self) -> FeedStatus:
-        """READY when this process's copies are up to date as far as it knows, STALE while its listener is away."""
+        """READY when this process's copies are up to date as far as it knows, STALE while the feed is disconnected."""
         return self._bind().hub.status
 
     # --- writing ------------------------------------------------------------------------------------------------
@@ -160,8 +160,8 @@ class DRef(BaseRef[T]):
     def update(self, function: Callable[[T], T]) -> T:
         """Replaces the value by `function(value)` and returns it. No update is ever lost.
 
-        Optimistic: `function` may run again when another writer was first, so it should only compute. Keeps the time
-        to live. What `function` raises is raised here and nothing is changed.
+        Optimistic: `function` may run again when another writer was first, so it should have no side effects. Keeps the
+        time to live. If `function` raises, the exception propagates and nothing is changed.
         """
         return self._run(self._modify(lambda old: (new := function(old), new)))
 
@@ -232,9 +232,9 @@ class DRef(BaseRef[T]):
     def on_commit(self, using: str | None = None, *, robust: bool = False) -> OnCommit[T]:
         """`ref.on_commit().set(v)`: applied when the surrounding `transaction.atomic()` commits, dropped on rollback.
 
-        `using` is the alias of the *database* (None: "default"). As Django's `on_commit`: outside a transaction it is
-        applied at once; what the change raises is raised by the commit, or logged with `robust`. A process that dies
-        between the commit and the change has not made it (on postgres `join_transaction()` closes that gap).
+        `using` is the alias of the *database* (None: "default"). As with Django's `on_commit`, the change is applied at
+        once outside a transaction. The commit raises the change's errors, or logs them with `robust`. If the process
+        dies right after the commit, the change is lost (on postgres, `join_transaction()` prevents that).
         """
         return OnCommit(self, using, robust)
 
@@ -263,8 +263,8 @@ class DRef(BaseRef[T]):
     def history(self) -> list[Record]:
         """The changes that are remembered, the newest first: when, who, from what to what. See `history.py`.
 
-        Those of processes that declare the ref with `history=`, and of the admin and `manage.py dref`; written in the
-        same atomic step as the change. At most 64 KB are kept, and of values beyond 4 KB only that they were large.
+        Changes by the admin, by `manage.py dref` and by processes that declare the ref with `history=` are recorded, in
+        the same atomic step as the change. At most 64 KB are kept; a marker replaces each value over 4 KB.
         """
         return self._run(read_history(self.name, self._bind().schema.decode))
 
@@ -284,7 +284,7 @@ class DRef(BaseRef[T]):
 
     def _peek(self, in_loop: bool = False) -> Flow[T]:
         bound = self._bind()
-        if self._default is UNSET or bound.is_apart():
+        if self._default is UNSET or bound.in_transaction():
             return self._decode_near((yield from self._near(in_loop)))
         if not bound.hub.is_unreachable or bound.hub.copy_of(self.name):
             try:
@@ -340,7 +340,7 @@ class DRef(BaseRef[T]):
     def _near_if_equal(self, old: T) -> Reply | None:
         """This process's copy, as if it had been read now. If it is out of date, the write that follows fails."""
         bound = self._bind()
-        near = None if bound.entry is None or bound.is_apart() else bound.entry.near
+        near = None if bound.entry is None or bound.in_transaction() else bound.entry.near
         if near is None or near.data is None or near.expires is not None or self._decode_near(near) != old:
             return None
         return Reply(Status.APPLIED, near.data, near.version)
@@ -359,7 +359,7 @@ class DRef(BaseRef[T]):
                 conflicts, reply = conflicts + 1, wrote
                 if unit_of_work.current.get() is not None:
                     continue  # a task of the same transaction was first
-                if self._bind().is_apart():
+                if self._bind().in_transaction():
                     raise Conflict(
                         f"{self.name!r} was changed by another writer meanwhile; within join_transaction() nothing is "
                         "retried. Roll the transaction back and run it again."
@@ -370,7 +370,7 @@ class DRef(BaseRef[T]):
                     reply = yield Read(self.name)
         finally:
             if grant is not None:
-                with suppress(DRefError):  # then it expires; the result of the update stands
+                with suppress(DRefError):  # then the lease expires; the update's result is unaffected
                     yield Release(grant.lease, grant.owner)
 
     def _change(self, command: Write | Add | Delete) -> Flow[Reply]:

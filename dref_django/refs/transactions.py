@@ -90,7 +90,7 @@ class Transaction:
             def call() -> R:
                 return checked_result("transaction", function(*args, **kwargs))
 
-            if unit_of_work.current.get() is not None:  # the outermost one runs again
+            if unit_of_work.current.get() is not None:  # only the outermost transaction is retried
                 with self:
                     return call()
             return drive(backends.get_backend(self._using), self._run(call))
@@ -119,7 +119,7 @@ class Transaction:
                     yield Pause(backoff.next(), Waker())
         finally:
             if grant is not None:
-                with suppress(DRefError):  # then it expires; the result of the transaction stands
+                with suppress(DRefError):  # then the lease expires; the transaction's result is unaffected
                     yield Release(grant.lease, grant.owner)
         raise AssertionError("the last attempt returns or raises")
 
@@ -173,19 +173,19 @@ def transaction(function: Any = None, /, **options: Any) -> Any:
         @transaction                            # or @transaction(attempts=50); coroutine functions, too
         def move(amount): ...
 
-    Changes are kept back until the end of the block and then written in one batch, on the condition that everything
-    that was read inside is unchanged; reads inside see them. When another writer was first, nothing is written and
-    `Conflict` is raised: at the end, or at the next read that shows it. A block's body cannot be run again; a decorated
-    function is, up to `attempts` times (then `Conflict`), and queues behind the ref in dispute after a few, so it
-    should only compute. What the body raises is raised, and nothing is written. A `set` of a ref that was not read
-    overwrites whatever stands there.
+    Changes are buffered until the end of the block and then written in one batch, if everything that was read inside is
+    unchanged. Reads inside the block see the buffered changes. When another writer was first, nothing is written and
+    `Conflict` is raised: at the end, or at the next read that detects it. A `with` block cannot be retried. A decorated
+    function runs up to `attempts` times (then `Conflict`), so it should have no side effects; after a few conflicts it
+    waits for the lock of the contested ref. If the body raises, the exception propagates and nothing is written. A
+    `set` of a ref that was not read overwrites any stored value.
 
     A block inside another one, or a decorated function called there, becomes part of the outermost: nothing is written
     before its end; when the inner one raises, its changes are forgotten.
 
-    All refs are of one back end (`using`), and on a Redis Cluster of one `group`. `edit()` cannot be part of it, and
-    locks, streams and database transactions know nothing of it. `version()` of a ref that was changed inside is
-    provisional. Raises `OutcomeUnknown` at the end when it cannot be proven whether the batch was applied.
+    All refs must use one back end (`using`), and on a Redis Cluster one `group`. `edit()` is not allowed inside. Locks,
+    streams and database transactions do not take part. `version()` of a ref that was changed inside is provisional.
+    Raises `OutcomeUnknown` at the end when it cannot be proven whether the batch was applied.
     """
     return Transaction(**options) if function is None else Transaction(**options)(function)
 
@@ -194,7 +194,7 @@ def join_transaction(using: str = conf.DEFAULT_ALIAS) -> AbstractContextManager[
     """`with join_transaction(): ref.set(...)` makes ref operations part of the surrounding database transaction.
 
     Only on the postgres back end, inside `transaction.atomic()` of its database alias; raises `NotJoinable` on others.
-    The change is committed or rolled back with that transaction; watchers hear of it after the commit. Reads have that
+    The change is committed or rolled back with that transaction; watchers are notified on commit. Reads have that
     transaction's isolation, serialization failures raise `Conflict`, nothing is retried, and `peek` is bypassed.
     """
     return backends.get_backend(using).joined()

@@ -74,7 +74,7 @@ class TrackedValue:
         return reply
 
     def copy(self) -> TrackedValue:
-        """A copy that later changes leave alone."""
+        """Returns a copy that later changes do not affect."""
         copied = copy(self)
         copied._store = Store.load(self._store.dump())
         return copied
@@ -254,7 +254,7 @@ class Scope(NamedTuple):
     unit: UnitOfWork
     outer: Scope | None
     values: dict[str, TrackedValue]
-    """As they were when the block was entered."""
+    """The tracked values as they were when the block was entered."""
 
 
 current: Final[ContextVar[Scope | None]] = ContextVar("dref_django.transaction", default=None)

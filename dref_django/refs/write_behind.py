@@ -3,7 +3,7 @@
 One thread per process writes them, all counters of one back end together, no later than the interval after the first
 increment that is not written. So a process that is killed loses what it counted in the last interval, and what it was
 just writing (TIMEOUT bounds that). When the interpreter exits, or a back end is discarded, everything is written first.
-A forked child starts with nothing: what the parent counted is the parent's to write.
+A forked child starts with nothing pending: the parent writes its own increments.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class WriteBehind:
         self.forget()
 
     def forget(self) -> None:
-        """In a forked child: what is pending is the parent's."""
+        """Resets all state. Called in a forked child, because the parent writes the pending increments."""
         self._mutex = threading.Lock()
         self._changed = threading.Condition(self._mutex)  # `with` takes the mutex itself: see `core/futures.py`
         self._pending: dict[tuple[Backend, str], Pending] = {}
@@ -50,7 +50,7 @@ class WriteBehind:
     def add(self, backend: Backend, name: str, amount: int, default: int, interval: float) -> None:
         key = backend, name
         if key not in self._pending:
-            backend.warm_up()  # Python 3.12.0 and 3.12.1 start no thread at exit, when this may first be written
+            backend.warm_up()  # the first write may be at exit, when Python 3.12.0 and 3.12.1 start no thread
         with self._mutex:
             pending = self._pending.get(key) or Pending(default, interval, time.monotonic() + interval)
             total = pending.amount + amount
@@ -74,7 +74,7 @@ class WriteBehind:
             return [error for (owner, _), batch in batches.items() for error in self._write(owner, batch)]
 
     def flush_and_log(self, backend: Backend | None = None) -> None:
-        """`flush` where nobody waits for it."""
+        """Calls `flush` and logs its errors, for use where no caller can handle them."""
         try:
             for error in self.flush(backend):
                 logger.warning("dref: %s", error)
@@ -93,7 +93,7 @@ class WriteBehind:
                 self.flush_and_log(backend)
 
     def _write(self, backend: Backend, batch: Mapping[str, Pending]) -> list[DRefError]:
-        """One atomic batch; when one counter spoils it, each by itself."""
+        """Writes one atomic batch. If one counter makes it fail, writes each counter separately."""
         batch = {name: pending for name, pending in batch.items() if pending.amount}
         if not batch:
             return []

@@ -55,7 +55,7 @@ register.simple_tag(dref, name="dref_value")
 
 
 class _RefArgument:
-    """The first argument of a tag: the ref itself, where everywhere else in a template a ref is its value."""
+    """The first argument of a tag. It resolves to the ref itself; elsewhere a template resolves a ref to its value."""
 
     def __init__(self, expression: FilterExpression) -> None:
         self._expression = expression
@@ -66,7 +66,7 @@ class _RefArgument:
 
 
 def _takes_ref(name: str) -> None:
-    """Has the tag of that name read its argument `ref` so."""
+    """Makes the tag of that name resolve its argument `ref` as a `_RefArgument`."""
     compile_ = register.tags[name]
 
     def compiled(parser: Any, token: Any) -> Any:
@@ -82,10 +82,10 @@ def _takes_ref(name: str) -> None:
 def dref_chart(
     ref: DRef[Any] | str, field: str = "", window: str = "60s", label: str = "", **options: Any
 ) -> SafeString:
-    """A line of the ref's last `window` ("90s", "5m", "1h"), from when the page was opened on.
+    """A line chart of the ref's values in the last `window` ("90s", "5m", "1h"). It starts when the page opens.
 
-    `label` says what it is of, by default the ref's name. Without JavaScript it is the current value, for which
-    `format`, `on`, `off` and `empty` are as with `dref`.
+    `label` names the chart; the default is the ref's name. Without JavaScript the tag shows the current value, using
+    `format`, `on`, `off` and `empty` as `dref` does.
     """
     own = {"window": window, **({"label": label} if label else {})}
     return _shown("dref-chart", ref, field, own, options)
@@ -97,8 +97,8 @@ def dref_flag(
 ) -> SafeString:
     """Shows its content while the value is on (true, not zero, not empty), with `when="off"` while it is not.
 
-    A flag that is being rolled out is what it is for the visitor. The content is in the page either way, only hidden:
-    nothing for secrets.
+    A flag with a rollout is evaluated for the visitor. The content is always sent and only hidden, so do not use this
+    tag for secrets.
     """
     if when not in {"on", "off"}:
         raise template.TemplateSyntaxError(f"dref_flag: when={when!r}, it is 'on' or 'off'.")
@@ -133,7 +133,7 @@ class _IfFlag(template.Node):
 def if_flag(parser: Parser, token: Token) -> _IfFlag:
     """Shows one of two contents, by whether the flag is on for the visitor. The other one is not sent.
 
-    Without a request in the context the visitor is unknown, and only what holds for everybody counts.
+    Without a request in the context the visitor is unknown, and only rules for all visitors apply.
     """
     name, *arguments = token.split_contents()
     if len(arguments) != 1:
@@ -146,13 +146,13 @@ def if_flag(parser: Parser, token: Token) -> _IfFlag:
 
 
 def _is_on(flag: Flag, context: Context) -> bool:
-    """Whether it is on for who sent the request. As `value_of`: a page neither fails nor waits for long while the back
-    end is down."""
+    """Whether the flag is on for the request's visitor. As with `value_of`, a page neither fails nor waits for long
+    while the back end is down."""
     if not flag.can_roll_out:
         return bool(value_of(flag))
     request = getattr(context, "request", None) or context.get("request")
     for ref in (flag.rollout, flag):
-        value_of(ref)  # now `on` need not wait
+        value_of(ref)  # fills the near cache, so that `on` need not wait
     try:
         return flag.on(Visitor() if request is None else request)
     except DRefError as error:
@@ -164,8 +164,8 @@ def _is_on(flag: Flag, context: Context) -> bool:
 def dref_status(text: str = "", **options: Any) -> SafeString:
     """Whether what the page shows is current: a live region whose text follows the connection.
 
-    `connected`, `connecting`, `reconnecting`, `stale` and `idle` replace its words; "{since}" in them is the time from
-    which on values may be old. `text` is what stands there without JavaScript. Others become attributes.
+    `connected`, `connecting`, `reconnecting`, `stale` and `idle` set the text of each state; "{since}" in them is the
+    time since which values may be stale. `text` is shown without JavaScript. Other arguments become attributes.
     """
     words = {state: str(options.pop(state)) for state in STATES if state in options}
     return format_html("<dref-status{}>{}</dref-status>", _attributes({"role": "status"} | words, options), text)

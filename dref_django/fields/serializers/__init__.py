@@ -1,7 +1,7 @@
 """Serializers that write ref fields among the other fields, for `manage.py dumpdata`.
 
-Django's serializers write the fields that have columns. Reading needs nothing of ours: Django's deserializers pass
-every field to the constructor, and what a constructor is given is written when the row is saved.
+Django's serializers write only fields that have columns. Loading needs no extra code: Django's deserializers pass every
+field to the constructor, and those values are written when the row is saved.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class WithRefs(_Serializer):
             yield from chunk
 
     def _own(self, model: type[models.Model]) -> list[Any]:
-        """Not those of a parent's table: its row is an object of its own, as for other fields."""
+        """Returns the ref fields to write. Those of a parent model are written with the parent's row, as in Django."""
         every: list[Any] = ref_fields(model)
         return [
             field

@@ -14,13 +14,12 @@ from types import MappingProxyType
 from typing import Any, Final
 
 from dref_django import backends
-from dref_django.core.names import prefixes_of
 from dref_django.exceptions import DRefError
 from dref_django.refs.history import acting
 
 from . import policy as policies
 from . import wire, writes
-from .fanout import fanout_of
+from .fanout import fanout_of, prefixes_including
 from .flags import VisitorFlags, flag_of
 from .limits import Limits
 from .outbox import Outbox, Send, TooManyReplies
@@ -277,8 +276,7 @@ class Connection:
 
     def _watches(self, name: str) -> bool:
         """The policy is asked about each room and each flag, so no prefix includes them."""
-        by_prefix = room_of(name) is None and flag_of(name) is None
-        return name in self._names or (by_prefix and bool(prefixes_of(name, self._prefixes)))
+        return name in self._names or (flag_of(name) is None and bool(prefixes_including(name, self._prefixes)))
 
     def _drop(self, names: set[str], prefixes: set[str]) -> None:
         self._names -= names

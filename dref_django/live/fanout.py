@@ -15,7 +15,7 @@ import concurrent.futures
 import logging
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final
 
 from dref_django.backends.base import Backend
@@ -117,11 +117,11 @@ class Fanout:
     def _under(self, name: str | None, prefix: str) -> list[Entry]:
         if name is not None:
             return [self.entries[name]] if name in self.entries else []
-        return [entry for entry in self.entries.values() if entry.name.startswith(prefix)]
+        return [entry for entry in self.entries.values() if prefixes_including(entry.name, (prefix,))]
 
     def _watching(self, name: str) -> list[Subscription]:
         """Returns the subscriptions that include the name."""
-        found = [self._prefixes[prefix] for prefix in prefixes_of(name, self._prefixes)]
+        found = [self._prefixes[prefix] for prefix in prefixes_including(name, self._prefixes)]
         return [*found, self._names[name]] if name in self._names else found
 
     def _mark(self) -> None:
@@ -180,6 +180,11 @@ class Fanout:
                 self._names, self._prefixes, self.entries = {}, {}, {}
             for subscription in subscriptions:
                 subscription.close()
+
+
+def prefixes_including(name: str, prefixes: Collection[str]) -> list[str]:
+    """Returns the prefixes through which a page may see the name. Rooms need a permission of their own."""
+    return prefixes_of(name, prefixes) if room_of(name) is None else []
 
 
 def _is_change(raw: RawChange) -> bool:

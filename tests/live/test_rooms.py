@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from dref_django import Presence, Unavailable, backends
+from dref_django import Counter, Presence, Unavailable, backends
 from dref_django.core import event_loop
 from dref_django.live.policy import JOIN, PRESENCE, Policy
 from dref_django.live.rooms import MemberList
@@ -240,3 +240,26 @@ async def test_last_page_that_lets_go_of_a_room_ends_nothing_else() -> None:
         for _ in range(3):
             await asyncio.wrap_future(event_loop.submit(asyncio.sleep(0)))
     assert not tap.ended
+
+
+@pytest.mark.parametrize("guest_is_first", [True, False])
+async def test_prefix_does_not_include_a_room_that_another_page_watches(
+    monkeypatch: pytest.MonkeyPatch, guest_is_first: bool
+) -> None:
+    monkeypatch.setattr(Rooms, "allows_prefix", lambda *_: True)
+    async with Client() as guest, Client() as member:
+
+        async def watch_everything() -> None:
+            await guest.expect("hello")
+            await guest.say("watch", prefixes=[""])
+            await guest.expect("watching", prefixes=[""])
+
+        if guest_is_first:
+            await watch_everything()
+        await member.expect("hello")
+        await member.watch(ROOM)
+        await member.value(ROOM)
+        if not guest_is_first:
+            await watch_everything()
+        await Counter("last").aincrement()
+        assert (await guest.hear())["name"] == "last"

@@ -175,7 +175,8 @@ def dref_status(text: str = "", **options: Any) -> SafeString:
 def dref_script(context: Context, nonce: str = "") -> SafeString:
     """The script element of dref.js. The nonce of a Content-Security-Policy is taken from the argument, or is found
     where Django (`csp_nonce` in the context) or django-csp (`request.csp_nonce`) leave it."""
-    found = nonce or context.get("csp_nonce") or getattr(context.get("request"), "csp_nonce", None)
+    places = nonce, context.get("csp_nonce"), getattr(context.get("request"), "csp_nonce", None)
+    found = next((each for each in places if each is not None and str(each)), None)  # an unused lazy nonce is false
     bounds, root = limits.configured(), get_script_prefix().removesuffix("/")
     own = {
         "type": "module",
@@ -188,7 +189,7 @@ def dref_script(context: Context, nonce: str = "") -> SafeString:
             "data-dref-events-url": root + bounds.events_url,
             "data-dref-events": static("dref_django/dref-events.js"),
         }
-    return format_html("<script{}></script>", _attributes(own, {"nonce": found} if found else {}))
+    return format_html("<script{}></script>", _attributes(own, {} if found is None else {"nonce": found}))
 
 
 def _shown(

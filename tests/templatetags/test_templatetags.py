@@ -12,6 +12,7 @@ from django.contrib.auth.models import AnonymousUser, User
 from django.template import Context, RequestContext, Template, TemplateSyntaxError
 from django.test import RequestFactory
 from django.urls import set_script_prefix
+from django.utils.functional import SimpleLazyObject
 
 from dref_django import Counter, DRef, Flag, backends, transaction
 from dref_django.refs import base
@@ -280,6 +281,13 @@ class TestScript:
         assert 'nonce="b"' in rendered("dref_script", csp_nonce="b")
         request.csp_nonce = "c"  # type: ignore[attr-defined]
         assert 'nonce="c"' in rendered("dref_script", request=request)
+
+    def test_nonce_that_nothing_has_used_yet_is_found(self) -> None:
+        class LazyNonce(SimpleLazyObject):  # type: ignore[type-arg]
+            def __bool__(self) -> bool:
+                return False  # as in Django 6, until it is turned into text
+
+        assert 'nonce="d"' in rendered("dref_script", csp_nonce=LazyNonce(lambda: "d"))
 
 
 class TestIfFlag:

@@ -10,11 +10,13 @@ from dref_django.exceptions import InvalidName
 from .commands import check_name
 
 GROUP_SEPARATOR: Final = "\x1f"
-"""Stands between group and name in a stored name. Names that users give have no control characters."""
+"""Separates group and name in a stored name. Names from users contain no control characters."""
 RESERVED: Final = "dref."
-"""Groups whose names begin with this have internal records (elections, `once` ...), no refs of users."""
+"""Groups with this prefix hold internal records (elections, `once` ...), not users' refs."""
 HISTORY_SUFFIX: Final = GROUP_SEPARATOR + "dref.history"
-"""A ref's history is stored under the ref's own stored name and this."""
+"""A ref's history is stored under the ref's stored name plus this suffix."""
+COPIED_SUFFIX: Final = GROUP_SEPARATOR + "dref.copied"
+"""The same for the marker that `FinishCopyToRefs` keeps while it changes a counter."""
 
 
 def grouped(name: str, group: str | None) -> str:
@@ -24,21 +26,21 @@ def grouped(name: str, group: str | None) -> str:
 
 def is_reserved(name: str) -> bool:
     """Whether a stored name, or a prefix of stored names, is that of internal records (elections, histories)."""
-    return GROUP_SEPARATOR in name and (name.startswith(RESERVED) or name.endswith(HISTORY_SUFFIX))
+    return GROUP_SEPARATOR in name and (name.startswith(RESERVED) or name.endswith((HISTORY_SUFFIX, COPIED_SUFFIX)))
 
 
 def is_covered(name: str, prefix: str) -> bool:
-    """Whether watching `prefix` includes `name`. Internal records are included only if the prefix is theirs."""
+    """Whether watching `prefix` includes `name`. Only a reserved prefix includes internal records."""
     return name.startswith(prefix) and (not is_reserved(name) or is_reserved(prefix))
 
 
 def ref_lease(name: str) -> str:
-    """The lease of a ref's own lock (`edit`, queued updates). It is not the one of `lock(name)`."""
+    """The lease name of a ref's own lock (`edit`, queued updates). `lock(name)` uses a different lease."""
     return "ref:" + name
 
 
 def parsed_pattern(pattern: str) -> tuple[str | None, str]:
-    """What `watch` takes: (None, prefix) for a pattern that ends in `*`, else (name, "")."""
+    """Parses a pattern of `watch`: returns (None, prefix) if it ends in `*`, else (name, "")."""
     if pattern.endswith("*"):
         prefix = pattern[:-1]
         if prefix:
@@ -48,9 +50,9 @@ def parsed_pattern(pattern: str) -> tuple[str | None, str]:
 
 
 def prefixes_of(name: str, prefixes: Collection[str]) -> list[str]:
-    """Those of `prefixes` (a set, or a dict by prefix) that include the name.
+    """Returns the `prefixes` (a set, or a dict by prefix) that cover the name.
 
-    If there are many, each beginning of the name is looked up instead, so that the cost stays the same.
+    With many prefixes, it looks up each prefix of the name instead, so the cost does not grow with their number.
     """
     if len(prefixes) > len(name):
         prefixes = [name[:size] for size in range(len(name) + 1) if name[:size] in prefixes]

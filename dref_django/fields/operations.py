@@ -19,6 +19,7 @@ from django.db.models.functions import Coalesce
 from dref_django import backends
 from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core.commands import Add, Delete, Read, Status, Write
+from dref_django.core.names import COPIED_SUFFIX
 from dref_django.exceptions import DRefError
 
 from .definitions import DRefCounterField, ref_field
@@ -73,24 +74,17 @@ class _CopyOperation(Operation):
             schema_editor.add_field(model, model._meta.get_field(self.copied))
         return cast("models.QuerySet[Any]", model._base_manager.using(connection.alias))
 
-    def _write(self, rows: models.QuerySet[Any], values: Iterable[tuple[Any, Any, Any]]) -> None:
-        """Takes (pk, value, copied) per row. Adds the difference to a counter copied before; else sets the value."""
+    def _write(self, rows: models.QuerySet[Any], values: Iterable[tuple[Any, Any]]) -> None:
+        """Sets the refs of these rows; takes (pk, value) per row."""
         field: Any = ref_field(apps.get_model(rows.model._meta.app_label, self.model_name), self.ref)
         default = field.decode(None)
         tasks = []
-        for pk, value, before in values:
+        for pk, value in values:
             name = field.pattern.name(pk, rows.db)
-            command: Add | Write | Delete
-            if before is not None and value is not None and isinstance(field, DRefCounterField):
-                command = Add(name, value - before, default, new_idempotency_key())
-            elif value is None or value == default:
-                command = Delete(name)  # without an idempotency key: doing it twice does no harm
-            else:
-                command = Write(name, field.check_value(value))
+            # Without an idempotency key: doing it twice does no harm.
+            command = Delete(name) if value is None or value == default else Write(name, field.check_value(value))
             tasks.append(Task(field.ref_using, command))
-        for task, reply in apply(tasks):
-            if reply.status is not Status.APPLIED:
-                raise DRefError(f"the back end refused {task.command}: {reply.status.name}. Run the migration again.")
+        _apply(tasks)
 
     def database_backwards(
         self, app_label: str, schema_editor: Any, from_state: ProjectState, to_state: ProjectState
@@ -122,7 +116,7 @@ class CopyToRefs(_CopyOperation):
         for keys in () if rows is None else pages(rows):
             page = cast("models.QuerySet[Any]", rows).filter(pk__gte=keys[0][0], pk__lte=keys[-1][0])
             page.update(**{self.copied: models.F(self.column)})
-            self._write(page, ((pk, value, None) for pk, value in page.values_list("pk", self.copied)))
+            self._write(page, page.values_list("pk", self.copied))
 
     def database_backwards(
         self, app_label: str, schema_editor: Any, from_state: ProjectState, to_state: ProjectState
@@ -150,8 +144,32 @@ class FinishCopyToRefs(_CopyOperation):
         differs = ~models.Q(**{self.column: models.F("before")}) | models.Q(before=None)
         changed = rows.annotate(before=before).filter(differs)
         for page in pages(changed, self.column, "before"):
-            late = [(pk, value, copied) for pk, value, copied in page if value != copied]  # in SQL, NULL equals nothing
-            self._write(rows, late)
-            for pk, value, _ in late:  # so that nothing is added twice if this is interrupted
-                rows.filter(pk=pk).update(**{self.copied: value})
+            for pk, value, copied in page:
+                if value != copied:  # in SQL, NULL equals nothing
+                    self._finish_row(rows, pk, value, copied)
         schema_editor.remove_field(rows.model, rows.model._meta.get_field(self.copied))
+
+    def _finish_row(self, rows: models.QuerySet[Any], pk: Any, value: Any, copied: Any) -> None:
+        """Adds the difference to a counter exactly once, or sets any other value.
+
+        Back end and database have no common transaction. So a marker is written in one step with the addition, and
+        stays until the row has recorded it.
+        """
+        field: Any = ref_field(apps.get_model(rows.model._meta.app_label, self.model_name), self.ref)
+        if copied is None or value is None or not isinstance(field, DRefCounterField):
+            self._write(rows, [(pk, value)])
+            rows.filter(pk=pk).update(**{self.copied: value})
+            return
+        backend, name = backends.get_backend(field.ref_using), field.pattern.name(pk, rows.db)
+        marker = name + COPIED_SUFFIX
+        if backend.execute([Read(marker)])[0].data != value:
+            add = Add(name, value - copied, field.decode(None), new_idempotency_key())
+            _apply([Task(field.ref_using, add), Task(field.ref_using, Write(marker, value, op=add.op))])
+        rows.filter(pk=pk).update(**{self.copied: value})
+        backend.execute([Delete(marker, op=new_idempotency_key())])
+
+
+def _apply(tasks: list[Task]) -> None:
+    for task, reply in apply(tasks):
+        if reply.status is not Status.APPLIED:
+            raise DRefError(f"the back end refused {task.command}: {reply.status.name}. Run the migration again.")

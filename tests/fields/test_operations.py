@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from django.db import NotSupportedError, connections, models, transaction
@@ -111,3 +112,16 @@ def test_one_long_transaction_is_refused(database: str) -> None:
     with transaction.atomic(using=database):
         with pytest.raises(NotSupportedError, match="atomic = False"):
             CopyToRefs(*READERS).database_forwards("shop", editor, state, state)
+
+
+def test_interrupted_finish_adds_nothing_twice(database: str) -> None:
+    rows = Magazine.objects.using(database).all()
+    row = rows.create(title="one", readers_before=1)
+    migrate(database, CopyToRefs(*READERS))
+    rows.update(readers_before=11)
+    with patch.object(models.QuerySet, "update", side_effect=KeyboardInterrupt), pytest.raises(KeyboardInterrupt):
+        migrate(database, FinishCopyToRefs(*READERS))
+    for _ in range(20):  # more than an entry remembers idempotency keys
+        row.readers.increment()
+    migrate(database, FinishCopyToRefs(*READERS))
+    assert row.readers.get() == 31

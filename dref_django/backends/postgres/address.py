@@ -10,6 +10,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.db.backends.base.creation import TEST_DATABASE_PREFIX
 from django.utils.connection import ConnectionDoesNotExist
+from psycopg import ProgrammingError
 from psycopg.conninfo import conninfo_to_dict
 
 ENGINE_VENDOR: Final = "postgresql"
@@ -24,7 +25,12 @@ class Address:
         self.alias = alias
         self.pooled = bool(listen_dsn)
         """Whether connections go through a pooler, so that they cannot keep session state."""
-        self._listen_dsn = listen_dsn
+        try:
+            self._direct = conninfo_to_dict(listen_dsn)
+        except ProgrammingError:  # its text may contain the password
+            raise ImproperlyConfigured(
+                f"{where}: OPTIONS['LISTEN_DSN'] is invalid. Write postgresql://user:password@host:5432/database."
+            ) from None
         self._where = where
         self.found: Mapping[str, Any] | None = None
         """The settings of the alias, once they were looked up. Django changes them in place."""
@@ -60,9 +66,9 @@ class Address:
 
     def direct_params(self, timeout: float) -> dict[str, Any]:
         """Like `params`, but uses LISTEN_DSN, if set, to bypass a pooler. In tests it names the test database."""
-        if not self._listen_dsn:
+        if not self.pooled:
             return self.params(timeout)
-        params: dict[str, Any] = {**_timeouts(timeout), **conninfo_to_dict(self._listen_dsn), "client_encoding": "UTF8"}
+        params: dict[str, Any] = {**_timeouts(timeout), **self._direct, "client_encoding": "UTF8"}
         name = self.settings()["NAME"]
         if self._is_test_name(name):
             params["dbname"] = name

@@ -119,7 +119,7 @@ def _server(backend: RedisBackend) -> Iterator[CheckMessage]:
 
 
 def _clients(backend: RedisBackend, limit: int) -> Iterator[CheckMessage]:
-    """One process may open MAX_CONNECTIONS for its threads, as many for its event loop, and one that listens."""
+    """Assumes that a busy process fills one pool (sync or async), uses one connection of the other, and listens."""
     workers = int(os.environ.get("WEB_CONCURRENCY") or 1)
     each = backend.options.max_connections + 2
     if limit and workers * each > limit:

@@ -130,6 +130,8 @@ class Operations:
                 return decode(self._checked(answer))
             payload = asking + call.packed(with_source=with_source, without_memory=without_memory)
             answer = (yield Exchange(address, payload, 1 + bool(asking)))[-1]
+        if not isinstance(answer, Exception):
+            return decode(answer)
         raise NotSent(f"{self._where}: {answer}") from answer
 
     def _confirmed(self, call: Call, timeout: float) -> Operation[list[Reply]]:

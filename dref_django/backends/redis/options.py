@@ -5,9 +5,10 @@ from __future__ import annotations
 import re
 import ssl
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any, Final
+from urllib.parse import unquote, urlsplit
 
 import redis.asyncio
 import redis.connection
@@ -133,7 +134,8 @@ def read_options(params: Params) -> Options:
         server = _from_cache(given.get("CACHE_ALIAS", "default"), where)
     if "DB" in given:
         extra["db"] = _number(given, "DB", 0, where)
-    server = Server(**{**vars(server), "arguments": {**server.arguments, **extra}})
+    tls = bool(extra.pop("ssl", False)) or server.tls
+    server = replace(server, tls=tls, arguments={**server.arguments, **extra})
     if server.cluster and (server.sentinels or server.path or server.database):
         raise ImproperlyConfigured(f"{where}: a cluster has no Sentinels, no unix socket and only database 0.")
     wait = _number(given, "WAIT_REPLICAS", 0, where)
@@ -151,7 +153,7 @@ def _is_known(name: str) -> bool:
 def _number(given: Mapping[str, Any], name: str, default: int, where: str) -> int:
     value = given.get(name, default)
     if not isinstance(value, int) or isinstance(value, bool) or value < min(default, 1):
-        raise ImproperlyConfigured(f"{where}[{name!r}] is a whole number from {min(default, 1)}, not {value!r}.")
+        raise ImproperlyConfigured(f"{where}[{name!r}] must be a whole number from {min(default, 1)}, not {value!r}.")
     return value
 
 
@@ -177,13 +179,14 @@ def _server(url: str, arguments: Mapping[str, Any], given: Mapping[str, Any], wh
     """Values in the URL override `arguments`."""
     try:
         parsed = dict(PARSE_URL(url))
-    except (ValueError, AttributeError, TypeError) as error:
+    except (ValueError, AttributeError, TypeError):  # both the URL and the error may contain the password
         raise ImproperlyConfigured(
-            f"{where}: {url!r} is no Redis URL ({error}). Write redis://host:6379/1, rediss://... or unix:///path?db=1."
+            f"{where}: the Redis URL is invalid. Write redis://host:6379/1, rediss://... or unix:///path?db=1, and "
+            "percent-encode special characters in the password."
         ) from None
-    tls = parsed.pop("connection_class", None) is redis.connection.SSLConnection
+    kind = {**arguments, **parsed}.get("connection_class")
     merged = {name: value for name, value in {**arguments, **parsed}.items() if _is_known(name) and value is not None}
-    tls = bool(merged.pop("ssl", tls))
+    tls = bool(merged.pop("ssl", False)) or (isinstance(kind, type) and issubclass(kind, redis.SSLConnection))
     if not given.get("SENTINELS"):
         return Server(merged, tls, bool(given.get("CLUSTER", False)))
     try:
@@ -192,7 +195,8 @@ def _server(url: str, arguments: Mapping[str, Any], given: Mapping[str, Any], wh
         raise ImproperlyConfigured(
             f"{where}: SENTINELS is a list of (host, port), not {given['SENTINELS']!r}."
         ) from None
-    service = merged.pop("host", "")
+    service = unquote(urlsplit(url).netloc.rpartition("@")[2].partition(":")[0])  # `host` has lost its capitals
+    merged.pop("host", None)
     merged.pop("port", None)
     cluster = bool(given.get("CLUSTER", False))
     return Server(merged, tls, cluster, service, addresses, dict(given.get("SENTINEL_KWARGS") or {}))

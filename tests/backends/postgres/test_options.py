@@ -102,3 +102,9 @@ async def test_listener_goes_past_the_pooler(make_backend: MakeBackend, database
         backend.execute([Add("n", 1, op=OP)])
         await until(lambda: bool(listening.heard.notices))
         assert through.connections == 1
+
+
+def test_invalid_listen_dsn_does_not_show_its_password() -> None:
+    with pytest.raises(ImproperlyConfigured, match="LISTEN_DSN") as raised:
+        PostgresBackend(Params(options={"LISTEN_DSN": "postgres:/me:secret@host/db"}))
+    assert "secret" not in str(raised.value)

@@ -34,7 +34,7 @@ def set_caches(settings: Any, **caches: dict[str, Any]) -> None:
     ("options", "sentence"),
     [
         ({"ULR": "redis://x"}, r"no option 'ULR'.*there are URL, CACHE_ALIAS"),
-        ({"URL": "http://x"}, r"'http://x' is no Redis URL.*redis://host:6379/1"),
+        ({"URL": "http://x"}, r"the Redis URL is invalid.*redis://host:6379/1"),
         ({"URL": "redis://x", "CACHE_ALIAS": "redis"}, "both URL and CACHE_ALIAS"),
         ({"CACHE_ALIAS": "none"}, "CACHES has no 'none'"),
         ({}, "locmem.LocMemCache, not on Redis. Set DREF_BACKEND = .*URL.*or CACHE_ALIAS"),
@@ -207,3 +207,23 @@ def test_check_reports_a_server_that_is_not_there(make_backend: MakeBackend) -> 
     (message,) = make_backend(URL="redis://127.0.0.1:1/0").check()
     assert message.id == "dref.E020"
     assert "redis://127.0.0.1:1/0" in message.msg
+
+
+def test_tls_is_on_however_it_was_asked_for(settings: Any) -> None:
+    assert server_of(URL="redis://x", CLIENT_KWARGS={"ssl": True}).tls
+    for url, pool in ("redis://x", {"connection_class": redis.SSLConnection}), ("rediss://x", {"ssl": False}):
+        set_caches(
+            settings, default={"BACKEND": DJANGO_REDIS, "LOCATION": url, "OPTIONS": {"CONNECTION_POOL_KWARGS": pool}}
+        )
+        assert server_of().tls
+
+
+@pytest.mark.parametrize("url", ["redis://:secret@x:port/1", "redis://me:secret/2@x/1", "reds://x?password=secret"])
+def test_invalid_url_does_not_show_its_password(url: str) -> None:
+    with pytest.raises(ImproperlyConfigured) as raised:
+        server_of(URL=url)
+    assert "secret" not in str(raised.value)
+
+
+def test_name_of_a_sentinel_primary_keeps_its_capitals() -> None:
+    assert server_of(URL="redis://me:secret@MyPrimary:1/2", SENTINELS=[("x", 1)]).service == "MyPrimary"

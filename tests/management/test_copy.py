@@ -9,6 +9,7 @@ import pytest
 
 from dref_django import Counter, DRef, Flag, backends
 from dref_django.backends import Backend
+from dref_django.core.commands import Read
 from dref_django.management.dref.copy import Copier
 from tests.management.conftest import dref
 from tests.support.kinds import installed, make
@@ -73,3 +74,15 @@ def test_command_refuses_a_target_with_refs(settings: Any, request: pytest.Fixtu
     assert "--overwrite" in refused.err
     assert dref(*arguments, "--overwrite").code == 0
     backends.reset()
+
+
+def test_counter_follows_a_changed_time_to_live(source: Backend, target: Backend) -> None:
+    old, copy = Counter("visits", using="source"), Copier(source, target)
+    old.set(1, ttl=60)
+    copy.refresh()
+    old.expire(3600)
+    copy.refresh()
+    assert (target.execute([Read("visits")])[0].left or 0) > 60_000_000
+    old.expire(None)
+    copy.refresh()
+    assert target.execute([Read("visits")])[0].left is None

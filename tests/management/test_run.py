@@ -15,12 +15,14 @@ import pytest
 from dref_django import Election, lock
 from dref_django.backends import Backend, Params
 from dref_django.backends.memory import MemoryBackend
+from dref_django.backends.redis import RedisBackend
 from dref_django.locks.inspection import break_lock
+from dref_django.management.dref import exits
 from tests.management.conftest import dref
 from tests.support.forked import Python, module
 from tests.support.kinds import installed, make
 from tests.support.processes import children, kill_family, running, wait_until
-from tests.support.servers import janitor
+from tests.support.servers import RedisServer, janitor
 
 ROOT = Path(__file__).parents[2]
 JOB = Path(__file__).with_name("job.py")
@@ -250,3 +252,27 @@ class TestLock:
 )
 def test_senseless_arguments_are_code_2(arguments: list[str]) -> None:
     assert dref("run", *arguments).code == 2
+
+
+def test_exit_code_is_the_commands_when_the_lock_cannot_be_released(start: Start) -> None:
+    with RedisServer(appendonly=False) as server:
+        backend = RedisBackend(Params(options={"URL": server.url}))
+        code, _, errors = start(backend, "--lock", "a", "--", "sh", "-c", f"kill -9 {server.pid}; exit 3").ends()
+    assert code == 3
+    assert "could not be released" in errors
+
+
+def test_at_least_is_refused_for_a_leader(alone: Start) -> None:
+    code, _, errors = alone("--leader", "a", "--at-least", "5", "--", "true").ends()
+    assert code == exits.USAGE
+    assert "--at-least" in errors
+
+
+def test_candidate_waits_through_an_outage(start: Start) -> None:
+    with RedisServer(appendonly=False) as server:
+        server.kill()
+        run = start(RedisBackend(Params(options={"URL": server.url})), "--leader", "a", "--", "echo", "leads")
+        assert run.process.stderr is not None
+        assert "cannot be reached" in run.process.stderr.readline()
+        server.start()
+        assert run.ends()[:2] == (0, "leads\n")

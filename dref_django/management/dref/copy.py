@@ -12,7 +12,7 @@ from dref_django import backends
 from dref_django.backends import Backend
 from dref_django.backends import settings as conf
 from dref_django.backends.recipes import new_idempotency_key, pages
-from dref_django.core.commands import Add, Data, Delete, Row, Scan, Status, Write
+from dref_django.core.commands import Add, Data, Delete, Expire, Row, Scan, Status, Write
 from dref_django.core.names import GROUP_SEPARATOR
 from dref_django.exceptions import DRefError
 from dref_django.locks import presence_publisher
@@ -77,18 +77,18 @@ class Copier:
 
     def __init__(self, source: Backend, target: Backend) -> None:
         self._source, self._target = source, target
-        self.copied: dict[str, tuple[int, int | None]] = {}
-        """Maps each name to the version that was copied, and to its value if that is an integer."""
+        self.copied: dict[str, Row] = {}
+        """The rows as they were copied last. Only integers keep their data."""
 
     def refresh(self) -> int:
         """Copies the refs that have changed since the last call, and returns their number."""
         changed, found = 0, set()
         for row in _rows(self._source):
             found.add(row.name)
-            version, before = self.copied.get(row.name, (0, None))
-            if row.version != version:
-                self._send(_change(row, before))
-                self.copied[row.name] = row.version, row.data if isinstance(row.data, int) else None
+            before = self.copied.get(row.name)
+            if before is None or row.version != before.version:
+                self._copy(row, before)
+                self.copied[row.name] = row if isinstance(row.data, int) else row._replace(data=None)
                 changed += 1
         for name in self.copied.keys() - found:
             self._send(Delete(name, op=new_idempotency_key()))
@@ -96,13 +96,15 @@ class Copier:
             changed += 1
         return changed
 
+    def _copy(self, row: Row, before: Row | None) -> None:
+        if before is None or not isinstance(before.data, int) or not isinstance(row.data, int):
+            self._send(Write(row.name, cast("Data", row.data), ttl=row.left, op=new_idempotency_key()))
+            return
+        self._send(Add(row.name, row.data - before.data, initial=before.data, op=new_idempotency_key()))
+        if row.left is not None or before.left is not None:
+            self._target.execute([Expire(row.name, row.left, new_idempotency_key())])  # it may have expired just now
+
     def _send(self, command: Add | Delete | Write) -> None:
         (reply,) = self._target.execute([command])
         if reply.status is not Status.APPLIED:
             raise DRefError(f"{command.name!r} could not be copied ({reply.status.name}); the copy has stopped.")
-
-
-def _change(row: Row, before: int | None) -> Add | Write:
-    if isinstance(row.data, int) and before is not None:
-        return Add(row.name, row.data - before, initial=before, op=new_idempotency_key())
-    return Write(row.name, cast("Data", row.data), ttl=row.left, op=new_idempotency_key())

@@ -8,6 +8,7 @@ import errno
 import os
 import signal
 import sys
+import time
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -16,7 +17,7 @@ from typing import Any, Final
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from dref_django import backends
-from dref_django.exceptions import LockLost
+from dref_django.exceptions import DRefError, LockLost, Unavailable
 from dref_django.locks.election import Election
 from dref_django.locks.lock import Lock
 
@@ -30,6 +31,8 @@ TTL: Final = 30.0
 GRACE: Final = 10.0
 """Seconds between SIGTERM and SIGKILL, where the lease is long enough for that."""
 SHORTEST: Final = 1.0
+RETRY: Final = 1.0
+"""Seconds between two attempts of a candidate to reach the back end."""
 ENDING: Final = (signal.SIGTERM, signal.SIGHUP, signal.SIGINT)
 
 
@@ -66,6 +69,8 @@ class Run(BaseCommand):
         command = options["command"][1:] if options["command"][:1] == ["--"] else options["command"]
         if not command:
             raise CommandError("There is no command: manage.py dref run --lock NAME -- COMMAND", returncode=exits.USAGE)
+        if options["at_least"] and options["lock"] is None:
+            raise CommandError("--at-least works with --lock only.", returncode=exits.USAGE)
         ttl, timeout, using = options["ttl"], options["timeout"], options["using"]
         grace = _grace(options)
         with _plain_leases(using), handling(ENDING, _leave):
@@ -82,24 +87,29 @@ class Run(BaseCommand):
 
     def _lead(self, election: Election, timeout: float | None, command: list[str], grace: float) -> Ended:
         while True:
-            ended = self._run(election.lead(timeout), timeout, command, grace)
+            try:
+                ended = self._run(election.lead(timeout), timeout, command, grace)
+            except Unavailable as error:  # if every candidate gave up, nobody would lead after the outage
+                if timeout is not None:
+                    raise
+                self.stderr.write(f"{error} Still waiting to lead {election.name!r}.")
+                time.sleep(RETRY)
+                continue
             if not ended.lost or ended.asked:
                 return ended
             self.stderr.write(f"{command[0]} was ended; waiting to lead {election.name!r} again.")
 
     def _run(self, lock: Lock, timeout: float | None, command: list[str], grace: float) -> Ended:
         held = lock.acquire(timeout)
-        lost: LockLost | None = None
         try:
-            ended = Supervised(held, command, grace).run()
+            return Supervised(held, command, grace).run()
         finally:
             try:
                 lock.release(held)
             except LockLost as error:
-                lost = error
-        if lost is not None:
-            self.stderr.write(str(lost))
-        return ended
+                self.stderr.write(str(error))
+            except DRefError as error:
+                self.stderr.write(f"{held.name!r} could not be released and will expire: {error}")
 
     def _code(self, ended: Ended, command: str) -> int:
         if ended.error:

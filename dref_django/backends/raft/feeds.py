@@ -56,7 +56,7 @@ class Notifier:
     """The subscribers of a node."""
 
     def __init__(self) -> None:
-        self._epoch = ""
+        self.epoch = ""
         self._subscribers: list[Subscriber] = []
         self.is_up = False
 
@@ -64,7 +64,7 @@ class Notifier:
         if subscriber not in self._subscribers:
             self._subscribers.append(subscriber)
             if self.is_up:
-                subscriber.up(self._epoch)
+                subscriber.up(self.epoch)
 
     def remove(self, subscriber: Subscriber) -> None:
         if subscriber in self._subscribers:
@@ -77,7 +77,7 @@ class Notifier:
 
     def up(self, epoch: str) -> None:
         """Notifies the subscribers even if it is up already; the call then means that changes were missed."""
-        self._epoch, self.is_up = epoch, True
+        self.epoch, self.is_up = epoch, True
         for subscriber in self._subscribers:
             subscriber.up(epoch)
 
@@ -97,7 +97,8 @@ class RaftFeed:
         self._subscriber = Subscriber(space, owner, up=self._up, down=self._down, events=self._events)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._queue: deque[Callable[[], None]] = deque()
-        self._epoch = ""
+        self._report_state: Callable[[], None] = lambda: None
+        """The latest `up` or `down`; repeated after an overrun."""
         self._is_overrun = False
 
     @cached_property
@@ -127,11 +128,12 @@ class RaftFeed:
     # --- on the raft loop ---------------------------------------------------------------------------------------
 
     def _up(self, epoch: str) -> None:
-        self._epoch = epoch
-        self._deliver(lambda: self._sink.up(epoch))
+        self._report_state = partial(self._sink.up, epoch)
+        self._deliver(self._report_state)
 
     def _down(self, reason: str) -> None:
-        self._deliver(lambda: self._sink.down(reason))
+        self._report_state = partial(self._sink.down, reason)
+        self._deliver(self._report_state)
 
     def _events(self, events: Sequence[Event]) -> None:
         self._deliver(lambda: hand_over(self._sink, events))
@@ -154,7 +156,7 @@ class RaftFeed:
                     self._queue.popleft()  # only now, so that `_deliver` does not wake this loop during the call
             if self._is_overrun and not self._queue:
                 self._is_overrun = False
-                self._sink.up(self._epoch)
+                self._report_state()
         finally:
             if self._queue and self._loop is not None:
                 self._loop.call_soon(self._drain)

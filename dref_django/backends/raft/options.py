@@ -209,7 +209,7 @@ class _Reader:
             raise self._wrong("DATA_DIR", "is missing (and there is no BASE_DIR to put the data beside)")
         if not isinstance(value, (str, Path)) or not str(value):
             raise self._wrong("DATA_DIR", f"is the path of a directory, not {value!r}")
-        return Path(base or "", value).expanduser().absolute()
+        return Path(base or "", Path(value).expanduser()).absolute()
 
     def _role(self) -> Role:
         value = self._given.get("ROLE", Role.AUTO.value)

@@ -81,6 +81,7 @@ class TestOptions:
         settings.BASE_DIR = tmp_path
         assert read_options(Params(), {}).data_dir == tmp_path / "dref-data"
         assert read_options(Params(options={"DATA_DIR": "state"}), {}).data_dir == tmp_path / "state"
+        assert read_options(Params(options={"DATA_DIR": "~/state"}), {}).data_dir == Path.home() / "state"
 
     def test_secret_is_the_projects_own_and_its_fallbacks(self, settings: Any) -> None:
         settings.SECRET_KEY, settings.SECRET_KEY_FALLBACKS = "new", ["old"]

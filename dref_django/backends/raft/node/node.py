@@ -176,7 +176,8 @@ class Node:
         elif kind == ANSWER:
             self._relay.receive_answer(frame[1:])
         elif kind == NEWS:
-            self._network.send(sender, bytes((NEWS,)) + News(True).encode())
+            if not News.decode(frame[1:]).has_state:  # two members would answer each other for ever
+                self._network.send(sender, bytes((NEWS,)) + News(True).encode())
         else:
             raise ValueError(f"no frame of kind {kind}")
 
@@ -252,7 +253,7 @@ class Node:
             if self._down is not None:
                 self._down.cancel()
                 self._down = None
-            if not notifier.is_up:
+            if not notifier.is_up or notifier.epoch != driver.machine.cluster_id:
                 notifier.up(driver.machine.cluster_id)
         elif self._down is None and notifier.is_up:
             self._down = asyncio.get_running_loop().call_later(DOWN_AFTER, notifier.down, "there is no leader")

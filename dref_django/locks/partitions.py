@@ -175,8 +175,8 @@ class Partitions:
     def _run(self) -> None:
         try:
             while not self._stopping and not self._changes.ended:
-                self._waker.clear()
                 self._waker.wait(self._try_round())
+                self._waker.clear()  # before the loop's condition, or the wake-up of `stop` could be lost
             self._hub.remove(self._changes)
             self._leave()
         finally:

@@ -411,7 +411,7 @@ class DRef(BaseRef[T]):
 
     def _close_edit(self, draft: Draft[T], read: Reply) -> Flow[None]:
         data = self._encode_new(draft.value, read)
-        if data == read.data:
+        if data == read.data or (read.data is None and draft.value == self._decode_or_fail(None)):
             return
         wrote = yield from self._write(data, expect=expected_version(read), ttl=KEEP, old=read)
         if wrote.status is not Status.APPLIED:

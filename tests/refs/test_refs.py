@@ -281,3 +281,10 @@ class TestNumbersAndFlags:
         assert flag.value is True
         with pytest.raises(InvalidValue):
             call(flag, "set", 1)
+
+
+@pytest.mark.usefixtures("any_backend")
+def test_edit_that_changes_nothing_does_not_store_the_default() -> None:
+    with DRef("limit", 1).edit():
+        pass
+    assert DRef("limit", 2).get() == 2

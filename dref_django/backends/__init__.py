@@ -31,7 +31,7 @@ _backends: dict[str, Backend] = {}
 def get_backend(alias: str = DEFAULT_ALIAS) -> Backend:
     """The back end of an alias. Raises ImproperlyConfigured when the settings are wrong; connects to nothing."""
     if not lifecycle.same_process[0]:
-        lifecycle.current_pid()  # a process forked by uWSGI begins anew here
+        lifecycle.current_pid()  # runs the fork hooks in a process forked by uWSGI
     backend = _backends.get(alias)
     if backend is not None:
         return backend
@@ -44,7 +44,7 @@ def get_backend(alias: str = DEFAULT_ALIAS) -> Backend:
 
 
 def in_use() -> list[tuple[str, Backend]]:
-    """Alias and back end of each that this process has made so far."""
+    """Returns (alias, back end) for each back end that this process has created so far."""
     return list(_backends.items())
 
 

@@ -36,7 +36,7 @@ logger = logging.getLogger("dref_django")
 
 DEFAULT_ALIAS = "default"
 CLOCK_STEP = 1.0
-"""Seconds by which a server's clock may differ from the time that has passed here."""
+"""A server's clock counts as set when it jumps by this many seconds relative to our monotonic clock."""
 
 
 class NotJoinable(DRefError):
@@ -130,9 +130,9 @@ class Backend(ABC):
     supports_join: ClassVar[bool] = False
     """Whether `join_transaction()` works."""
     fifo_waiters: bool = True
-    """Whether waiters of a lease are served in the order in which they came; else all are served."""
+    """Whether waiters of a lease are served in order of arrival. If not, all are still served, in any order."""
     observers: ClassVar[tuple[Observer, ...]] = ()
-    """Called with every batch. None, at no cost, unless metrics or tracing are on (`observing.py`)."""
+    """Called with every batch. Empty unless metrics or tracing are on (`observing.py`)."""
 
     def __init__(self, params: Params) -> None:
         self.params = params
@@ -142,7 +142,7 @@ class Backend(ABC):
         """Called on any thread, with the reason, when all leases of this process have certainly ended."""
         self.clock_steps = 0
         """How often `compare_clocks` saw that the server's clock was set."""
-        self._clock_ahead: float | None = None  # of the server's, against this process's monotonic one
+        self._clock_ahead: float | None = None  # the server's clock minus this process's monotonic clock
         self._node_id = _new_node_id()  # not at first use: threads that began together would each make one
         _in_process.add(self)
 
@@ -259,9 +259,9 @@ class Backend(ABC):
         return replies
 
     def _begin(self, commands: Sequence[Command], now: int | None) -> int | None:
-        """What every batch begins with. Returns the time that it goes by."""
+        """Checks for a fork and validates the batch. Returns the `now` to send with it."""
         if not same_process[0]:
-            current_pid()  # a process forked by uWSGI begins anew here
+            current_pid()  # runs the fork hooks in a process forked by uWSGI
         check_batch(commands)
         if now is None and self.clock is not SYSTEM:
             now = self.clock.now()
@@ -283,16 +283,16 @@ class Backend(ABC):
 
     def node_id(self) -> str:
         """A unique name for this process on this back end. It changes after a fork and contains no "/"."""
-        current_pid()  # a process forked by uWSGI begins anew here
+        current_pid()  # runs the fork hooks in a process forked by uWSGI
         return self._node_id
 
     def compare_clocks(self, where: str, server: float, asked: float) -> None:
         """Warns when the server's clock, by which leases end, was set since the last call.
 
-        `server`: seconds that it answered to a question of the moment `asked`.
+        `server`: the server's time, in seconds. `asked`: the monotonic time at which it was requested.
         """
         if time.monotonic() - asked > CLOCK_STEP / 2:
-            return  # too slow: when the server looked at its clock is not known
+            return  # the reply was too slow to know when the server read its clock
         before, self._clock_ahead = self._clock_ahead, server - asked
         if before is None or abs(step := self._clock_ahead - before) < CLOCK_STEP:
             return

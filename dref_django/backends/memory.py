@@ -24,7 +24,7 @@ class MemoryBackend(Backend):
     def _start_anew(self) -> None:
         self._mutex = threading.Lock()
         self._store = Store()
-        self._is_torn = False
+        self._interrupted = False
         self._feeds: list[MemoryFeed] = []
         self.epoch = secrets.token_hex(8)
         # The wall clock at the start, then a monotonic one: setting the clock must not end a lease.
@@ -32,11 +32,11 @@ class MemoryBackend(Backend):
 
     def send(self, commands: Sequence[Command], now: int | None, timeout: float) -> list[Reply]:
         with self._mutex:
-            if self._is_torn:  # a task's time limit struck within the last call, which runs in the task's own thread
+            if self._interrupted:  # an exception, such as a task's time limit, interrupted the last call
                 self._store = Store.load(self._store.dump())
-            self._is_torn = True
+            self._interrupted = True
             replies, events = self._store.apply(commands, self._clock_us() if now is None else now)
-            self._is_torn = False
+            self._interrupted = False
             if events:
                 for feed in self._feeds:
                     feed.publish(events)

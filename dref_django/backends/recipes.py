@@ -44,7 +44,7 @@ class Call(NamedTuple):
 
 
 class Within(NamedTuple):
-    """A command that has less time than the back end's time limit. Not for transactions."""
+    """A command with a shorter timeout than the back end's. Not for transactions."""
 
     seconds: float
     command: Command
@@ -78,7 +78,7 @@ def scan(command: Scan | ScanLeases, take: Callable[[Sequence[Any]], object]) ->
 
 
 def pages(backend: Executor, command: Scan | ScanLeases) -> Iterator[Sequence[Any]]:
-    """The same for blocking code that wants to stop anywhere: each page is fetched when it is asked for."""
+    """Like `scan`, for blocking code that may stop early: each page is fetched on demand."""
     while True:
         (reply,) = backend.execute([command])
         yield reply.page
@@ -126,7 +126,7 @@ def refuse_running_loop() -> None:
 
 
 def _perform(backend: Executor, step: Step) -> Any:
-    if not isinstance(step, tuple):  # commands first: they are nearly all steps
+    if not isinstance(step, tuple):  # checked first, since nearly all steps are commands
         return backend.execute(step) if isinstance(step, list) else backend.execute([step])[0]  # type: ignore[list-item]
     match step:
         case Call(function, args):
@@ -176,12 +176,12 @@ def _late(backend: Executor, step: Await) -> Unavailable:
 
 
 def new_idempotency_key() -> bytes:
-    """For a command that changes an entry: after a lost reply it proves that the change was applied (`retry.py`).
+    """Returns a key for a mutation. After a lost reply, the key proves that the change was applied (`retry.py`).
 
-    Unique among all that can stand in one entry's ring: counted on from a random 64-bit number of this process.
+    Keys only need to be unique within one entry's ring. Each process counts up from a random 64-bit number.
     """
     if not lifecycle.same_process[0]:
-        lifecycle.current_pid()  # counts anew in the child of a fork that ran no hook
+        lifecycle.current_pid()  # reseeds the counter in a child that has not run the fork hooks
     return (next(_numbers) % 2**64).to_bytes(OP_ID_SIZE, "big")
 
 

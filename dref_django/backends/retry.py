@@ -57,7 +57,7 @@ def redeliver(backend: Backend, commands: Sequence[Command], error: NotSent | Re
             raise backend.unreachable("the server", reason.__cause__ or reason) from reason
         try:
             replies = yield Attempt(commands, left, pause)
-            return _doubtful(commands, replies) if lost else replies
+            return _assume_released(commands, replies) if lost else replies
         except (NotSent, ReplyLost) as again:
             error = again
             if time.monotonic() < deadline:  # else it only ran out of time: the earlier failure names the reason
@@ -65,7 +65,7 @@ def redeliver(backend: Backend, commands: Sequence[Command], error: NotSent | Re
         pause = backoff.next()
 
 
-def _doubtful(commands: Sequence[Command], replies: list[Reply]) -> list[Reply]:
+def _assume_released(commands: Sequence[Command], replies: list[Reply]) -> list[Reply]:
     """After a resend, a release that finds nothing to release was very likely done by the first attempt."""
     return [
         reply._replace(existed=True) if isinstance(command, Release) else reply
@@ -86,7 +86,7 @@ def _prove(backend: Backend, commands: Sequence[Command], error: ReplyLost, dead
         raise unknown from error
     try:
         found = yield from redeliver(backend, searches, error, deadline)
-    except DRefError:  # it is about the search, and proves nothing about the change
+    except DRefError:  # only the search failed, which proves nothing about the change
         raise unknown from error
     if not any(reply.status is Status.APPLIED for reply in found):
         raise unknown from error

@@ -52,7 +52,7 @@ def is_configured() -> bool:
 
 
 def is_forgotten() -> bool:
-    """Whether this is production, and each process has refs and locks of its own since nothing else is set."""
+    """Whether no back end is configured in production (DEBUG is off), so that processes share nothing."""
     return not is_configured() and not settings.DEBUG
 
 
@@ -95,7 +95,7 @@ def configuration_in_use(alias: str) -> Configuration:
 
 
 def replacement(alias: str, value: object) -> Configuration:
-    """Another back end for an alias. With a mere name, TIMEOUT, CODEC and the like stay as they are configured."""
+    """Configures another back end for an alias. If `value` is a string, TIMEOUT, CODEC etc. keep their settings."""
     other = parse(alias, value)
     if not isinstance(value, str):
         return other

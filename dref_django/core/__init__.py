@@ -1,1 +1,1 @@
-"""What everything stands on: commands, their meaning, values as bytes, clocks and threads. Knows no back end."""
+"""The base layer: commands and their meaning, codecs, clocks and threads. It depends on no back end."""

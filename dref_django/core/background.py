@@ -26,18 +26,18 @@ class BackgroundServices:
     def __init__(self) -> None:
         self._make: Callable[[], Mapping[str, Service]] | None = None
         self._running: list[tuple[Service, threading.Thread | None]] = []
-        self._patience = 0.0
+        self._stop_timeout = 0.0
         self._mutex = threading.Lock()
         register(Stage.FIELDS, after_fork=self._forget)
 
-    def start(self, make: Callable[[], Mapping[str, Service]], patience: float = 0.0) -> None:
-        """Runs what `make` returns, by the names of the threads. A second call does nothing.
+    def start(self, make: Callable[[], Mapping[str, Service]], stop_timeout: float = 0.0) -> None:
+        """Runs the services that `make` returns, keyed by thread name. A second call does nothing.
 
-        `patience`: seconds for which `stop` waits until they have ended.
+        `stop_timeout`: seconds that `stop` waits for the threads to end.
         """
         with self._mutex:
             if self._make is None:
-                self._make, self._patience = make, patience
+                self._make, self._stop_timeout = make, stop_timeout
         request_started.connect(self._start_threads)
         self._start_threads()
 
@@ -45,7 +45,7 @@ class BackgroundServices:
         with self._mutex:
             self._make = None
             threads = self._end()
-        deadline = clock() + self._patience
+        deadline = clock() + self._stop_timeout
         for thread in threads:
             thread.join(max(deadline - clock(), 0))
 

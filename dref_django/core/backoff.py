@@ -7,13 +7,13 @@ from typing import Final
 from .chance import chance
 
 RETRY: Final = 1.0
-"""Seconds after which a background task tries again what failed, where it does not matter how soon."""
+"""Seconds until a background task retries after a failure, where the exact delay does not matter."""
 
 
 class Backoff:
     """Pauses between attempts, in seconds: twice as long each time, from `first` up to `longest`.
 
-    Each is shortened by chance, up to a half, so that processes that failed together do not try again together.
+    Each pause is randomly shortened by up to half, so that processes that failed together do not retry together.
     """
 
     def __init__(self, first: float = 0.05, longest: float = 2.0) -> None:

@@ -1,4 +1,4 @@
-"""Random choices that spread load: others in each forked process, and apart from what the project seeds."""
+"""Random numbers for spreading load. They differ in each forked process and ignore the project's `random.seed()`."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ class Clock:
         return None
 
     def monotonic(self) -> float:
-        """Seconds of a clock that is never set. Where the system has one that also runs during suspend, it is that."""
+        """Seconds on a monotonic clock. The clock also runs during suspend, if the system supports that."""
         return time.clock_gettime(_MONOTONIC)
 
     def on_move(self, callback: Callable[[], None]) -> None:
@@ -32,7 +32,7 @@ class Clock:
 SYSTEM: Final = Clock()
 
 clock: Final = SYSTEM.monotonic
-"""What waits go by; a lease goes by the clock of its back end, which tests may move by hand."""
+"""The clock for timeouts. Leases use the clock of their back end instead, which tests may move by hand."""
 
 Duration: TypeAlias = float | timedelta
 

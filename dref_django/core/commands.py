@@ -31,9 +31,9 @@ RING_SIZE: Final = 8
 RETENTION: Final = 3_600_000_000
 """Microseconds for which a deleted or expired entry, and a free lease, is kept before garbage collection (one hour).
 
-So versions and tokens go on rising when the server's clock steps back, and the keys of a deletion are kept."""
+So versions and tokens still rise when the server's clock steps back, and a deletion keeps its idempotency key."""
 BATCH_BYTES: Final = 4 << 20
-"""Bytes of values that are sent or asked for in one go, about (see `in_batches`)."""
+"""The approximate limit, in bytes, of the values that one request writes or reads (see `in_batches`)."""
 RESERVATION: Final = 1_000_000
 """Microseconds for which a free lease is reserved for the waiter that was woken. Then the next waiter may have it."""
 
@@ -147,9 +147,9 @@ class Find:
 class Scan:
     """A page of live entries whose names start with `prefix`, in the order of code points, names > `after`.
 
-    Answers with `Reply.page`; fewer than `limit` rows do not mean the end, `Reply.cursor == ""` does: a page also ends
-    at about `BATCH_BYTES`. Rows carry no data unless `values`. Only alone in its batch. Not a snapshot: entries made or
-    removed meanwhile may show or not.
+    Returns `Reply.page`. Only `Reply.cursor == ""` marks the end: a page may have fewer than `limit` rows, because it
+    also ends at about `BATCH_BYTES`. Rows carry data only with `values`. A Scan must be alone in its batch. It is not a
+    snapshot: entries that are created or removed meanwhile may or may not appear.
     """
 
     prefix: str = ""
@@ -237,7 +237,7 @@ Command: TypeAlias = (
 SINCE: Final[dict[type[Command], int]] = {}
 """Commands that later releases have added, and the version of the rules (`store.VERSION`) that brought each."""
 
-# What may stand together in a batch, checked by `check_batch`:
+# Which commands may share a batch, checked by `check_batch`:
 # - reads: Read, Find. One round trip per node; the values need not be of the same moment.
 # - a change: Check, Write, Add, Delete, Expire, Read. One atomic step, all or nothing: the first command that fails
 #   has its own status, all others are ABORTED. A name is changed at most once, and either read or changed.
@@ -293,10 +293,10 @@ class LeaseInfo(NamedTuple):
 class Reply(NamedTuple):
     """The reply to one command.
 
-    - `data`: of Read the value, of Add the sum; after CONFLICT, OVERFLOW and WRONG_KIND the current value, so that a
+    - `data`: the value for Read, the sum for Add; after CONFLICT, OVERFLOW and WRONG_KIND the current value, so that a
       retry needs no extra read. Write, Delete and Expire return none.
     - `version`: after the command. A later write of an absent name will have a higher one; 0 if it never had a value.
-    - `left`: the remaining time to live, None for ever. Of leases, until it expires or another try may succeed.
+    - `left`: the remaining time to live, None for ever. For a lease, the time until it expires or a retry may succeed.
     - `existed`: whether there was a value before.
     """
 
@@ -366,12 +366,12 @@ class Wake(NamedTuple):
 
 
 def named(commands: Iterable[Command]) -> str:
-    """What the commands are about, for messages."""
+    """Lists the names in the commands, for messages."""
     return ", ".join(sorted({repr(getattr(command, "name", "a scan")) for command in commands}))
 
 
 def check_batch(commands: Sequence[Command]) -> None:
-    """Raises ValueError if these commands may not be in one batch (the rules stand above)."""
+    """Raises ValueError if these commands may not be in one batch (see the rules above)."""
     if len(commands) == 1:
         return
     mutated: set[str] = set()
@@ -397,7 +397,7 @@ def check_batch(commands: Sequence[Command]) -> None:
 def in_batches(
     items: Iterable[T], count: int, size_of: Callable[[T], int], most: int = BATCH_BYTES
 ) -> Iterator[list[T]]:
-    """Cuts what goes to a back end into lists of up to `count` items and `most` bytes; a larger item goes alone."""
+    """Splits items into lists of up to `count` items and `most` bytes. A larger item gets a list of its own."""
     batch: list[T] = []
     size = 0
     for item in items:

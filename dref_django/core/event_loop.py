@@ -31,7 +31,7 @@ _ended = threading.Event()
 
 
 class _Loop(asyncio.SelectorEventLoop):
-    """Runs what other threads hand over in an empty context: their transactions and locks are none of its own."""
+    """Runs callbacks from other threads in an empty context, so they inherit no transactions or locks."""
 
     def call_soon_threadsafe(
         self, callback: Callable[[*Ts], object], *args: *Ts, context: contextvars.Context | None = None
@@ -54,7 +54,7 @@ def get_loop() -> asyncio.AbstractEventLoop:
 
 
 def submit(coroutine: Coroutine[Any, Any, T]) -> Future[T]:
-    """Runs the coroutine on the background loop. To cancel the future cancels the coroutine."""
+    """Runs the coroutine on the background loop. Cancelling the future cancels the coroutine."""
     loop = get_loop()
     future: Future[T] = Future()
 
@@ -68,7 +68,7 @@ def submit(coroutine: Coroutine[Any, Any, T]) -> Future[T]:
 
 
 def _copy_outcome(future: Future[T], task: asyncio.Task[T]) -> None:
-    with suppress(concurrent.futures.InvalidStateError):  # who waited has given up
+    with suppress(concurrent.futures.InvalidStateError):  # the caller has cancelled the future
         if task.cancelled():
             future.cancel()
         elif (error := task.exception()) is not None:

@@ -1,7 +1,7 @@
-"""A future that nothing can leave locked.
+"""A future that an asynchronous exception cannot leave locked.
 
-A task's time limit raises an exception between any two instructions. A thread that waits for a future of Python's own
-may be struck as it has just locked it, and the event loop that sets the result would then wait for ever.
+A task's time limit can raise an exception between any two instructions. If that happens right after a thread has locked
+a standard future, the lock is never released, and the event loop that sets the result blocks for ever.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class _Condition(_thread.RLock):  # type: ignore[misc]  # only the stubs call it
 
 
 class Future(concurrent.futures.Future[T]):
-    """For what another thread finds out. Wait for it with `result(seconds)` or `asyncio.wrap_future`."""
+    """A result that another thread sets. Wait for it with `result(seconds)` or `asyncio.wrap_future`."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -15,12 +15,12 @@ T = TypeVar("T")
 
 
 class Worker(Generic[T]):
-    """Calls `do(job)` for each job, one after the other, in one thread. What it raises is logged after `trouble`."""
+    """Calls `do(job)` for each job, in order, on one thread. Logs exceptions with `error_message`."""
 
-    def __init__(self, name: str, do: Callable[[T], object], trouble: str) -> None:
+    def __init__(self, name: str, do: Callable[[T], object], error_message: str) -> None:
         self._name = name
         self._do = do
-        self._trouble = trouble
+        self._error_message = error_message
         self.forget()
 
     def forget(self) -> None:
@@ -46,5 +46,5 @@ class Worker(Generic[T]):
             try:
                 self._do(job)
             except BaseException:  # SystemExit, too: it must not end the thread
-                logger.exception("dref: %s", self._trouble)
+                logger.exception("dref: %s", self._error_message)
             del job

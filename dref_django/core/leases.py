@@ -28,12 +28,12 @@ class Lease(NamedTuple):
     since: int = 0
     deadline: int = 0
     ttl: int = 0
-    """Of the last Acquire or Renew, used by `extended`."""
+    """The `ttl` of the last Acquire or Renew, used by `extended`."""
     meta: str = ""
     queue: tuple[Waiter, ...] = ()
 
     def extended(self, before: int, now: int) -> Lease:
-        """After an outage that began at `before`: whoever held it or waited then gets the whole time again."""
+        """Extends the deadlines of the holder and the waiters after an outage that began at `before`."""
         deadline = max(self.deadline, now + self.ttl) if self.deadline > before else self.deadline
         queue = [
             Waiter(owner, expires + now - before) if expires > before else Waiter(owner, expires)
@@ -67,7 +67,7 @@ class Lease(NamedTuple):
         return LeaseInfo(self.name, owner, self.token, self.since, left, meta, waiters)
 
     def owners(self) -> list[str]:
-        """Who holds it, and who waits."""
+        """Returns the holder and the waiters."""
         return [self.owner, *(waiter.owner for waiter in self.queue)]
 
     def last_use(self) -> int:
@@ -99,7 +99,7 @@ class Lease(NamedTuple):
         if wait <= 0:
             return self
         places = {waiter.owner: waiter for waiter in self.queue}
-        places[owner] = Waiter(owner, now + wait)  # who is in the queue keeps the place
+        places[owner] = Waiter(owner, now + wait)  # an existing waiter keeps its place
         return self._replace(queue=tuple(places.values()))
 
     def _next_woken(self, now: int) -> tuple[Lease, list[Wake]]:
@@ -136,4 +136,4 @@ class Lease(NamedTuple):
 
 
 Outcome: TypeAlias = tuple[Lease, Reply, list[Wake]]
-"""The lease after a command, the reply to it, and who is to be woken."""
+"""The lease after a command, the command's reply, and the wakes to send."""

@@ -1,11 +1,11 @@
-"""One register of what to do when this process forks, when it exits, and when a back end leaves use.
+"""The registry of hooks that run when this process forks or exits, or when a back end is discarded.
 
-A module registers once, at import, with the stage that it belongs to. After a fork the stages run upwards in the
-child: each finds what it builds on already made anew. At exit, and when a back end is discarded because settings have
-changed, they run downwards: counters are flushed before locks are released, and both before connections close.
+A module registers once, at import, with its stage. After a fork the child runs the stages in ascending order, so the
+dependencies of each stage are already reset. At exit, and when changed settings discard a back end, the stages run in
+descending order: counters are flushed before locks are released, and both before connections close.
 
-uWSGI forks in C and runs none of Python's fork hooks. So whoever is about to use state of the process calls
-`current_pid()`, or looks at `same_process[0]`, which runs the same register when it finds itself in such a child.
+uWSGI forks in C and runs none of Python's fork hooks. So code that uses per-process state first calls `current_pid()`,
+which detects such a child and runs the hooks. Hot paths call it only if `same_process[0]` is false.
 
 Children of `multiprocessing` and Celery's workers end without running `atexit` hooks. Both have hooks of their own,
 which call `end_process`; RQ's workers have none.
@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 
 class Stage(IntEnum):
-    """The order: upwards after a fork, downwards at exit and when a back end is discarded."""
+    """The order of hooks: ascending after a fork, descending at exit and when a back end is discarded."""
 
     PROCESS = 0
     NODE = 1
@@ -53,7 +53,7 @@ class _Hooks(NamedTuple):
 
 
 class _ProcessId:
-    """The mark where the system cannot clear memory on a fork: one system call each time it is read."""
+    """The fallback for `same_process` on systems that cannot wipe memory on fork. Each read costs a system call."""
 
     def __init__(self) -> None:
         self._pid = os.getpid()
@@ -69,7 +69,7 @@ _WIPE_ON_FORK: Final = 18  # MADV_WIPEONFORK of Linux 4.14, which the module mma
 
 
 def _mark() -> mmap.mmap | _ProcessId:
-    """Something whose first item is true in this process, and false in every child until that sets it."""
+    """Returns an object whose first item is true in this process, and false in a child until the child sets it."""
     try:
         page = mmap.mmap(-1, mmap.PAGESIZE, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
         page.madvise(_WIPE_ON_FORK)
@@ -80,7 +80,7 @@ def _mark() -> mmap.mmap | _ProcessId:
 
 
 same_process: Final = _mark()
-"""`same_process[0]` is 0 in a forked child that ran no fork hook yet. For paths that count nanoseconds."""
+"""`same_process[0]` is 0 in a forked child that has not run the fork hooks yet. A cheap check for hot paths."""
 
 _hooks: list[_Hooks] = []
 _pid = os.getpid()
@@ -95,7 +95,7 @@ def register(
     at_exit: Callable[[], None] | None = None,
     on_discard: Callable[[Any], None] | None = None,
 ) -> None:
-    """Registers what a module does in a forked child, at interpreter exit, and with a back end that leaves use.
+    """Registers a module's hooks for a forked child, for interpreter exit, and for a discarded back end.
 
     Hooks of one stage run in the order of their registration. `after_fork` must not touch anything that the parent
     still uses. What `at_exit` raises is logged, and the next hook runs.
@@ -107,9 +107,9 @@ def register(
 class PerBackend(Generic[T]):
     """One object for each back end of this process, made at its first use; call it to get the object.
 
-    A forked child begins without any: the objects are the parent's. `after_fork`, `at_exit` and `on_discard` are called
-    with each object then; the latter with that of the back end that leaves use. `weak`: an object is also dropped when
-    nothing else refers to it.
+    A forked child starts with no objects, since the existing ones belong to the parent. `after_fork` and `at_exit` are
+    called with every object, `on_discard` with the objects of the discarded back end. `weak`: an object is also dropped
+    when nothing else refers to it.
     """
 
     def __init__(
@@ -129,7 +129,7 @@ class PerBackend(Generic[T]):
         register(stage, after_fork=self._forget, at_exit=self._end, on_discard=self._discard)
 
     def __call__(self, *key: Any) -> T:
-        """The object of the back end `key[0]`. With more arguments there is one for each set of them."""
+        """Returns the object for the back end `key[0]`. Each combination of further arguments has its own object."""
         found = self._made.get(key)
         if found is None:
             with self._mutex:
@@ -172,7 +172,7 @@ def is_exiting() -> bool:
 
 
 def discard(backend: object) -> None:
-    """Tells every module that this back end leaves use. It is closed afterwards."""
+    """Runs the `on_discard` hooks for a back end that is no longer used. Does not close the back end."""
     for hooks in reversed(_hooks):
         if hooks.on_discard is not None:
             hooks.on_discard(backend)
@@ -197,7 +197,7 @@ def _after_fork() -> None:
 def end_process(**_: object) -> None:
     """Runs what is registered for the exit of the process. May be called again."""
     global _exiting
-    current_pid()  # in a child of a fork that ran no hook, what belongs to the parent is not ended
+    current_pid()  # runs pending fork hooks first, so that a child does not shut down its parent's resources
     _exiting = True
     for hooks in reversed(_hooks):
         if hooks.at_exit is not None:

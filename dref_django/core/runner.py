@@ -14,7 +14,7 @@ R = TypeVar("R")
 
 
 def run(steps: Generator[W, Any, R], get: Callable[[W], Any]) -> R:
-    """Returns what the generator returns. `get` fetches what it yields; what `get` raises is raised at that `yield`."""
+    """Returns the generator's result. Calls `get` for each yielded item, and sends back its result or exception."""
     try:
         wanted = next(steps)
         while True:

@@ -1,6 +1,6 @@
 """Finds the smallest single replacement that turns one byte string into another, so that little has to be sent.
 
-What both strings begin and end with stays, what lies between is replaced: changing one field of a 100 KB value sends
+The common prefix and suffix stay, and the bytes between them are replaced: changing one field of a 100 KB value sends
 the bytes of that field. This works for every codec, and each back end applies a splice natively.
 """
 

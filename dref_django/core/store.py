@@ -57,11 +57,11 @@ from .leases import Lease
 from .splices import apply_splice
 
 VERSION: Final = 1
-"""Of the commands, and of the rules here and in `leases.py`.
+"""The version of the command set, and of the rules here and in `leases.py`.
 
 The nodes of an embedded cluster apply the same commands and must come to the same state, also while two releases run
 side by side. So a release that adds a command (`commands.SINCE`) or changes what one does raises this number, and a
-`Store` of an older version goes on by the older rule.
+`Store` of an older version keeps the older rule.
 """
 
 Event: TypeAlias = Notice | Wake
@@ -88,7 +88,7 @@ class Entry(NamedTuple):
     """None: deleted."""
     version: int
     deadline: int | None
-    """Microseconds; of a deleted entry the time of its deletion."""
+    """Microseconds. For a deleted entry, the time of its deletion."""
     ring: tuple[Mark, ...]
 
 
@@ -131,10 +131,10 @@ class Store:
         self._names: list[str] = []  # sorted, for Scan
         self._leases: dict[str, Lease] = {}
         self._lease_names: list[str] = []
-        self._sweeps: list[tuple[int, str]] = []  # heap of (time, name): when `sweep` looks at it; each name once
+        self._sweeps: list[tuple[int, str]] = []  # heap of (time, name): when `sweep` checks a name; each name once
         self._swept_later: set[str] = set()  # the names in that heap
         self._unfinished: dict[str, Entry | None] = {}
-        """What the running batch has replaced. A task's time limit may end `apply` at any bytecode; see `dump`."""
+        """Entries that the running batch replaced. A task's time limit may interrupt `apply` anywhere; see `dump`."""
         self._events: list[Event] = []  # of the running batch
 
     def apply(self, commands: Sequence[Command], now: int) -> tuple[list[Reply], list[Event]]:
@@ -177,11 +177,11 @@ class Store:
         return False
 
     def extend_leases(self, before: int, now: int) -> None:
-        """After an outage that began at `before`: whoever held a lease then gets the whole time again, from `now`."""
+        """Extends all leases after an outage that began at `before`; see `Lease.extended`."""
         self._leases = {name: lease.extended(before, now) for name, lease in self._leases.items()}
 
     def release_owned_by(self, owners: str, now: int) -> list[Event]:
-        """Releases what is held or waited for by owners whose names begin with `owners`."""
+        """Removes all holders and waiters whose names begin with `owners`."""
         events: list[Event] = []
         for name, lease in list(self._leases.items()):
             for owner in lease.owners():
@@ -190,14 +190,14 @@ class Store:
         return events
 
     def next_sweep(self) -> int | None:
-        """When `sweep` next has something to look at; None if nothing is waiting."""
+        """The time at which `sweep` next has work; None if nothing is scheduled."""
         return self._sweeps[0][0] if self._sweeps else None
 
     def is_empty(self) -> bool:
         return not self._entries and not self._leases
 
     def dump(self) -> Image:
-        """As it was before a batch that was interrupted."""
+        """Returns the store's contents, without the changes that an interrupted batch made to entries."""
         entries = dict(self._entries)
         for name, entry in self._unfinished.items():
             if entry is None:
@@ -329,7 +329,7 @@ class Store:
     def _change(
         self, command: Write | Add | Delete | Expire, view: View, data: Data | None, deadline: int | None, now: int
     ) -> Reply:
-        """Stores what the command leads to as a new version, and tells watchers."""
+        """Stores the command's result as a new version, and adds a notice for watchers."""
         version, existed = max(view.version + 1, now), view.data is not None
         number = data if isinstance(data, int) else None
         total = number if isinstance(command, Add) else None

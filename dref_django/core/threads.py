@@ -22,22 +22,22 @@ from typing import Any
 
 logger = logging.getLogger("dref_django")
 
-_home: Any = None
-"""gevent's hub of the thread whose greenlets use refs."""
+_gevent_hub: Any = None
+"""The gevent hub of the thread whose greenlets use refs."""
 
 
 def start_thread(target: Callable[..., None], name: str, *args: Any) -> threading.Thread | None:
-    """A daemon thread that runs `target`, or None when the system gives none now.
+    """Runs `target` on a daemon thread. Returns None if the system cannot start a thread now.
 
-    The caller must not fail then, for its own change is already made: the job stays queued, and the next job tries
+    The caller must not fail then, since its own change is already made: the job stays queued, and the next job tries
     again. This is logged, except while the interpreter exits (Python 3.12.0 and 3.12.1 start no thread at exit).
     """
     thread = threading.Thread(target=target, name=name, args=args, daemon=True)
     try:
-        if _home is None or _home is sys.modules["gevent.hub"].get_hub():
+        if _gevent_hub is None or _gevent_hub is sys.modules["gevent.hub"].get_hub():
             thread.start()
         else:  # called on a native thread, where no greenlet would ever run
-            _home.loop.run_callback_threadsafe(sys.modules["gevent"].spawn, thread.start)
+            _gevent_hub.loop.run_callback_threadsafe(sys.modules["gevent"].spawn, thread.start)
     except RuntimeError as error:
         if threading.main_thread().is_alive():
             logger.warning("dref: the thread %s could not be started: %s", name, error)
@@ -48,9 +48,9 @@ def start_thread(target: Callable[..., None], name: str, *args: Any) -> threadin
 def start_native_thread(target: Callable[[], None], name: str) -> threading.Event:
     """Runs `target` on a daemon thread of the operating system. The event is set when it has ended.
 
-    Raises RuntimeError when the system gives no thread now, and under eventlet, which cannot be supported.
+    Raises RuntimeError if the system cannot start a thread now, and under eventlet, which cannot be supported.
     """
-    global _home
+    global _gevent_hub
     ended = threading.Event()
 
     def run() -> None:
@@ -66,13 +66,13 @@ def start_native_thread(target: Callable[[], None], name: str) -> threading.Even
     if gevent is None:
         threading.Thread(target=run, name=name, daemon=True).start()
     else:
-        _home = _home or sys.modules["gevent.hub"].get_hub()
+        _gevent_hub = _gevent_hub or sys.modules["gevent.hub"].get_hub()
         gevent.get_original("_thread", "start_new_thread")(run, ())
     return ended
 
 
 def native_selector() -> selectors.BaseSelector:
-    """What an event loop on a native thread waits with; gevent's own selector would need a hub there."""
+    """Returns a selector for an event loop on a native thread. gevent's selector would need a hub there."""
     gevent = _patching_gevent()
     made: selectors.BaseSelector = (
         selectors.DefaultSelector() if gevent is None else gevent.get_original("selectors", "DefaultSelector")()
@@ -81,10 +81,10 @@ def native_selector() -> selectors.BaseSelector:
 
 
 def job_queue(*, native: bool = False) -> queue.SimpleQueue[Any]:
-    """A queue that any thread may fill; a thread of `start_thread` empties it, or of `start_native_thread` (`native`).
+    """A queue that any thread may fill. The consumer comes from `start_thread`, or `start_native_thread` if `native`.
 
-    gevent's own queues work within one thread only. The original `Queue` waits by its replaced locks, which work
-    between threads; the original `SimpleQueue` blocks the whole thread, as a native one should.
+    gevent's queues work within one thread only. The original `Queue` waits on gevent's patched locks, which work
+    across threads. The original `SimpleQueue` blocks the whole thread, which is right for a native thread.
     """
     gevent = _patching_gevent()
     if gevent is None:

@@ -41,7 +41,7 @@ def _belongs_to_test(connection: BaseDatabaseWrapper) -> bool:
 def after_all(transactions: Sequence[BaseDatabaseWrapper], callback: Callable[[bool], None]) -> None:
     """Calls `callback(committed)` once, when the outermost transactions of all these connections have ended.
 
-    `committed` says whether all of them did, and that the callback runs as a commit hook, where it may block. Otherwise
+    If `committed` is true, all of them committed, and the callback runs as a commit hook, where it may block. Otherwise
     it may run inside a finalizer, where it must not block.
     """
     countdown = _Countdown(len(transactions), callback)
@@ -51,19 +51,19 @@ def after_all(transactions: Sequence[BaseDatabaseWrapper], callback: Callable[[b
         hook.finalizer.atexit = False
         hook.countdown = countdown
         no_savepoints: set[str] = set()
-        # First in the list: a commit hook of the project that raises drops those after it, and may take the same lock.
+        # Ours runs first: a project's commit hook may take the same lock, or raise, which drops all later hooks.
         connection.run_on_commit.insert(0, (no_savepoints, hook, True))
 
 
 def first_at_commit(transactions: Sequence[BaseDatabaseWrapper], callback: Callable[[], None]) -> None:
-    """Calls back when each commits, before anything that `after_all` was given so far; not when a savepoint that is
-    open now is rolled back. The callback must not raise."""
+    """Calls `callback` when each transaction commits, before the `after_all` callbacks registered so far. Rolling back
+    a savepoint that is open now cancels the call. The callback must not raise."""
     for connection in transactions:
         connection.run_on_commit.insert(0, (set(connection.savepoint_ids), callback, True))
 
 
 def is_due(transactions: Sequence[BaseDatabaseWrapper], callback: Callable[[], None]) -> bool:
-    """Whether what was given to `first_at_commit` would be called if they committed now."""
+    """Whether a callback of `first_at_commit` would be called if the transactions committed now."""
     return all(any(hook[1] == callback for hook in connection.run_on_commit) for connection in transactions)
 
 

@@ -36,7 +36,7 @@ def checked_result(decorator: str, result: T) -> T:
 
 
 def checked_callback(option: str, callback: T) -> T:
-    """A callback that one of our threads can call. Raises TypeError for anything else."""
+    """Returns `callback` if one of our threads can call it, else raises TypeError."""
     if not callable(callback):
         raise TypeError(f"{option} takes a callable, not {callback!r}")
     if iscoroutinefunction(callback):

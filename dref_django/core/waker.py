@@ -1,4 +1,4 @@
-"""A waker: what a thread or a task sleeps on until another thread sets it."""
+"""An event that both threads and asyncio tasks can wait for."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from functools import partial
 
 
 class Waker:
-    """`set` wakes all who wait, and is remembered for the next who waits; `clear` forgets it.
+    """`set` wakes all waiters. Later waits return at once, until `clear` is called.
 
     `wait` blocks a thread, `await_` a task of any loop; `set` may come from any thread.
 
@@ -43,7 +43,7 @@ class Waker:
         sleeping = threading.Lock()
         sleeping.acquire()
         wake = sleeping.release
-        self._waiting.append(wake)  # before the look: who sets it meanwhile finds one of the two
+        self._waiting.append(wake)  # before checking the flag, so that a concurrent `set` is not missed
         try:
             return self.is_set() or sleeping.acquire(timeout=-1 if seconds is None else max(seconds, 0))
         finally:

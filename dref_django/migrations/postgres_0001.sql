@@ -1,17 +1,17 @@
--- Layout 1: the tables and functions of the PostgreSQL back end. Migration 0001 runs this file. After the first release it
--- never changes: a later layout gets a file and a migration of its own, which only adds, so that old processes go on.
+-- Layout 1: the tables and functions of the PostgreSQL back end, run by migration 0001. Once released, this file never
+-- changes. A later layout gets its own file and migration, which only adds, so that old processes keep working.
 --
--- core/store.py and core/leases.py define what the commands mean; these functions agree with them command by command. The
--- usual case of the most frequent ones is a statement beside backends/postgres/statements.py, which does the same.
--- Times are microseconds since 1970. p_now replaces the server's clock (NULL in production), which is otherwise read
--- after the row is locked: an operation that waited for the row sees it as it is then.
+-- These functions implement the commands that core/store.py and core/leases.py define. The most frequent commands also
+-- have a fast path with the same effect: the .sql files in backends/postgres.
+-- Times are microseconds since 1970. p_now replaces the server's clock (NULL in production). The clock is read after
+-- the row is locked, so an operation that waited for the lock uses the current time.
 
 CREATE TABLE dref_meta (
     key text PRIMARY KEY,
     value text NOT NULL
 );
 INSERT INTO dref_meta (key, value) VALUES
-    ('layout', '1'),         -- these tables are written as this layout
+    ('layout', '1'),         -- the layout of these tables
     ('readable from', '1'),  -- the oldest layout whose processes can still work with them
     ('marker', md5(random()::text || clock_timestamp()::text || pg_backend_pid()::text));
 
@@ -24,27 +24,27 @@ CREATE TABLE dref_entry (
     version bigint NOT NULL,
     base bigint NOT NULL DEFAULT 0,      -- the version before
     existed boolean NOT NULL DEFAULT false,  -- whether there was a value before this version
-    deadline bigint,                     -- end of life; of a deleted entry the time of its deletion; NULL: lives for ever
+    deadline bigint,                     -- expiry time, or the time of deletion; NULL: never expires
     op bytea NOT NULL DEFAULT '',        -- idempotency key of the mutation that made this version, 8 bytes; '': it had none
     result bigint NOT NULL DEFAULT 0,    -- and its result: the sum of an Add, else whether there was a value before
     ring bytea NOT NULL DEFAULT '',      -- earlier mutations, 24 bytes each: idempotency key, version, result; 8 with this one
     PRIMARY KEY (space, name)
 ) WITH (fillfactor = 50);                -- room for updates within the page (HOT), which leave the index alone
-ALTER TABLE dref_entry ALTER COLUMN data SET STORAGE EXTERNAL;  -- compressing 100 KB costs 3 ms a write
+ALTER TABLE dref_entry ALTER COLUMN data SET STORAGE EXTERNAL;  -- compressing 100 KB costs 3 ms per write
 ALTER TABLE dref_entry ALTER COLUMN ring SET STORAGE PLAIN, ALTER COLUMN op SET STORAGE PLAIN;
 CREATE INDEX dref_entry_deadline ON dref_entry (deadline) WHERE deadline IS NOT NULL;
 
 CREATE TABLE dref_lease (
     space text COLLATE "C" NOT NULL,
     name text COLLATE "C" NOT NULL,
-    owner text NOT NULL DEFAULT '',      -- '': free, or kept by nobody until the deadline
+    owner text NOT NULL DEFAULT '',      -- '': free, or blocked without a holder until the deadline
     token bigint NOT NULL DEFAULT 0,     -- the fencing token of the last acquisition
     since bigint NOT NULL DEFAULT 0,
     deadline bigint NOT NULL DEFAULT 0,
     meta text NOT NULL DEFAULT '',
-    waiters text[] NOT NULL DEFAULT '{}',      -- the queue, first come first
+    waiters text[] NOT NULL DEFAULT '{}',      -- the queue, in order of arrival
     expiries bigint[] NOT NULL DEFAULT '{}',   -- until when each of them waits
-    session bigint NOT NULL DEFAULT 0,   -- the number of the holder's process, which holds the advisory lock on it; 0: none
+    session bigint NOT NULL DEFAULT 0,   -- the key of the advisory lock that the holder's process holds; 0: none
     born bigint NOT NULL DEFAULT 0,      -- when the row was made
     PRIMARY KEY (space, name)
 ) WITH (fillfactor = 50);
@@ -59,7 +59,7 @@ CREATE FUNCTION dref_marks(e dref_entry) RETURNS bytea LANGUAGE sql IMMUTABLE PA
     SELECT CASE WHEN e.op = '' THEN e.ring ELSE e.ring || e.op || int8send(e.version) || int8send(e.result) END
 $$;
 
--- Those that are kept beside a new one: the last seven.
+-- The last seven marks, which are kept when a new one is added.
 CREATE FUNCTION dref_earlier_marks(e dref_entry) RETURNS bytea LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     SELECT CASE WHEN e.op = '' THEN substr(e.ring, greatest(1, length(e.ring) - 167))
         ELSE substr(e.ring, greatest(1, length(e.ring) - 143)) || e.op || int8send(e.version) || int8send(e.result) END
@@ -110,7 +110,7 @@ BEGIN
         r_existed := v_live;
         r_status := 0;
 
-        -- Refusals; each answers with the current value.
+        -- Cases that change nothing. A failed command returns the current value.
         IF p_kind = 1 THEN
             IF p_expect = r_version THEN
                 r_status := 8; r_num := NULL; r_data := NULL;
@@ -201,7 +201,7 @@ BEGIN
             END IF;
             RETURN;
         END IF;
-        -- Somebody made or removed the row meanwhile: look again.
+        -- Another transaction created or removed the row meanwhile: retry.
     END LOOP;
 END
 $$;
@@ -218,8 +218,8 @@ DECLARE
     v_name text;
     v_now bigint;
 BEGIN
-    -- Rows are locked in the order of names, so that two batches never wait for each other. An absent name gets a row
-    -- to lock: what a batch found absent stays so until it commits.
+    -- Rows are locked in name order, so that two batches cannot deadlock. An absent name gets a placeholder row to
+    -- lock, so that nobody else can create it before the batch commits.
     FOR v_name IN SELECT DISTINCT n COLLATE "C" FROM unnest(p_name) AS n ORDER BY 1 LOOP
         LOOP
             PERFORM FROM dref_entry t WHERE t.space = p_space AND t.name = v_name FOR NO KEY UPDATE;
@@ -249,10 +249,10 @@ $$;
 
 -- One command on one lease. Kinds: 1 Acquire, 2 Renew, 3 Release, 4 Inspect, 5 Break. p_ttl is Release's `keep` too.
 --
--- p_session is the number on which the caller's process holds an advisory lock (0: none). The lease that it is granted
--- bears that number, and is free as soon as nobody holds the lock on it: then the process, or its connection, has ended.
--- Whoever is woken is told by NOTIFY on the channel of its process, p_channels and a hash, in the same commit; those whose
--- owners start with p_node are the caller's own, and it tells them itself.
+-- p_session is the key of the advisory lock that the caller's process holds (0: none). A granted lease stores that key,
+-- and is free as soon as nobody holds the advisory lock: then the process, or its connection, has ended.
+-- Wakes are sent by NOTIFY in the same commit, on the channel of the owner's process (p_channels plus a hash). Owners
+-- that start with p_node belong to the caller's process, which wakes them itself.
 CREATE FUNCTION dref_lease_one(
     p_space text, p_now bigint, p_session bigint, p_node text, p_channels text, p_kind smallint, p_name text, p_owner text,
     p_token bigint, p_ttl bigint, p_wait bigint, p_meta text,
@@ -268,7 +268,7 @@ DECLARE
 BEGIN
     r_status := 0; r_existed := false; r_token := 0; r_woken := '{}';
     IF p_session <> 0 THEN
-        -- Not flushed to the disk: a crash of the server ends all sessions, and with them all that these rows say.
+        -- No flush to disk is needed: a server crash ends all sessions, and so all their leases.
         PERFORM set_config('synchronous_commit', 'off', true);
         IF p_kind <= 2 AND pg_try_advisory_xact_lock_shared(p_session) THEN
             RAISE EXCEPTION 'the listening connection of this process has ended' USING ERRCODE = 'DREF2';
@@ -276,7 +276,7 @@ BEGIN
     END IF;
 
     IF p_kind = 2 THEN
-        -- The usual renewal, which passes over no waiter.
+        -- Fast path: a renewal with no expired waiter to remove.
         UPDATE dref_lease AS t SET deadline = dref_now(p_now) + p_ttl
         WHERE t.space = p_space AND t.name = p_name AND t.owner = p_owner AND t.token = p_token
             AND t.deadline > dref_now(p_now) AND t.session IN (0, p_session) AND dref_now(p_now) < ALL (t.expiries)
@@ -299,7 +299,7 @@ BEGIN
     v_now := dref_now(p_now);
     IF l.name IS NULL OR p_kind <> 1
             AND v_now >= 3600000000 + greatest(l.deadline, l.token, (SELECT max(x) FROM unnest(l.expiries) AS x)) THEN
-        r_status := CASE p_kind WHEN 2 THEN 6 WHEN 4 THEN 4 ELSE 0 END;  -- unused for an hour: as if it had never been
+        r_status := CASE p_kind WHEN 2 THEN 6 WHEN 4 THEN 4 ELSE 0 END;  -- unused for an hour: counts as absent
         RETURN;
     END IF;
     old := l;
@@ -333,7 +333,7 @@ BEGIN
             v_wake := l.deadline <= v_now;
             r_left := l.deadline - v_now;
             IF l.session <> 0 AND l.waiters[1] = p_owner THEN
-                r_left := least(r_left, 500000);  -- nobody tells it of the end of a process, so the first one asks
+                r_left := least(r_left, 500000);  -- a holder's death sends no wake, so the first waiter polls
             END IF;
         END IF;
     ELSIF p_kind = 2 THEN
@@ -352,7 +352,7 @@ BEGIN
         r_existed := l.deadline > v_now AND l.owner = p_owner AND p_owner <> '' AND p_token IN (0, l.token);
         IF r_existed THEN
             l.owner := ''; l.meta := '';
-            l.deadline := CASE WHEN p_ttl > 0 THEN v_now + p_ttl ELSE 0 END;  -- 0: free whatever the clock says
+            l.deadline := CASE WHEN p_ttl > 0 THEN v_now + p_ttl ELSE 0 END;  -- 0: free even if the clock is set back
         END IF;
         v_wake := (r_existed OR v_place IS NOT NULL) AND l.deadline <= v_now;
     ELSIF p_kind = 5 THEN
@@ -378,7 +378,7 @@ BEGIN
 
     r_token := l.token;
     IF v_wake AND l.waiters <> '{}' THEN
-        -- The lease is kept for the first waiter; one that does not come within a second is passed over.
+        -- The lease is reserved for the first waiter, which loses its place unless it acquires within a second.
         l.expiries[1] := least(l.expiries[1], v_now + 1000000);
         r_woken := r_woken || l.waiters[1];
         IF p_kind = 1 THEN
@@ -398,7 +398,7 @@ BEGIN
 END
 $$;
 
--- Several lease commands, each for itself. Names are taken in their order, so that two batches never wait for each other;
+-- Several independent lease commands. They run in name order, so that two batches cannot deadlock;
 -- r_place counts from 1.
 CREATE FUNCTION dref_leases(
     p_space text, p_now bigint, p_session bigint, p_node text, p_channels text, p_kind smallint[], p_name text[],
@@ -442,7 +442,7 @@ BEGIN
 END
 $$;
 
--- Another answer means that versions may have gone back: another cluster, another database, a fail-over (timeline).
+-- If the result changes, versions may have gone back: another cluster, another database, or a fail-over (timeline).
 CREATE FUNCTION dref_epoch() RETURNS text LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
     v_system text := '';

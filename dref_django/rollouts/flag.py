@@ -1,8 +1,8 @@
-"""`Flag`: a shared boolean, for everybody or for those whom its rollout names.
+"""`Flag`: a shared boolean that is on for everybody, or for the visitors that its rollout selects.
 
-A flag that is set is so for everybody. While it is not set its rollout decides, and without one its default. The rules
-are a ref of their own beside the flag's (`Flag.rollout`). So every process can switch a rollout off with `set(False)`,
-also one that knows nothing of rollouts, and there a flag that is being rolled out reads as off.
+A value that is set applies to everybody. If none is set, the rollout decides; without a rollout, the default does. The
+rules are stored in a separate ref (`Flag.rollout`). So even a process that does not support rollouts can switch one off
+with `set(False)`. Such a process reads a flag that is being rolled out as off.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ from .rollout import FOR_ALL, FOR_NOBODY, SWITCHED_OFF, Decision, Rollout, Rules
 from .visitor import Visitor, avisitor_of, visitor_of
 
 ROLLOUTS: Final = RESERVED + "rollout" + GROUP_SEPARATOR
-"""The rules of a flag are stored under this and the flag's stored name: other releases hide such names, too."""
+"""A flag's rules are stored under this prefix plus its stored name. Other releases also hide reserved names."""
 HISTORY: Final = 50
-"""Changes of a rollout that are remembered."""
+"""How many changes the history of a rollout keeps."""
 FLAGS_BY_NAME: Final = 1_000
 
 overrides: Final[dict[tuple[str, str], Decision]] = {}
-"""By back end and name: what `override_flag` has tests see, in this process."""
+"""The decisions that `override_flag` forces in this process, keyed by alias and name."""
 
 
 class Flag(DRef[bool]):
@@ -65,8 +65,8 @@ class Flag(DRef[bool]):
     def on(self, who: object) -> bool:
         """Whether it is on for a request, a user, a key, or a mapping of attributes (see `Visitor`).
 
-        As `peek()` without a round trip but for the first time. It asks the database only for the groups of a user,
-        once a request, if the rollout names groups. While the back end is down, what this process knows holds on.
+        Like `peek()`, it needs a round trip only the first time. If the rollout names groups, it queries the user's
+        groups once per request. While the back end is down, it uses the last known values.
         """
         return self.explain(who).on
 
@@ -117,12 +117,12 @@ class Flag(DRef[bool]):
 
     @cached_property
     def for_everybody(self) -> DRef[bool | None]:
-        """What was set for everybody, as a ref; None while nothing is."""
+        """The value that was set for everybody, as a ref. It holds None while no value is set."""
         same: DRef[bool | None] = DRef(None, None, type=bool | None, using=self._using)
         return undeclared(same, self.name)
 
     def state(self) -> str:
-        """For people: "on for 10 %, staff", "off for everybody"."""
+        """Describes the flag in words: "on for 10 %, staff", "off for everybody"."""
         for_everybody, rollout = self.for_everybody.get(), self.rollout.get()
         if for_everybody is None and rollout is not None:
             return f"on for {rollout}"
@@ -131,34 +131,34 @@ class Flag(DRef[bool]):
         return state if rollout is None else f"{state}; suspended: {rollout}"
 
     def roll_out(self, **rules: Unpack[Rules]) -> None:
-        """Turns the flag on for some. What is left out stays as it was, so `roll_out(percent=20)` is the next step.
+        """Turns the flag on for some visitors. Omitted rules are kept: `roll_out(percent=20)` changes only `percent`.
 
-        - `users` (or their primary keys), `groups` (or their names) and `staff=True`: they get it in any case.
-        - `percent`: of all others. Raising it takes the flag from nobody.
-        - `where={"country": ["at", "de"], "plan": "pro"}`: `percent` counts among those who fit in every attribute;
+        - `users` (or their primary keys), `groups` (or their names) and `staff=True`: these always get the flag.
+        - `percent`: the share of all other visitors. Raising it never takes the flag away from a visitor.
+        - `where={"country": ["at", "de"], "plan": "pro"}`: `percent` applies to visitors who match every attribute;
           without `percent`, all of them get it. See `DREF_VISITOR_ATTRIBUTES`.
         - `variants={"blue": 1, "green": 3}`: names and weights, for `variant()`.
-        - `start`, `until`: the flag is off for everybody before, and from then on.
+        - `start`, `until`: the flag is off for everybody before `start`, and from `until` on.
         - `cookie`: see `docs/moving_from_waffle.md`.
 
-        Whatever was set for everybody no longer counts, also if it was `False`. `set()` suspends the rollout,
+        This deletes the value that was set for everybody, even if it was `False`. `set()` suspends the rollout,
         `delete()` resumes it, and `rollout.delete()` ends it.
         """
-        self._refuse_unless_it_can()
+        self._check_can_roll_out()
         self.rollout.update(lambda rollout: changed(rollout, rules))
         self.delete()
 
     async def aroll_out(self, **rules: Unpack[Rules]) -> None:
-        self._refuse_unless_it_can()
+        self._check_can_roll_out()
         await self.rollout.aupdate(lambda rollout: changed(rollout, rules))
         await self.adelete()
 
     @property
     def can_roll_out(self) -> bool:
-        """Not where it is on by default, which also counts where its rules are not known. See `RowFlag`, too."""
+        """False if the default is on, since a process without the rules uses the default. See also `RowFlag`."""
         return self._default is False
 
-    def _refuse_unless_it_can(self) -> None:
+    def _check_can_roll_out(self) -> None:
         if not self.can_roll_out:
             raise InvalidValue(
                 f"{self!r} is on by default or belongs to a row, so it cannot be on for some. To roll out one that is "
@@ -168,7 +168,7 @@ class Flag(DRef[bool]):
     # --- for everybody ------------------------------------------------------------------------------------------
 
     def toggle(self) -> bool:
-        """Turns the flag over for everybody, atomically, and returns its new value."""
+        """Inverts the flag for everybody, atomically, and returns its new value."""
         return self.update(lambda on: not on)
 
     async def atoggle(self) -> bool:
@@ -206,13 +206,13 @@ def _undeclared_flag(name: str, using: str) -> Flag:
 
 
 def declared_flags() -> list[Flag]:
-    """All flags that this process has declared, by their names. Those of model rows are not among them."""
+    """Returns all flags that this process has declared, except those of model rows."""
     refs = [known_ref(name, using) for using in conf.aliases() for name in declared_names(using=using)]
     return [ref for ref in refs if isinstance(ref, Flag)]
 
 
 def flags_of(using: str = conf.DEFAULT_ALIAS) -> list[Flag]:
-    """The flags of a back end that this process has declared or that have a rollout, by their names. Reads them all."""
+    """Returns the flags of a back end that are declared here or have a rollout, sorted by name. Scans all rollouts."""
     found = {flag.name: flag for flag in declared_flags() if flag.using == using}
     for rows in pages(backends.get_backend(using), Scan(ROLLOUTS)):
         for row in rows:
@@ -223,9 +223,9 @@ def flags_of(using: str = conf.DEFAULT_ALIAS) -> list[Flag]:
 
 
 def on_flag_change(callback: Callable[[Flag], Any], flags: Iterable[Flag] | None = None) -> list[Subscription[Any]]:
-    """Calls `callback(flag)` when a flag or its rollout has changed in any process. By default: all that are declared.
+    """Calls `callback(flag)` when any process changes a flag or its rollout. `flags` defaults to all declared flags.
 
-    Close the subscriptions to end it. It is called once or twice per change, on the process's callback thread.
+    The callback runs once or twice per change, on the process's callback thread. Close the subscriptions to stop it.
     """
 
     def watch(flag: Flag) -> list[Subscription[Any]]:

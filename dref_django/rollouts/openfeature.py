@@ -1,4 +1,4 @@
-"""A provider for the Python SDK of OpenFeature, so that code written for that standard asks this project's flags.
+"""A provider for the Python SDK of OpenFeature, so that code written for that standard can use this project's flags.
 
     api.set_provider(DRefProvider())
     client = api.get_client()
@@ -36,22 +36,22 @@ _VISITOR: Final = "dref_django.visitor"
 
 
 def context_of(who: object) -> EvaluationContext:
-    """The context for a request or a user of Django's, with which rules see groups, staff and the visitor's cookie."""
+    """Returns the context for a Django request or user, so that rules can use groups, staff status and cookies."""
     return EvaluationContext(attributes={_VISITOR: cast(Any, who)})
 
 
 class DRefProvider(AbstractProvider):
-    """Answers with the flags of one back end: as booleans, and as text with the name of the visitor's variant.
+    """Resolves the flags of one back end: as booleans, or as strings (the name of the visitor's variant).
 
-    Without `context_of()` the targeting key counts as `Flag.on(key)` does: as a user's primary key.
+    Without `context_of()`, the targeting key is treated as a user's primary key, as in `Flag.on(key)`.
     """
 
     def __init__(self, using: str = conf.DEFAULT_ALIAS) -> None:
         super().__init__()
         self._using = using
-        self._is_away = False
+        self._is_stale = False
         self._subscriptions: dict[str, list[Subscription[Any]]] = {}
-        """By the name of each flag that was asked for, whose changes are announced."""
+        """The subscriptions that emit change events, by the name of each evaluated flag."""
         self._mutex = threading.Lock()
 
     def get_metadata(self) -> Metadata:
@@ -60,13 +60,13 @@ class DRefProvider(AbstractProvider):
     # --- events -------------------------------------------------------------------------------------------------
 
     def initialize(self, evaluation_context: EvaluationContext) -> None:
-        """Reads all flags, so that no evaluation waits. If the back end is away it raises, and the flags are off."""
+        """Reads all flags, so that no evaluation waits. Raises if the back end is unreachable; flags are then off."""
         try:
             get_hub(backends.get_backend(self._using)).start()
             for flag in flags_of(self._using):
                 self._flag(flag.name).explain("")
         except DRefError:
-            self._is_away = True
+            self._is_stale = True
             raise
         finally:
             status_callbacks.append(self._on_status)
@@ -83,12 +83,12 @@ class DRefProvider(AbstractProvider):
         if alias == self._using:
             call_back(lambda: self._announce_status(status is not FeedStatus.READY))
 
-    def _announce_status(self, is_away: bool) -> None:
-        if is_away and not self._is_away:
+    def _announce_status(self, is_stale: bool) -> None:
+        if is_stale and not self._is_stale:
             self.emit_provider_stale(ProviderEventDetails(message="the back end is away; the last known rules hold on"))
-        elif self._is_away and not is_away:
+        elif self._is_stale and not is_stale:
             self.emit_provider_ready(ProviderEventDetails())
-        self._is_away = is_away
+        self._is_stale = is_stale
 
     def _flag(self, name: str) -> Flag:
         flag = flag_for(name, self._using)
@@ -147,7 +147,7 @@ class DRefProvider(AbstractProvider):
         return FlagResolutionDetails(decision.on, reason=decision.reason, variant=decision.variant or None)
 
     def _string(self, name: str, default: str, decision: Decision) -> FlagResolutionDetails[str]:
-        """The variant; the caller's default for a visitor for whom the flag is off."""
+        """Resolves to the visitor's variant, or to the caller's default if the flag is off for the visitor."""
         if self._is_unknown(name, decision):
             return _failed(default, ErrorCode.FLAG_NOT_FOUND, name)
         if decision.on and not decision.variant:
@@ -161,7 +161,7 @@ class DRefProvider(AbstractProvider):
         return _failed(default, ErrorCode.FLAG_NOT_FOUND if is_unknown else ErrorCode.TYPE_MISMATCH, name)
 
     def _is_unknown(self, name: str, decision: Decision) -> bool:
-        """Neither declared nor stored. No round trip: the decision has read the flag."""
+        """Whether the flag is neither declared nor stored. Needs no round trip: the evaluation has cached it."""
         return (
             decision is FOR_NOBODY
             and known_ref(name, self._using) is None

@@ -1,6 +1,6 @@
 """The rules of a rollout, and the pure function that applies them to a visitor.
 
-What decides is in `docs/format.md`, so that programs in other languages come to the same answer.
+`docs/format.md` specifies the algorithm, so that programs in other languages get the same result.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ class Reason(StrEnum):
     """Why a flag is on or off for a visitor, in the words of OpenFeature."""
 
     STATIC = "STATIC"
-    """It is so for everybody."""
+    """The flag has the same value for everybody."""
     TARGETING_MATCH = "TARGETING_MATCH"
     """A rule names the visitor: as user, by a group, as staff."""
     SPLIT = "SPLIT"
     """The percentage decided."""
     DEFAULT = "DEFAULT"
-    """No rule is for this visitor, or for this time."""
+    """No rule applies to this visitor at this time."""
     DISABLED = "DISABLED"
     """It was switched off for everybody, whatever its rules say."""
 
 
 class Decision(NamedTuple):
-    """What a flag is for one visitor. `variant` is "" when it is off or has none; `why` is a sentence for people."""
+    """A flag's result for one visitor. `variant` is "" if the flag is off or has none; `why` explains it in words."""
 
     on: bool
     reason: Reason
@@ -57,13 +57,13 @@ class Variant(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Rollout:
-    """Who gets a flag. `users` (primary keys as text), `groups` (names) and `staff` get it in any case; of all others
-    those who meet every condition of `where`, and of these `percent`. Nobody before `start`, nor from `until` on.
+    """The rules for who gets a flag. `users` (primary keys as text), `groups` (names) and `staff` always get it, and so
+    do `percent` of the other visitors who meet every condition of `where`. It is off before `start` and from `until`.
 
-    `cookie`: the name of one that holds "True" or "False" and then decides in place of the percentage. So visitors keep
-    the answers that another system has given them, until their cookies expire.
+    `cookie` names a cookie whose value, "True" or "False", overrides the percentage. So visitors keep the results that
+    another system has given them, until their cookies expire.
 
-    `percent` None: all who meet the conditions, and nobody if there are none.
+    If `percent` is None, all visitors who meet the conditions get the flag; without conditions, only the named ones do.
     """
 
     percent: float | None = None
@@ -82,7 +82,7 @@ class Rollout:
         return self.percent if self.percent is not None else 100.0 if self.where else 0.0
 
     def __str__(self) -> str:
-        """For people: `10 % with plan pro, group beta, staff, until 2026-05-01 00:00 UTC`."""
+        """Describes the rules: `10 % with plan pro, group beta, staff, until 2026-05-01 00:00 UTC`."""
         conditions = [f"{attribute} {_listed(values)}" for attribute, values in self.where]
         parts = [f"{self.share:g} %" + (f" with {' and '.join(conditions)}" if conditions else "")]
         for kind, named in (("user", self.users), ("group", self.groups)):
@@ -117,7 +117,7 @@ class Rules(TypedDict, total=False):
 
 
 def changed(rollout: Rollout | None, rules: Rules) -> Rollout:
-    """The rollout with these rules in place of its own; what is left out stays as it is. Raises `InvalidValue`."""
+    """Returns the rollout with these rules replaced and all others kept. Raises `InvalidValue`."""
     if unknown := sorted(rules.keys() - _STORED_FORM.keys()):
         raise TypeError(f"a rollout has no {', '.join(unknown)}; it has {', '.join(_STORED_FORM)}")
     stored = {name: _STORED_FORM[name](value) for name, value in rules.items()}
@@ -131,7 +131,7 @@ def _percent(value: Any) -> float | None:
 
 
 def _texts(values: Any) -> frozenset[str]:
-    """Users by their primary key, groups by their name, all else as `str()` writes it."""
+    """Converts one or more values to text: a model instance by its primary key, anything else by `str()`."""
     several = [values] if isinstance(values, str) or not isinstance(values, Iterable) else values
     return frozenset(str(getattr(value, "pk", value)) for value in several)
 
@@ -184,9 +184,9 @@ _OUT: Final = Decision(False, Reason.SPLIT, "the visitor is not within the rollo
 
 
 def evaluate(name: str, rollout: Rollout, visitor: Visitor, now: Callable[[], datetime]) -> Decision:
-    """What the flag of that (stored) name is for the visitor.
+    """Evaluates the flag with this stored name for the visitor.
 
-    Of the visitor, and of `now`, only what a rule depends on is asked, since it may cost a query.
+    It reads the visitor's properties and calls `now` only if a rule needs them, since a property may cost a query.
     """
     decision = _decide(name, rollout, visitor, now)
     return with_variant(decision, name, rollout, visitor) if rollout.variants and decision.on else decision
@@ -210,7 +210,7 @@ def _decide(name: str, rollout: Rollout, visitor: Visitor, now: Callable[[], dat
         return _FITS if rollout.where else _NOT_NAMED
     if not 0 < percent < 100:
         return _IN if percent else _OUT
-    key = visitor.key  # asked for in any case: caches must know that the page depends on a cookie
+    key = visitor.key  # always read, so that the middleware adds `Vary: Cookie`
     if rollout.cookie and (kept := _KEPT.get(visitor.cookies.get(rollout.cookie, ""))) is not None:
         return kept
     if not key:
@@ -236,7 +236,7 @@ def _meets(where: tuple[Condition, ...], attributes: Mapping[str, Any]) -> bool:
 
 
 def places(name: str, key: str) -> tuple[float, float]:
-    """Where a visitor stands with a flag, always: two independent numbers from 0 up to 1, evenly spread over visitors.
+    """Hashes a flag and a visitor to two stable, independent numbers, uniformly distributed in [0, 1).
 
     The flag is on for those whose first number is below the percentage; the second one chooses the variant. They are
     the first two 32-bit numbers of the SHA-256 (FIPS 180-4) of "name:key", which every language and PostgreSQL have.

@@ -21,7 +21,7 @@ from .rollout import Decision, Reason
 class override_flag(TestContextDecorator):  # noqa: N801 -- reads as a verb wherever it is used
     """Within it the flag is on or off for everybody, whatever is stored.
 
-    As Django's `override_settings` it holds in all threads of this process, also in those of a live server. Nothing is
+    Like Django's `override_settings`, it applies to all threads of this process, including a live server's. Nothing is
     written, so tests that run in other processes at the same time do not notice.
     """
 

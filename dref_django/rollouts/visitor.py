@@ -1,11 +1,11 @@
-"""Who a visitor is, as the rules of rollouts see it: from a request, a user or a key.
+"""Builds the visitor that rollout rules are applied to, from a request, a user or a key.
 
     MIDDLEWARE = [..., "django.contrib.auth.middleware.AuthenticationMiddleware",
                   "dref_django.rollouts.visitor.visitor_middleware"]
 
     DREF_VISITOR_ATTRIBUTES = "shop.visitors.attributes"     # def attributes(request): return {"country": ...}
 
-The middleware recognises visitors who are not signed in by a cookie. It sets one only if a percentage asked for it.
+The middleware uses a cookie to recognise anonymous visitors. It sets the cookie only if a rollout needed the key.
 """
 
 from __future__ import annotations
@@ -26,21 +26,21 @@ COOKIE: Final = "dref_visitor"
 LONGEST_COOKIE: Final = 64
 YEAR: Final = 365 * 24 * 3600
 AFTER_SIGN_IN: Final = 24 * 3600
-"""Seconds for which a browser keeps its answers after its visitor has signed in. Then the user's own count, which are
-the same on every device."""
+"""Seconds for which a browser keeps its cookie, and so its flags, after sign-in. Then the user's primary key decides,
+which gives the same results on every device."""
 SIGNED_IN: Final = "."
-"""Ends the value of a cookie that has got this shorter life."""
+"""The suffix of a cookie value whose lifetime was shortened to `AFTER_SIGN_IN`."""
 _MEMO: Final = "dref_django.visitor"
-"""A key in `request.META`, which is the same dict for Django's request and for what other packages wrap around it."""
+"""The key of the cached visitor in `request.META`, a dict that other packages' request wrappers share."""
 _SETS_COOKIE: Final = "dref_django.sets_cookie"
-"""Likewise: the middleware is there, so a new visitor will be recognised."""
+"""A key in `request.META` that shows that the middleware is installed, so a new visitor can get a cookie."""
 
 
 class Visitor:
-    """Whom a flag is asked for.
+    """The visitor for whom a flag is evaluated.
 
-    `key`: what the percentage goes by; by default the user's primary key. `attributes`: what `where=` compares.
-    `user`: a user of Django's; without one, the key counts as a user's primary key.
+    `key`: hashed for the percentage; by default the user's primary key. `attributes`: what `where=` compares.
+    `user`: a Django user; without one, the key is treated as a user's primary key.
     """
 
     def __init__(self, key: str = "", attributes: Mapping[str, Any] | None = None, *, user: Any = None) -> None:
@@ -69,21 +69,21 @@ class Visitor:
         return self._attributes
 
     async def aload(self, *, groups: bool, attributes: bool) -> None:
-        """Finds these out in a thread, since both may query the database."""
+        """Loads the groups and attributes in a thread, since both may query the database."""
         for name, is_needed in (("groups", groups), ("attributes", attributes)):
             if is_needed and name not in vars(self):
                 await sync_to_async(getattr)(self, name)
 
 
 class RequestVisitor(Visitor):
-    """The visitor who sent a request. What costs something is found out when a rule asks for it, and once."""
+    """The visitor who sent a request. Expensive properties are computed once, when a rule needs them."""
 
     def __init__(self, request: HttpRequest, user: Any) -> None:
         super().__init__(user=user)
         self.request_user = getattr(request, "user", None)
         """To notice when somebody signs in or out during the request."""
         self.cookie: tuple[str, int] | None = None
-        """The cookie to set, and the seconds that it lives."""
+        """The value of the cookie to set, and its lifetime in seconds."""
         self.cookies = request.COOKIES
         self._request = request
 
@@ -135,11 +135,11 @@ async def avisitor_of(who: Any) -> Visitor:
 
 @sync_and_async_middleware
 def visitor_middleware(get_response: Callable[[HttpRequest], Any]) -> Callable[[HttpRequest], Any]:
-    """Recognises visitors who are not signed in by a cookie, and tells caches that the page depends on it."""
+    """Uses a cookie to recognise anonymous visitors, and adds `Vary: Cookie` to responses that depend on it."""
 
     def finished(request: HttpRequest, response: HttpResponseBase) -> HttpResponseBase:
         visitor: RequestVisitor | None = request.META.get(_MEMO)
-        if visitor is not None and "key" in vars(visitor):  # a percentage has asked for it
+        if visitor is not None and "key" in vars(visitor):  # a percentage or a variant has used the key
             patch_vary_headers(response, ["Cookie"])
             if visitor.cookie is not None:
                 _set_cookie(response, *visitor.cookie)
@@ -161,7 +161,7 @@ def visitor_middleware(get_response: Callable[[HttpRequest], Any]) -> Callable[[
 
 
 def _set_cookie(response: HttpResponseBase, value: str, max_age: int) -> None:
-    """Where it is valid follows Django's session cookie."""
+    """Sets the cookie with the same scope as Django's session cookie."""
     response.set_cookie(
         COOKIE,
         value,

@@ -15,7 +15,7 @@ _services = BackgroundServices()
 
 
 def start_schedules(*, threads: int = THREADS, stop_within: float = STOP_WITHIN) -> None:
-    """Lets this process start what is due, with up to `threads` functions at once for each back end.
+    """Runs due schedules in this process, with up to `threads` functions at once per back end.
 
     Call it in `asgi.py` or `wsgi.py`, or run `manage.py dref schedule` instead. A process that is forked afterwards
     starts threads of its own with its first request. Calling it again does nothing. When the process exits, running
@@ -30,7 +30,7 @@ def start_schedules(*, threads: int = THREADS, stop_within: float = STOP_WITHIN)
 
 
 def stop_schedules() -> None:
-    """Starts nothing more, and returns when what runs has ended, or its time is over."""
+    """Stops starting new runs, and waits up to `stop_within` seconds for running functions to end."""
     _services.stop()
 
 

@@ -12,7 +12,7 @@ from .declared import Schedule, schedules
 
 
 def check_schedules(**_: Any) -> list[checks.CheckMessage]:
-    """dref.E090: nobody can say when it is due. dref.E091: it never is. dref.E092: two have one name."""
+    """dref.E090: a timetable is invalid. dref.E091: a schedule is never due. dref.E092: schedules share a name."""
     declared = schedules()
     found = [message for schedule in declared if (message := _check_timetable(schedule)) is not None]
     for name, count in Counter(schedule.name for schedule in declared).items():

@@ -1,4 +1,4 @@
-"""The clock of a back end's server. All hosts plan by it, not by their own."""
+"""The clock of a back end's server. All hosts use it for schedules instead of their own clocks."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from dref_django.core.commands import Acquire, Release
 from .timetable import EPOCH
 
 MEASURE_EVERY: Final = 60.0
-"""Seconds after which the difference is measured again: clocks that are never set still run at different speeds."""
+"""Seconds after which the offset is measured again, since even monotonic clocks drift."""
 TTL: Final = 1_000_000
 
 
 class BackendClock:
-    """Tells the time of the back end's server, measured now and then against this host's monotonic clock."""
+    """Estimates the server's time from this host's monotonic clock and a regularly measured offset."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend

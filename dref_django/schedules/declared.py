@@ -61,7 +61,7 @@ DECLARED: Final[list[Schedule]] = []
 
 
 def schedules(using: str | None = None) -> list[Schedule]:
-    """All that this process has declared, in the order of their names."""
+    """Returns the schedules that this process has declared, sorted by name."""
     found = [each for each in DECLARED if using in (None, each.using)]
     return sorted(found, key=lambda each: each.name)
 
@@ -82,7 +82,7 @@ def schedule(
     grace: Duration = GRACE,
     using: str = conf.DEFAULT_ALIAS,
 ) -> Callable[[F], F]:
-    """Has a function or task started at its times, on one host of the cluster.
+    """Starts a function or task at the scheduled times, on one host of the cluster.
 
         @schedule("0 3 * * mon-fri", timezone="Europe/Berlin")
         def nightly_billing(): ...
@@ -90,14 +90,14 @@ def schedule(
         schedule(every=300)(refresh_prices)
 
     - `expression`: minute, hour, day of month, month, day of week, as in a crontab; needs `dref-django[schedules]`.
-      `timezone`: its IANA name, default the setting TIME_ZONE. Or `every`: a timedelta or seconds, 1 or more, counted
+      `timezone`: an IANA name, by default the setting TIME_ZONE. Or `every`: a timedelta or seconds, 1 or more, counted
       from 1970 in UTC.
-    - `name`: default the function's module and name. What is known of the schedule is stored under it.
-    - `missed`: when no host could start it in time, the newest missed occurrence runs ("once"), it does so only within
-      `grace` ("skip"), or each does, the oldest first ("all", up to 100).
+    - `name`: the schedule's state is stored under this name. The default is the function's module and name.
+    - `missed`: what happens to occurrences that no host started in time. "once" runs the newest; "skip" runs the newest
+      only within `grace`; "all" runs up to 100, the oldest first.
     - `overlap`: what happens to an occurrence while the one before still runs: it is left out ("skip"), starts
       afterwards ("wait"), or starts at once ("allow").
-    - `retry`: starts a function again whose host died; it may then run twice. Without it, it may be lost.
+    - `retry`: restarts a function if its host died, so it may run twice. Without `retry`, such a run is lost.
     - `grace`: seconds after which an occurrence that was not started counts as late.
 
     A task of django.tasks, Celery, Dramatiq, RQ or Procrastinate is enqueued. Returns the function or task unchanged.
@@ -111,7 +111,7 @@ def schedule(
     longest = seconds("grace", grace, 0)
 
     def declare(job: F) -> F:
-        if not hasattr(type(job), "_get_current_object"):  # to inspect Celery's proxy would load its task too early
+        if not hasattr(type(job), "_get_current_object"):  # inspecting Celery's proxy would load its task too early
             refuse_generator("schedule", job)
         called = check_name(name or _name_of(job))
         DECLARED.append(Schedule(called, job, expression, step, timezone, missed, overlap, retry, longest, using))

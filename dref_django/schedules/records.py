@@ -27,7 +27,7 @@ SESSION: Final = "scheduler"
 
 @dataclass(frozen=True)
 class Status:
-    """What is shown of a schedule. `next`: when it is due next, None while it is paused or waits for a run to end."""
+    """A schedule's status, for display. `next`: its next due time, None while paused or waiting for a run to end."""
 
     schedule: Schedule
     state: State
@@ -40,7 +40,7 @@ class Status:
 
 
 def statuses(using: str | None = None) -> list[Status]:
-    """Of all declared schedules, in the order of their names."""
+    """Returns the status of each declared schedule, sorted by name."""
     found = []
     for alias in {schedule.using for schedule in schedules(using)}:
         now = BackendClock(backends.get_backend(alias)).now()
@@ -51,7 +51,7 @@ def statuses(using: str | None = None) -> list[Status]:
 
 
 def _status(schedule: Schedule, state: State, now: datetime) -> Status:
-    if not state.timetable:  # no scheduler has known it yet
+    if not state.timetable:  # no scheduler has adopted it yet
         return Status(schedule, state, None, is_late=False)
     return Status(schedule, state, wake_at(schedule, state), is_late(schedule, state, now))
 
@@ -62,7 +62,7 @@ def schedulers(using: str) -> list[LockInfo]:
 
 
 def has_ended(session: str, using: str) -> bool:
-    """Whether the scheduler of that session has died, or was cut off for so long that its runs count as lost."""
+    """Whether the session's lease is free: its scheduler has stopped, died, or been disconnected for too long."""
     return lock_info(session, kind=SESSION, using=using) is None
 
 
@@ -72,13 +72,13 @@ def pause(name: str, actor: str) -> bool:
 
 
 def resume(name: str, actor: str) -> bool:
-    """Occurrences start again from now on; what was due meanwhile is left out. Returns whether it was paused."""
+    """Resumes the schedule, and skips occurrences that were due during the pause. Returns whether it was paused."""
     return _act(name, actor, "resumed", rules.resume)
 
 
 def run_now(name: str, actor: str) -> bool:
-    """Asks for a run besides the planned ones: as soon as a scheduler is free, and with `overlap` other than "allow"
-    after the run before. Returns False if one is asked for already, or the schedule is paused."""
+    """Requests an extra run. It starts when a scheduler is free and, unless `overlap` is "allow", the previous run has
+    ended. Returns False if a request is already pending, or the schedule is paused."""
 
     def ask(state: State, now: datetime) -> State | None:
         return None if state.requests or state.paused_by else replace(state, requests=(Request(now, actor),))

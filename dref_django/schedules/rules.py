@@ -1,10 +1,10 @@
 """Decides which occurrence of a schedule starts now. These rules use no clock, thread or back end.
 
-Each schedule has one `State`, a ref that all hosts share. A host that finds an occurrence due replaces the state by one
-in which that occurrence is its own `Run`, by a compare-and-set. So one host has it, and `State.after` only rises.
+Each schedule has one `State`, a ref that all hosts share. A host claims a due occurrence by adding its own `Run` to the
+state with a compare-and-set. So only one host gets the occurrence, and `State.after` only rises.
 
-A run belongs to the session of a scheduler: a lease that the scheduler holds as long as it lives. A run whose session
-has ended, but which has not, was lost with its host.
+A run belongs to the session of a scheduler: a lease that the scheduler holds while it is alive. If the session ends
+before the run does, the run counts as lost.
 
     due --claim--> RUNNING --finish--> OK | FAILED         skipped at once: MISSED, OVERLAPPED
                       |--session ends--> LOST, or with `retry` RETRIED: it waits to be claimed again
@@ -23,15 +23,15 @@ from .declared import Schedule
 from .timetable import EPOCH
 
 KEPT_RUNS: Final = 5
-"""Runs of one schedule that are remembered after they have ended. Each claim writes them again."""
+"""How many ended runs are kept per schedule. Each claim writes them all again."""
 MOST_MISSED: Final = 100
-"""Missed occurrences that `missed="all"` makes up for."""
+"""The most missed occurrences that `missed="all"` runs."""
 MOST_ATTEMPTS: Final = 3
-"""Starts of one occurrence with `retry`: a job that kills its host must not go on doing so."""
+"""The most starts per occurrence with `retry`, so that a job that crashes its host does not repeat for ever."""
 LONGEST_ERROR: Final = 500
 INSTANT: Final = timedelta(microseconds=1)
 CLOCK_ERROR: Final = timedelta(minutes=1)
-"""More than hosts ever differ in the server's time. If `State.after` is further ahead, the server's clock was wrong."""
+"""Hosts' estimates of the server's time differ by less. If `State.after` is further ahead, that clock was wrong."""
 
 
 class Outcome(StrEnum):
@@ -46,7 +46,7 @@ class Outcome(StrEnum):
     MISSED = "missed"
     """No host could start it in time."""
     OVERLAPPED = "overlapped"
-    """Left out, since the run before had not ended."""
+    """Skipped, because the previous run had not ended."""
 
 
 @dataclass(frozen=True)
@@ -68,12 +68,12 @@ class Run:
     """Unique to each claim. Tokens are not: hosts that claim at the same time may compute the same one."""
     attempt: int = 1
     actor: str = ""
-    """Who asked for this run; "" when its time had come."""
+    """Who requested this run; "" if the timetable started it."""
 
 
 @dataclass(frozen=True)
 class Request:
-    """A run that is to start whatever the timetable says: somebody asked for it, or it did not end the first time."""
+    """A run to start regardless of the timetable: somebody requested it, or an earlier attempt did not finish."""
 
     planned: datetime
     actor: str = ""
@@ -82,10 +82,10 @@ class Request:
 
 @dataclass(frozen=True)
 class State:
-    """What all hosts know of a schedule."""
+    """The state of a schedule that all hosts share."""
 
     after: datetime = EPOCH
-    """Occurrences up to this moment are decided."""
+    """Occurrences up to this moment have been claimed or skipped."""
     timetable: str = ""
     token: int = 0
     paused_by: str = ""
@@ -100,7 +100,7 @@ class State:
 
 
 class Claimant(NamedTuple):
-    """Who claims: a scheduler that lives, and a key for this one claim."""
+    """The scheduler that claims an occurrence, and a unique key for this claim."""
 
     session: str
     host: str
@@ -115,13 +115,13 @@ class Step(NamedTuple):
 
 
 def adopt(schedule: Schedule, state: State, now: datetime) -> State | None:
-    """When a scheduler starts: a new or changed timetable counts from now on. None: it is the same as before."""
+    """Makes a new or changed timetable apply from now on, when a scheduler starts. Returns None if it is unchanged."""
     key = schedule.timetable.key
     return None if state.timetable == key else replace(state, timetable=key, after=max(now, state.after))
 
 
 def wake_at(schedule: Schedule, state: State) -> datetime | None:
-    """When there is something to decide. None: never, unless the state changes or a run turns out to be lost."""
+    """Returns when the schedule is next due. None: never, unless the state changes or a run is lost."""
     if not state.timetable:
         return EPOCH  # it is new, or the back end has lost it
     planned = state.requests[0].planned if state.requests else schedule.timetable.next(state.after)
@@ -129,7 +129,7 @@ def wake_at(schedule: Schedule, state: State) -> datetime | None:
 
 
 def _must_wait(schedule: Schedule, state: State, planned: datetime) -> bool:
-    """Whether it can only start after the run before. With `overlap="skip"`, what was due before that run began."""
+    """Whether the occurrence waits for the current run. With "skip" it does if requested, or due before that run."""
     if schedule.overlap == "allow" or not state.running:
         return False
     return bool(state.requests) or schedule.overlap == "wait" or planned < state.running[-1].started
@@ -138,7 +138,7 @@ def _must_wait(schedule: Schedule, state: State, planned: datetime) -> bool:
 def claim(
     schedule: Schedule, state: State, now: datetime, claimant: Claimant, ended_sessions: Collection[str] = ()
 ) -> Step | None:
-    """What is to be done now; None: nothing."""
+    """Records lost runs, and claims or skips the next due occurrence. Returns None if there is nothing to do."""
     if not state.timetable:
         return Step(replace(state, timetable=schedule.timetable.key, after=now))
     known = _without_lost_runs(schedule, state, now, ended_sessions)
@@ -174,14 +174,14 @@ def _next_step(schedule: Schedule, state: State, now: datetime, claimant: Claima
 
 
 def _ran_at(run: Run, moment: datetime) -> bool:
-    """Whether the run goes on, or did at that moment."""
+    """Whether the run is still running, or was running at that moment."""
     if run.ended is None:
         return True
     return run.outcome in (Outcome.OK, Outcome.FAILED) and run.started <= moment < run.ended
 
 
 def _decided(schedule: Schedule, first: datetime, now: datetime) -> datetime:
-    """Which of the occurrences from `first` until now is decided next. Those before it are left out."""
+    """Chooses the next occurrence to handle, between `first` and `now`. Earlier ones are skipped."""
     following = schedule.timetable.next(first)
     if following is None or following > now:
         return first
@@ -202,13 +202,13 @@ def _started(state: State, what: Request, now: datetime, claimant: Claimant) -> 
 
 
 def _left_out(state: State, planned: datetime, now: datetime, outcome: Outcome) -> State:
-    """Only the newest of several in a row is remembered."""
+    """Records a skipped occurrence. It replaces the last record if that has the same outcome."""
     runs = state.runs[:-1] if state.runs and state.runs[-1].outcome is outcome else state.runs
     return replace(state, runs=_kept((*runs, Run(planned, 0, now, outcome, now))))
 
 
 def _kept(runs: tuple[Run, ...]) -> tuple[Run, ...]:
-    """All that go on, and the newest of the others."""
+    """Keeps all unfinished runs, and the newest `KEPT_RUNS` of the others."""
     forgotten = [run for run in runs if run.outcome is not Outcome.RUNNING][:-KEPT_RUNS]
     return tuple(run for run in runs if run not in forgotten)
 
@@ -218,7 +218,7 @@ def _replaced(state: State, new: Run) -> State:
 
 
 def finish(state: State, run: Run, now: datetime, outcome: Outcome, error: str = "") -> State | None:
-    """The run has ended. None: nothing is known of it any more, or it was finished already."""
+    """Records the end of a run. Returns None if the state no longer has the run, or it is already finished."""
     known = next((each for each in state.runs if each.key == run.key), None)
     if known is None or known.outcome not in (Outcome.RUNNING, Outcome.LOST):
         return None
@@ -226,7 +226,7 @@ def finish(state: State, run: Run, now: datetime, outcome: Outcome, error: str =
 
 
 def give_back(state: State, run: Run) -> State | None:
-    """The run was claimed and certainly not started: it is due again. None: it was not claimed, or is another's now."""
+    """Makes a claimed run that never started due again. Returns None if it was not claimed, or is already retried."""
     if not any(each.key == run.key and each.outcome in (Outcome.RUNNING, Outcome.LOST) for each in state.runs):
         return None
     runs = tuple(each for each in state.runs if each.key != run.key)
@@ -234,13 +234,13 @@ def give_back(state: State, run: Run) -> State | None:
 
 
 def is_late(schedule: Schedule, state: State, now: datetime) -> bool:
-    """Whether an occurrence was not started within the schedule's grace, and still waits; or occurrences will not start
-    in time, since the server's clock was ahead when the last one did."""
+    """Whether an occurrence is overdue by more than `grace`, or future ones will be delayed because the server's clock
+    was ahead when the last one started."""
     at = wake_at(schedule, state)
     return at is not None and (now - at > timedelta(seconds=schedule.grace) or state.after - now > CLOCK_ERROR)
 
 
 def resume(state: State, now: datetime) -> State | None:
-    """Occurrences count from now on. None: it is not paused."""
+    """Resumes the schedule from `now` on. Returns None if it is not paused."""
     after = now if state.after - now > CLOCK_ERROR else max(now, state.after)
     return replace(state, paused_by="", after=after) if state.paused_by else None

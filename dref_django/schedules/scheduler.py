@@ -1,7 +1,7 @@
-"""Starts what is due, on every host that runs it. There is no leader: the first host to claim an occurrence has it.
+"""Starts due schedules, on any number of hosts. There is no leader: the first host to claim an occurrence runs it.
 
 A scheduler sleeps until the next occurrence of its schedules, or until somebody pauses, resumes or runs one. Then it
-reads the states of those that are due, and writes all its claims in one exchange. It claims only what it has a free
+reads the states of those that are due, and writes all its claims in one round trip. It claims only what it has a free
 thread for, and leaves the rest to other hosts.
 """
 
@@ -50,16 +50,16 @@ THREADS: Final = 10
 STOP_WITHIN: Final = 10.0
 """Seconds that running functions have to end when the scheduler is stopped."""
 TTL: Final = 10.0
-"""Seconds of a scheduler's lease: after that the runs of a host that died count as lost."""
-PUT_OFF: Final = 0.05
-"""Seconds for which the ends of runs wait while all threads are busy and others are due."""
-LOOK_ANYWAY: Final = 300.0
-"""Seconds until the next look at a schedule that is not due: the back end may have lost its state."""
-LOOK_AGAIN: Final = 5.0
-"""Seconds between two questions whether the host of a run still lives."""
-TAKEN_AGAIN: Final = 4.0
+"""The time to live of a scheduler's lease, in seconds. After it expires, the host's runs can count as lost."""
+RESULT_DELAY: Final = 0.05
+"""Seconds between writes of run results while all threads are busy and more schedules are due."""
+IDLE_CHECK: Final = 300.0
+"""Seconds between checks of a schedule that is not due, in case the back end has lost its state."""
+LIVENESS_CHECK: Final = 5.0
+"""Seconds between checks that the host of a run is still alive."""
+REACQUIRE_GRACE: Final = 4.0
 """Seconds for which the lease of a scheduler must be free before its runs count as lost. After an outage of the back
-end all leases may be free, and hosts that live take theirs again."""
+end all leases may be free, and live hosts need time to acquire theirs again."""
 
 
 class _Session(Lock[Any]):
@@ -67,7 +67,7 @@ class _Session(Lock[Any]):
 
 
 class CurrentRun:
-    """The run that a scheduled function is called for, see `current_run`. `fence()` takes it."""
+    """The run that a scheduled function is called for; see `current_run`. It can be passed to `fence()`."""
 
     def __init__(self, run: Run, session: LockHandle) -> None:
         self.planned = run.planned
@@ -84,12 +84,12 @@ _current: ContextVar[CurrentRun | None] = ContextVar("dref_current_run", default
 
 
 def current_run() -> CurrentRun | None:
-    """Inside a scheduled function: when it was planned, its fencing token, `check()`. None elsewhere."""
+    """Returns the current run (planned time, fencing token, `check()`), or None outside a scheduled function."""
     return _current.get()
 
 
 Change: TypeAlias = Callable[[State], State | None]
-"""What is to be recorded of a run. It returns None when that is known already."""
+"""Records a run's result in a state. Returns None if the state needs no change."""
 
 
 class Scheduler:
@@ -102,15 +102,15 @@ class Scheduler:
         self._using = using
         self._backend = backends.get_backend(using)
         usable = [schedule for schedule in schedules(using) if _is_usable(schedule)]
-        chance.shuffle(usable)  # hosts that claim in different orders seldom meet
+        chance.shuffle(usable)  # hosts that claim in different orders rarely conflict
         self._known = {schedule.name: KnownState(schedule) for schedule in usable}
         self._looks = dict.fromkeys(self._known, EPOCH)
-        """By schedule: when to read its state, and see what is due."""
+        """When to check each schedule next, by name."""
         self._name = f"{this_holder()['host']}.{secrets.token_hex(8)}"
         self._session: LockHandle | None = None
         self._clock: BackendClock | None = None
         self._free: dict[str, float] = {}
-        """Leases of schedulers that are free though runs belong to them, and since when."""
+        """Sessions that have unfinished runs but no lease, and when this was first seen."""
         self._stop_within = stop_within
         self._stopping = False
         self._wakes = Waker()
@@ -122,9 +122,9 @@ class Scheduler:
         self._interventions = interventions(using)
         self._interventions_seen = -1
         self._ended: deque[tuple[str, Change | None]] = deque()
-        """By schedule: what a thread has done. None: the schedule is to be looked at."""
+        """Results from the worker threads, as (schedule name, change). A change of None: check the schedule again."""
         self._unwritten: dict[str, list[Change]] = {}
-        self._apart: set[str] = set()
+        self._join_failed: set[str] = set()
         """Schedules whose task could not be enqueued in one transaction with the claim."""
         self._backend.clock.on_move(self._wakes.set)
 
@@ -144,7 +144,7 @@ class Scheduler:
             self._leave()
 
     def stop(self) -> None:
-        """Starts nothing more. Functions that run have `stop_within` seconds to end."""
+        """Stops starting new runs. Running functions have `stop_within` seconds to end."""
         self._stopping = True
         self._wakes.set()
 
@@ -153,7 +153,7 @@ class Scheduler:
         self._wakes.clear()
 
     def _step(self) -> float:
-        """Returns the seconds until the next one."""
+        """Runs one iteration of the loop, and returns the seconds until the next."""
         try:
             return self._look(*self._prepare())
         except Exception as error:  # this thread must go on, whatever happened
@@ -162,9 +162,9 @@ class Scheduler:
             return RETRY
 
     def _prepare(self) -> tuple[LockHandle, BackendClock]:
-        """Has a lease that shows others that this host lives, and the time of the back end."""
+        """Returns a valid session lease, which shows that this host is alive, and the back end's clock."""
         if self._session is None or self._session.lost:
-            # Under the same name as before: what runs here belongs to it.
+            # The name stays the same, because this host's unfinished runs refer to it.
             self._session = _Session(self._name, ttl=TTL, using=self._using).acquire(TTL)
             self._session.when_lost(self._wakes.set)
         if self._clock is None:
@@ -176,8 +176,8 @@ class Scheduler:
         return self._session, self._clock
 
     def _look(self, session: LockHandle, clock: BackendClock) -> float:
-        """Claims what is due while threads are free. Ends of runs are recorded when nothing is, or many are waiting."""
-        self._take_news()
+        """Claims due schedules if threads are free. Otherwise, or if many results are pending, writes run results."""
+        self._collect_events()
         now, free = clock.now(), self._free_threads()
         due = [name for name, at in self._looks.items() if at <= now]
         if due and free and len(self._unwritten) < AT_ONCE:
@@ -194,12 +194,12 @@ class Scheduler:
         if is_due and self._free_threads():
             return 0
         if self._unwritten:
-            return PUT_OFF if is_due else 0
+            return RESULT_DELAY if is_due else 0
         return max((min([now + timedelta(seconds=MEASURE_EVERY), *later]) - clock.now()).total_seconds(), 0)
 
-    def _take_news(self) -> None:
+    def _collect_events(self) -> None:
         if (count := self._interventions.peek()) != self._interventions_seen:
-            if count == 0:  # else nobody would see that the back end has lost all states
+            if count == 0:  # keep it above 0, so that schedulers see a change if the back end loses its data
                 self._interventions.set_if_absent(1)
             self._interventions_seen = count or -1
             self._looks = dict.fromkeys(self._known, EPOCH)
@@ -212,7 +212,7 @@ class Scheduler:
                 self._unwritten.setdefault(name, []).append(change)
 
     def _state_of(self, known: KnownState) -> State | None:
-        """With the ends of runs that are not written yet."""
+        """Returns the known state with the unwritten run results applied."""
         state, changes = known.state, self._unwritten.get(known.schedule.name, ())
         if state is None:
             self._unwritten.pop(known.schedule.name, None)
@@ -222,29 +222,29 @@ class Scheduler:
         return state
 
     def _claim(self, known: KnownState, now: datetime) -> Step | None:
-        """What is to be done now. If nothing is, it notes when to look again."""
+        """Returns the schedule's next step. If there is none, sets the time of the next check."""
         schedule, state = known.schedule, self._state_of(known)
         if state is None:
-            self._looks[schedule.name] = now + timedelta(seconds=LOOK_ANYWAY)
+            self._looks[schedule.name] = now + timedelta(seconds=IDLE_CHECK)
             return None
         free = self._free_leases({run.session for run in state.running} - {self._name})
         step = None
-        if schedule.overlap == "allow" or all(free.values()):  # else it is soon known whether the run before goes on
+        if schedule.overlap == "allow" or all(free.values()):  # else wait to see whether the previous run is lost
             claimant = Claimant(self._name, this_holder()["host"], secrets.token_hex(8))
             step = claim(schedule, state, now, claimant, [session for session, is_lost in free.items() if is_lost])
         if step is None:
-            at = self._next_look(schedule, state, now)
+            at = self._next_check(schedule, state, now)
             self._looks[schedule.name] = at if at > now else now + timedelta(seconds=RETRY)
         return step
 
-    def _next_look(self, schedule: Schedule, state: State, now: datetime) -> datetime:
-        """When it is due; before that, whether hosts that run it still live, and whether the back end has lost it."""
+    def _next_check(self, schedule: Schedule, state: State, now: datetime) -> datetime:
+        """Returns the next due time, or an earlier time to check for dead hosts or lost state."""
         is_elsewhere = any(run.session != self._name for run in state.running)
-        latest = now + timedelta(seconds=LOOK_AGAIN if is_elsewhere else LOOK_ANYWAY)
+        latest = now + timedelta(seconds=LIVENESS_CHECK if is_elsewhere else IDLE_CHECK)
         return min(wake_at(schedule, state) or latest, latest)
 
     def _free_leases(self, sessions: Collection[str]) -> dict[str, bool]:
-        """Which of these schedulers have no lease; True: for so long that they have died."""
+        """Maps each session without a lease to whether the lease has been free long enough to count as dead."""
         now = monotonic()
         free = {session for session in sessions if has_ended(session, self._using)}
         for session in sessions:
@@ -252,16 +252,16 @@ class Scheduler:
                 self._free.setdefault(session, now)
             else:
                 self._free.pop(session, None)
-        return {session: now - self._free[session] > TAKEN_AGAIN for session in free}
+        return {session: now - self._free[session] > REACQUIRE_GRACE for session in free}
 
     def _carry_out(
         self, steps: dict[KnownState, Step], now: datetime, session: LockHandle, clock: BackendClock
     ) -> None:
-        """Writes the states in one exchange, and starts what is claimed then."""
+        """Writes the states in one round trip, and starts the runs whose claims succeeded."""
         for known, (state, run) in list(steps.items()):
             if run is not None and self._is_joinable(known.schedule):
                 del steps[known]
-                self._looks[known.schedule.name] = now + timedelta(seconds=LOOK_ANYWAY)
+                self._looks[known.schedule.name] = now + timedelta(seconds=IDLE_CHECK)
                 ended = finish(state, run, now, Outcome.OK) or state
                 # A copy, since another thread writes it, and may have to roll back.
                 self._submit(known.schedule, partial(self._enqueue, copy(known), ended))
@@ -270,19 +270,19 @@ class Scheduler:
         except Exception:
             for known, (_, run) in steps.items():
                 if run is not None:  # it may have been claimed
-                    # Written also if it was not: a claim that is still on its way then comes too late.
+                    # The state is written even if it was not, so that a delayed claim fails its compare-and-set.
                     self._unwritten.setdefault(known.schedule.name, []).append(partial(give_back, run=run))
             raise
         for known in written:
             schedule, (state, run) = known.schedule, steps[known]
             self._unwritten.pop(schedule.name, None)
-            self._looks[schedule.name] = self._next_look(schedule, state, now)
+            self._looks[schedule.name] = self._next_check(schedule, state, now)
             if run is not None:
-                self._apart.discard(schedule.name)
+                self._join_failed.discard(schedule.name)
                 self._submit(schedule, partial(_perform, schedule, run, session, clock))
 
     def _leave(self) -> None:
-        """What has not ended in time ends with the process, which then frees the session."""
+        """Stops the workers and releases the session. If functions still run, the process releases it at exit."""
         for _ in range(self._threads):
             self._jobs.put(None)
         if self._busy:
@@ -314,7 +314,7 @@ class Scheduler:
 
     def _is_joinable(self, schedule: Schedule) -> bool:
         """Whether the task is a row in the database that also has the state of the schedule."""
-        if not self._backend.supports_join or schedule.name in self._apart:
+        if not self._backend.supports_join or schedule.name in self._join_failed:
             return False
         database = self._backend.params.options.get("DATABASE_ALIAS", DEFAULT_DB_ALIAS)
         return bool(database_of(schedule.job) == database)
@@ -332,11 +332,11 @@ class Scheduler:
             pass  # another host was first
         except Exception as error:
             logger.warning("dref: schedule %r is enqueued without a transaction: %s", schedule.name, error)
-            self._apart.add(schedule.name)
+            self._join_failed.add(schedule.name)
 
 
 def _perform(schedule: Schedule, run: Run, session: LockHandle, clock: BackendClock) -> Change:
-    """Calls the function, or enqueues the task. Returns what is to be recorded."""
+    """Calls the function, or enqueues the task. Returns the change that records the result."""
     if session.lost:  # this process was frozen since the claim
         return partial(give_back, run=run)
     outcome, error = Outcome.OK, ""
@@ -375,7 +375,7 @@ def _call(job: Any) -> None:
 
 
 async def _await(job: Awaitable[Any]) -> None:
-    """Its database calls run on one thread, which no other job shares."""
+    """Awaits the job. Its database calls run on one thread, which no other job shares."""
     async with ThreadSensitiveContext():
         try:
             await job

@@ -58,7 +58,7 @@ class KnownState:
 
 
 def read(some: Sequence[KnownState]) -> None:
-    """Brings them up to date, in one exchange. One that is damaged does not keep others from being read."""
+    """Refreshes the states in one round trip. A damaged state does not prevent reading the others."""
     commands = [Read(known.ref.name, known.version or None) for known in some]
     try:
         replies = backends.get_backend(some[0].ref.using).execute(commands)
@@ -75,9 +75,9 @@ def read(some: Sequence[KnownState]) -> None:
 
 
 def write(states: Mapping[KnownState, State]) -> list[KnownState]:
-    """Replaces the states that are still as they are known, and returns these.
+    """Writes the states by compare-and-set, and returns those that were written.
 
-    In one exchange, unless other hosts were faster. After an error, each may have been replaced.
+    It takes one round trip unless there are conflicts. After an error, any of the states may have been written.
     """
     writes = {
         known: Write(known.ref.name, known.ref._encode(state), known.version, KEEP, new_idempotency_key())
@@ -98,7 +98,7 @@ def write(states: Mapping[KnownState, State]) -> list[KnownState]:
 
 
 def adopt_all(all_known: Sequence[KnownState], now: datetime) -> None:
-    """When a scheduler starts: timetables that are new or have changed count from now on."""
+    """Makes new or changed timetables apply from now on. Called when a scheduler starts."""
     for start in range(0, len(all_known), AT_ONCE):
         some = all_known[start : start + AT_ONCE]
         read(some)

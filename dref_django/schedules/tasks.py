@@ -9,7 +9,7 @@ from django.apps import apps
 from django.db import router
 
 ENQUEUE: Final = ("enqueue", "delay", "send", "defer")
-"""What the method is called: in django.tasks; in Celery and RQ; in Dramatiq; in Procrastinate."""
+"""The name of the enqueue method in: django.tasks; Celery and RQ; Dramatiq; Procrastinate."""
 
 
 def enqueuer(job: Any) -> Callable[[], Any] | None:
@@ -21,7 +21,7 @@ def enqueuer(job: Any) -> Callable[[], Any] | None:
 def database_of(job: Any) -> str | None:
     """The alias of the database in which a task of django.tasks is enqueued; None when it is enqueued elsewhere.
 
-    Its back end belongs to an installed app with models then.
+    A task back end counts as a database back end if it belongs to an installed app with models.
     """
     get_backend = getattr(job, "get_backend", None)
     if get_backend is None:

@@ -1,9 +1,9 @@
 """When a schedule is due: `Every` so many seconds, or as a `Cron` expression says, in its time zone.
 
-An occurrence is a moment in UTC, so it exists once, whatever clocks do. At a clock change:
+An occurrence is a moment in UTC, so it is unique. When local time changes (daylight saving time):
 
-- A schedule for every hour (`*`, `*/1` or `0-23`) follows the hours that pass: it runs in both of two equal hours.
-- Any other hour is meant once a day. If it happens twice, its first time counts; if it is left out, the moment after.
+- A schedule for every hour (`*`, `*/1` or `0-23`) follows elapsed time: it runs in both passes of a repeated hour.
+- Other times are due once per day: a repeated time at its first pass, a skipped time right after the clock change.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 LONGEST_FOLD: Final = timedelta(hours=3)
-"""More than any clock is ever set back."""
+"""An upper bound on how far a time zone sets its clocks back."""
 
 
 class Every:
@@ -42,7 +42,7 @@ class Every:
 class Cron:
     """A cron expression, read by cronsim. Raises ImportError without it, ValueError for a wrong expression.
 
-    cronsim computes on the wall clock only: with time zones that are set by half an hour it may not end.
+    cronsim gets only naive local times: it may loop for ever in time zones whose clocks change by half an hour.
     """
 
     def __init__(self, expression: str, zone: ZoneInfo) -> None:
@@ -59,10 +59,10 @@ class Cron:
         self._every_hour = len(read.hours) == 24
 
     def next(self, after: datetime) -> datetime | None:
-        """None when there is none."""
+        """The first occurrence after that moment, or None if there is none."""
         start = self._local(after)
         if self._is_set_back(after, after + LONGEST_FOLD):
-            start -= LONGEST_FOLD  # these times come again
+            start -= LONGEST_FOLD  # these local times will repeat
         found: datetime | None = None
         for local in self._times(start):
             moments = self._moments(local)
@@ -75,7 +75,7 @@ class Cron:
     def last(self, until: datetime) -> datetime | None:
         start = self._local(until) + timedelta(seconds=1)
         if self._is_set_back(until - LONGEST_FOLD, until):
-            start += LONGEST_FOLD  # these times were there before
+            start += LONGEST_FOLD  # these local times have already occurred once
         found: datetime | None = None
         for local in self._times(start, reverse=True):
             moments = self._moments(local)
@@ -99,7 +99,7 @@ class Cron:
         return before is not None and after is not None and after < before
 
     def _moments(self, local: datetime) -> list[datetime]:
-        """The moments at which a clock on the wall shows that time and the schedule is due."""
+        """Returns the occurrences, in UTC, for this local time: none, one or two."""
         first, second = (local.replace(tzinfo=self._zone, fold=fold).astimezone(UTC) for fold in (0, 1))
         if first == second:
             return [first]

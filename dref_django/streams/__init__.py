@@ -1,4 +1,4 @@
-"""Tells processes what changed.
+"""Delivers changes of refs to the processes that watch them.
 
 `hub.py` is the centre: one per back end and process. The feed of the back end gives it notifications; it keeps the near
 cache up to date (`near_cache.py`), re-reads what may be out of date (`resync.py`), and hands each change to readers:

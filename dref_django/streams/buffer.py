@@ -1,4 +1,4 @@
-"""Where changes wait for a slow reader, within bounds."""
+"""A bounded buffer of changes for a slow reader."""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ class NearValue(NamedTuple):
     expires: float | None
     """On the back end's monotonic clock."""
     checked: float
-    """Time of the same clock at which a read or a write of ours last confirmed it."""
+    """When the value was last confirmed, on the same clock."""
 
     @classmethod
     def of(cls, version: int, data: Data | None, left: int | None, now: float) -> NearValue:
@@ -46,13 +46,13 @@ class Recheck(NamedTuple):
 class CacheEntry:
     """What this process knows of one watched name.
 
-    All but `near` belongs to the background loop. `near` is read by `peek` from any thread and may run ahead of
-    `version` (a write of our own, whose notification is still on its way), never behind it.
+    Only the background loop uses the fields, except `near`, which `peek` reads from any thread. `near` may be ahead of
+    `version` (after a write by this process whose notification has not arrived yet), but never behind it.
     """
 
     name: str
     subscribed: bool = False
-    """The feed delivers changes from now on, so what is read now cannot be outdated unnoticed."""
+    """The feed delivers this name's changes, so no change after a read goes unnoticed."""
     known: bool = False
     version: int = 0
     data: Data | None = None
@@ -64,7 +64,7 @@ class CacheEntry:
     waiting: list[asyncio.Future[None]] = field(default_factory=list)
     """Done when the value is known, or the entry is forgotten."""
     early: dict[int, Notice] = field(default_factory=dict)
-    """Notifications that arrived before the one that they continue, by base."""
+    """Notifications that arrived before their predecessor, keyed by base version."""
     announced: int = 0
     """A version that was announced without its data, and is being read."""
     timer: asyncio.TimerHandle | None = None

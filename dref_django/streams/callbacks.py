@@ -30,7 +30,7 @@ logger = logging.getLogger("dref_django")
 T = TypeVar("T")
 
 TURN: Final = 100
-"""Changes that one callback is called with before the next callback has its turn."""
+"""The most changes that one callback receives in a row, before other callbacks run."""
 
 
 class Subscription(Generic[T]):
@@ -48,7 +48,7 @@ class Subscription(Generic[T]):
         buffer: int = DEFAULT_BUFFER,
     ) -> None:
         self._new_buffer = partial(Buffer, every, buffer, self._schedule)
-        self._new_buffer()  # a size that makes no sense is refused here, not when listening starts
+        self._new_buffer()  # rejects an invalid size now, not when listening starts
         self.callback = checked_callback("on_change", callback)
         self.started: Future[None] | None = None
         """Done when every later change will be reported. None until the process listens."""
@@ -92,7 +92,7 @@ class Subscription(Generic[T]):
             self.started = hub.add(self._buffer, name=self._name, prefix=self._prefix)
 
     def unbind(self, backend: Backend) -> None:
-        """The back end is discarded, with the changes that were not delivered yet."""
+        """Detaches from a discarded back end, and drops the undelivered changes."""
         with _mutex:
             if self._hub is not None and self._hub.backend is backend:
                 self._hub = self._buffer = None
@@ -121,7 +121,7 @@ class Subscription(Generic[T]):
 
 
 def run_job(job: Callable[[], Any]) -> None:
-    """Runs a user's code between requests; Django closes database connections that are too old."""
+    """Runs user code, and closes old database connections before and after it, as Django does for a request."""
     close_old_connections()
     try:
         check_callback_result(job())
@@ -140,7 +140,7 @@ _dispatcher: Worker[Callable[[], Any]] = Worker("dref-callbacks", run_job, "a ca
 def start() -> None:
     """Starts listening for everything that is registered (`on_change`, signal receivers), on every back end.
 
-    Returns at once. Called by itself with the first ref operation or request of the process.
+    Returns at once. It is called automatically on the first ref operation or request of the process.
     """
     global _unbound, _active
     with _mutex:
@@ -157,7 +157,7 @@ def start() -> None:
 
 
 def start_registered(**_: object) -> None:
-    """`start`, cheap when there is nothing to start, and never the reason that a request fails."""
+    """Calls `start` if any callback is not listening yet. Logs errors, so that it never fails a request."""
     global _active
     _active = True
     if _unbound:

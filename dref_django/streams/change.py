@@ -9,7 +9,7 @@ from dref_django.core.commands import Data
 
 T = TypeVar("T")
 Decode = Callable[[str, "Data | None"], T]
-"""From a name and stored data to the value that `get` would return."""
+"""Converts a name and its stored data to the value that `get` would return."""
 
 _UNDECODED: Final = object()
 
@@ -45,7 +45,7 @@ class Reader(Protocol):
 class Change(Generic[T]):
     """One change of one ref, as watchers see it.
 
-    - `name`: the ref's name; `version`: of the value, rising (see `gap`);
+    - `name`: the ref's name; `version`: the value's version, which rises (but see `gap`);
     - `value`: what `get()` would return: after a deletion the default (None without one). Decoded at first use; may
       raise `InvalidValue` when the stored bytes do not fit the ref's type;
     - `deleted`: there is no value now (deleted, expired, or never set);

@@ -51,7 +51,7 @@ class Hub:
         self.backend = backend
         self.status = FeedStatus.STALE
         self.on_other_wake: Callable[[str, str], None] | None = None
-        """Called with (lease, owner) for a wake-up of nobody who waits here: an operator has broken the lease."""
+        """Called with (lease, owner) for a wake-up that has no waiter here, as when an operator breaks the lease."""
         self._resync = Resync(backend, self._on_settled)
         self._cache = self._resync.cache
         self.note = self._cache.note
@@ -69,17 +69,17 @@ class Hub:
         """Why the listener is disconnected; "" while it is connected or was never needed."""
         self.reconnects = 0
         self.is_unreachable = False
-        """`peek` returns defaults for what was never read, at once. Ends as soon as the back end answers."""
+        """While true, `peek` returns the default at once for unread values. Reset when the back end responds."""
         backend.clock.on_move(self._wake_all)
 
     @property
     def listens(self) -> bool:
-        """Whether it was started, since something was watched or waited for."""
+        """Whether the hub has started. The first watcher or lock waiter starts it."""
         return self._loop is not None
 
     @property
     def gaps(self) -> int:
-        """How many gaps readers were told of."""
+        """How many gaps were reported to readers."""
         return self._cache.gaps
 
     # --- from any thread ----------------------------------------------------------------------------------------
@@ -88,7 +88,7 @@ class Hub:
         """Starts listening unless it does already. Does not wait."""
         if self._loop is None:
             loop = event_loop.get_loop()
-            loop.call_soon_threadsafe(self._begin)  # twice, when two threads are first at the same time
+            loop.call_soon_threadsafe(self._begin)  # runs twice if two threads race here
             self._loop = loop
         return self._loop
 
@@ -115,7 +115,7 @@ class Hub:
         return event_loop.submit(self._ready(name))
 
     def copy_of(self, name: str) -> NearValue | None:
-        """What `peek` sees. If nothing is known yet, the name is watched from now on."""
+        """Returns the cached value for `peek`, or None. Starts watching the name if it is not watched yet."""
         entry = self.entries.get(name)
         if entry is None:
             self.start().call_soon_threadsafe(self._join_near, name)
@@ -123,7 +123,7 @@ class Hub:
         return entry.near
 
     def give_up(self, error: DRefError) -> None:
-        """A value could not be read for `peek`: until the back end answers, nobody waits for another one."""
+        """Records that a read for `peek` failed. Until the back end responds, `peek` does not wait for values."""
         if not self.is_unreachable:
             self.is_unreachable = True
             alias = self.backend.params.alias
@@ -207,7 +207,7 @@ class Hub:
                 self._drop_if_unused(old)
 
     def _watched(self, name: str) -> CacheEntry:
-        """The entry of a name, subscribed to by itself: a prefix that covers it may be unsubscribed."""
+        """Returns a name's entry, with its own subscription: a covering prefix may be unsubscribed later."""
         entry = self.entries.get(name)
         if entry is None:
             entry = self.entries[name] = CacheEntry(name)
@@ -292,7 +292,7 @@ class Hub:
         self.trouble = ""
         self.is_unreachable = False
         self._cache.epoch = epoch
-        self._resync.recheck_all(missed=True, moved=moved, prefixes=not began)  # at first each reader's snapshot does
+        self._resync.recheck_all(missed=True, moved=moved, prefixes=not began)  # at first, readers scan for snapshots
         self._subscriptions.up()
         self._wake_all()  # their wake-ups may have been sent while we were disconnected
 
@@ -328,7 +328,7 @@ class Hub:
             self.on_other_wake(wake.name, wake.owner)
 
     def _wake_all(self) -> None:
-        """Everybody who waits for a lease looks again."""
+        """Wakes all lease waiters, so that they retry."""
         for waker in list(self._wakers.values()):
             waker.set()
 

@@ -1,8 +1,8 @@
 """The near cache: this process's copies of watched values, moved forward by notifications and reads.
 
-Notifications may be lost, doubled or (on some back ends) out of order. One is applied only if it continues what is
-known (`notice.base == entry.version`); otherwise the value is read again (`resync.py`). An entry goes back to an older
-version only when a read after a fail-over says so.
+Notifications may be lost, duplicated or (on some back ends) out of order. One is applied only if it follows the cached
+version (`notice.base == entry.version`); otherwise the value is read again (`resync.py`). An entry goes back to an
+older version only if a read after a fail-over returns one.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class NearCache:
         """Readers of prefixes whose snapshot is still being read."""
         self.epoch = ""
         self.gaps = 0
-        """How often readers were told that changes were missed."""
+        """How many gaps were reported to readers."""
         self._clock = clock
         self._ordered = ordered
         self._recheck = recheck
@@ -166,7 +166,7 @@ class NearCache:
             if place < named or reader in self.starting:
                 own = raw
             elif first and data is None:
-                continue  # under a prefix, an absent name is no news
+                continue  # readers of a prefix are not notified of absent names
             else:
                 own = change
             reader.push(own._replace(gap=True) if skipped and reader.every and not own.first else own)
@@ -194,8 +194,8 @@ class NearCache:
             if entry.near is not None and version >= entry.near.version:
                 entry.near = NearValue.of(version, data, left, self._clock.monotonic())
 
-    def doubt(self, entry: CacheEntry) -> None:
-        """After a fail-over, which may have lost a write of this process: from now on what is read next counts."""
+    def reset_near_version(self, entry: CacheEntry) -> None:
+        """Lets the next read replace the `peek` value, since a fail-over may have lost a write by this process."""
         with self._near_mutex:
             if entry.near is not None and entry.near.version > entry.version:
                 entry.near = entry.near._replace(version=entry.version)

@@ -28,7 +28,7 @@ logger = logging.getLogger("dref_django")
 READ_BATCH: Final = 64
 SCAN_PAGE: Final = 500
 PATIENCE: Final = 0.25
-"""Seconds that the notification of a newer stored version may still take before it counts as lost."""
+"""Seconds to wait for the notification of a newer stored version before it counts as lost."""
 
 
 class Resync:
@@ -56,19 +56,19 @@ class Resync:
 
         `missed`: newer values are gaps. `moved`: after a fail-over. `prefixes`: also looks for new names.
         """
-        # Not one for each name: thousands of new objects would start the garbage collector at every heartbeat.
+        # Shared by all names: thousands of new objects would start the garbage collector at every heartbeat.
         new, known = Recheck(fresh=moved), Recheck(gap=missed, fresh=moved)
         for entry in self.cache.entries.values():
             if moved:
-                self.cache.doubt(entry)
+                self.cache.reset_near_version(entry)
             self.recheck(entry.name, known if entry.known else new)
-        if prefixes:  # a scan of one finds what longer ones include
+        if prefixes:  # the scan of a prefix also covers all longer prefixes
             watched = self.cache.prefixes
             self._prefixes.update(prefix for prefix in watched if prefixes_of(prefix, watched) == [prefix])
         self._work.set()
 
     def _clock_moved(self) -> None:
-        """On any thread: a test has moved the clock, so what has a deadline may have expired."""
+        """Called on any thread when a test has moved the clock: values may have expired."""
         if self.cache.entries:
             event_loop.get_loop().call_soon_threadsafe(self._recheck_deadlines)
 
@@ -78,7 +78,7 @@ class Resync:
                 self.recheck(entry.name, Recheck())
 
     async def run(self) -> None:
-        """Reads what is due, until cancelled."""
+        """Reads pending names and prefixes until cancelled."""
         backoff = Backoff()
         while True:
             if not self._rechecks and not self._prefixes:
@@ -105,7 +105,7 @@ class Resync:
     # --- names --------------------------------------------------------------------------------------------------
 
     async def _settle_some(self) -> None:
-        """Reads one batch of names and one prefix. What cannot be read stays due."""
+        """Reads one batch of names and one prefix. If the read fails, they stay pending."""
         batch = dict(islice(self._rechecks.items(), READ_BATCH))
         if batch:
             for name in batch:
@@ -139,11 +139,11 @@ class Resync:
                 continue
             recheck = batch[entry.name]
             if reply.version < entry.version and not (recheck.fresh and entry.version == version):
-                continue  # a notification was faster, also the first one of a new epoch
+                continue  # a newer notification overtook the read, possibly the first of a new epoch
             self._apply(entry, reply, recheck)
 
     async def _read(self, reads: list[Read]) -> Sequence[Reply | None]:
-        """None for a damaged entry, so that the others can be read. The next heartbeat tries it again."""
+        """Returns None for a damaged entry, so that the others can be read. The next heartbeat retries it."""
         try:
             return await self._backend.aexecute(reads)
         except Unavailable:
@@ -155,7 +155,6 @@ class Resync:
             return [None]
 
     def _apply(self, entry: CacheEntry, reply: Reply, recheck: Recheck) -> None:
-        """Applies what was read."""
         cache = self.cache
         if not entry.known:
             cache.begin(entry, reply.version, reply.data, reply.left)
@@ -197,7 +196,7 @@ class Resync:
                 self.cache.forget(entry)
 
     def _knows(self, row: Row) -> bool:
-        """Whether a value of this name is known. It is read again if it is of another version."""
+        """Whether this name's value is cached. Schedules a read if the cached version differs."""
         entry = self.cache.entries.get(row.name)
         if entry is None or not entry.known:
             return False

@@ -31,7 +31,7 @@ class FeedSubscriptions:
         self._changed: set[Topic] = set()
         """Topics that were added or dropped since the last request."""
         self._work = asyncio.Event()
-        self._progress = asyncio.Event()  # set and cleared at once: it wakes those who wait at that moment
+        self._progress = asyncio.Event()  # set and cleared at once, to wake only the current waiters
 
     def add(self, topic: Topic) -> None:
         if topic not in self._wanted:
@@ -50,8 +50,8 @@ class FeedSubscriptions:
     async def confirmed(self, topic: Topic) -> None:
         """Returns when the feed is subscribed to the topic, or nobody wants it any more.
 
-        While the feed is disconnected that is enough for a name: all names are read after the next connect. A prefix is
-        scanned right after this, so for it the feed must be connected, too.
+        For a name, the feed may be disconnected: all names are read after the next connect. For a prefix, this also
+        waits for the connection, because the prefix is scanned right afterwards.
         """
         while topic in self._wanted and not (topic in self._confirmed and (self.is_up or not topic.is_prefix)):
             await self._progress.wait()
@@ -80,7 +80,7 @@ class FeedSubscriptions:
 
     async def _add(self, topics: set[Topic]) -> None:
         if topics:
-            await self._feed.subscribe(*_sorted_out(topics))
+            await self._feed.subscribe(*_names_and_prefixes(topics))
             self._confirmed |= topics
             for topic in topics:
                 self._on_confirmed(topic)
@@ -89,7 +89,7 @@ class FeedSubscriptions:
     async def _drop(self, topics: set[Topic]) -> None:
         if topics:
             self._confirmed -= topics
-            await self._feed.unsubscribe(*_sorted_out(topics))
+            await self._feed.unsubscribe(*_names_and_prefixes(topics))
 
     def _request(self, topic: Topic) -> None:
         self._changed.add(topic)
@@ -100,7 +100,7 @@ class FeedSubscriptions:
         self._progress.clear()
 
 
-def _sorted_out(topics: Iterable[Topic]) -> tuple[set[str], set[str]]:
+def _names_and_prefixes(topics: Iterable[Topic]) -> tuple[set[str], set[str]]:
     names, prefixes = set[str](), set[str]()
     for topic in topics:
         (prefixes if topic.is_prefix else names).add(topic.text)

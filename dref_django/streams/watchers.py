@@ -1,7 +1,7 @@
-"""The base class of what is iterated over: the changes of refs (`stream.py`), the states of elections and presence.
+"""The base class of the iterators over changes of refs (`stream.py`), elections and presence.
 
-A watcher looks whether there is something new to deliver. If not, it waits until an entry changes, or for as long as
-the look says that nothing can change, and looks again.
+A watcher checks for a new item (`_look`). If there is none, it waits until an entry changes or the delay that `_look`
+returned has passed, and then checks again.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ T = TypeVar("T")
 
 
 class Look(NamedTuple, Generic[T]):
-    """What a look has found."""
+    """The result of one check for a new item."""
 
     news: tuple[T] | None
     """Something to deliver; None if there is nothing new."""
     again: float | None = None
-    """If there is nothing new: seconds until the next look; None: not before an entry changes."""
+    """If there is nothing new: seconds until the next check. None: wait until an entry changes."""
 
 
 class Watcher(ABC, Generic[T]):
-    """For `for`, `async for`, `with` and `async with`; it is opened by any of them. When it ends: see `Stream`.
+    """Supports `for`, `async for`, `with` and `async with`, each of which opens it. `Stream` describes when it ends.
 
-    While the back end cannot be reached it waits; only before the first item `Unavailable` is raised.
+    If the back end is unreachable, it raises `Unavailable` before the first item, and waits after that.
     """
 
     _hub: Hub | None = None
@@ -95,7 +95,7 @@ class Watcher(ABC, Generic[T]):
         return None
 
     def _open(self) -> Flow[None]:
-        """Subscribes, and waits for what is stored now."""
+        """Subscribes, and waits for the snapshot."""
         if self._hub is not None:
             return
         self._hub = hub = get_hub(self._find_backend())
@@ -120,7 +120,7 @@ class Watcher(ABC, Generic[T]):
         return self._closed or self._buffer.ended or self._is_inherited()
 
     def _is_inherited(self) -> bool:
-        """Opened by the process that this one was forked from: nothing of it is touched here."""
+        """Whether the parent process opened this watcher before a fork. The child must not touch it."""
         return self._pid not in (0, current_pid())
 
     def __del__(self) -> None:

@@ -1,4 +1,4 @@
-"""Tests of projects that use refs: an isolated back end for each test, and a clock that tests move by hand.
+"""Tools for testing projects that use refs: an isolated back end per test, and a clock that tests move by hand.
 
     from dref_django.testing import ManualClock, isolate
 

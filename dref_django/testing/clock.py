@@ -11,7 +11,7 @@ from dref_django.core.clock import Clock
 
 
 class ManualClock(Clock):
-    """Time stands still until `advance`: values and leases run out when a test says so, without sleeping::
+    """A clock that moves only on `advance`, so that a test can expire values and leases without sleeping::
 
         clock = ManualClock()
         with isolate(clock=clock):

@@ -38,12 +38,12 @@ class isolate(ContextDecorator):  # noqa: N801 -- reads as a verb wherever it is
 
     - `backend`: "memory"; "settings" for the back end of the settings under a unique key prefix, which is cleaned
       afterwards; or any value of DREF_BACKEND.
-    - `clock`: a `ManualClock`, so that values and leases run out without sleeping. Default: real time.
+    - `clock`: a `ManualClock`, so that values and leases expire without sleeping. Default: real time.
 
     TIMEOUT, CODEC and the other common settings of each alias stay as they are. Registered callbacks move
     to the isolated back ends and back; open streams end. Refs and locks belong to the process, not to a
-    thread: two isolated tests at once need two processes. On a class it surrounds each test with its setUp and
-    tearDown; what setUpClass or setUpTestData do is outside.
+    thread: two isolated tests at once need two processes. On a class it wraps each test, including setUp and
+    tearDown, but not setUpClass or setUpTestData.
     """
 
     def __init__(self, backend: BackendSetting = "memory", *, clock: Clock | None = None) -> None:
@@ -120,7 +120,7 @@ class IsolatedRefsMixin:
 def clear(backend: Backend) -> None:
     """Deletes every entry and frees every lease under the back end's key prefix.
 
-    A server removes by itself what it keeps of deleted names for an hour.
+    The server keeps the records of deleted names for an hour, and then removes them itself.
     """
     for row in list(chain.from_iterable(pages(backend, Scan()))):
         backend.execute([Delete(row.name)])

@@ -20,7 +20,7 @@ pytest_plugins = ["dref_django.rollouts.pytest_plugin"]
 
 
 def pytest_collection_finish() -> None:
-    """Before the first test class is set up."""
+    """Patches Django's test cases before the first test class is set up."""
     if "django.test" in sys.modules and "dref_django.backends.settings" in sys.modules:
         from .rollback import isolate_test_cases
 

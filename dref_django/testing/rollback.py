@@ -1,4 +1,4 @@
-"""Keeps refs and locks apart in the tests of a project, as Django does with the database.
+"""Isolates the refs and locks of a project's tests from each other, as Django does with the database.
 
 While tests run, `backends.settings` replaces the configured servers by memory (see DREF_TEST_BACKEND). Here each test
 gets a copy of that memory: it finds what its class has set up, and leaves nothing behind.
@@ -23,7 +23,7 @@ _is_installed = False
 
 @contextmanager
 def rolled_back() -> Iterator[None]:
-    """What is changed within the block, in memory, is undone at its end."""
+    """Undoes the block's changes to memory back ends when it ends."""
     if not conf.is_replaced_in_tests():
         yield
         return
@@ -40,7 +40,7 @@ def rolled_back() -> Iterator[None]:
 
 
 def isolate_test_cases() -> None:
-    """Rolls back the refs of each Django test case, and what its class has set up after the last one."""
+    """Makes Django's test cases roll back refs after each test, and the class's set-up after its last test."""
     global _is_installed
     if _is_installed:
         return

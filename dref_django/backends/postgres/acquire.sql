@@ -1,6 +1,6 @@
--- Takes a lease that is free and that nobody waits for: $1 space, $2 name, $3 owner, $4 time to live, $5 meta, $6 now, $7 the number
--- of the caller's process (0: none). No row: dref_lease_one() decides, and says more.
--- The clock is read once, before the row is locked. That is safe: the holder counts from a still earlier moment, when it sent this.
+-- Acquires a free lease without waiters: $1 space, $2 name, $3 owner, $4 time to live, $5 meta, $6 now, $7 the caller's
+-- advisory lock key (0: none). If no row is returned, dref_lease_one() handles the command. The clock is read once,
+-- before the row is locked. That is safe: the holder counts from an even earlier moment, when it sent the command.
 INSERT INTO dref_lease AS t (space, name, owner, token, since, deadline, meta, session, born)
 SELECT $1, $2, $3, greatest(1, now), now, now + $4::bigint, $5, $7::bigint, now
 FROM (SELECT dref_now($6) AS now) AS clock

@@ -1,5 +1,5 @@
--- The usual Add: $1 space, $2 name, $3 amount, $4 initial, $5 idempotency key, $6 now. No row: dref_one() decides, since the
--- entry has expired, is no number, or would become too large. It reads the clock after the row is locked, as dref_one() does.
+-- Fast path of Add: $1 space, $2 name, $3 amount, $4 initial, $5 idempotency key, $6 now. Reads the clock after locking
+-- the row. Returns no row if the entry has expired, is not a number, or would overflow; dref_one() handles that.
 INSERT INTO dref_entry AS t (space, name, num, version, op, result)
 VALUES ($1, $2, $4::bigint + $3::bigint, greatest(1, dref_now($6)), $5, $4 + $3)
 ON CONFLICT (space, name) DO UPDATE SET

@@ -1,4 +1,4 @@
--- What operators want to know of the server.
+-- Facts about the server, for operators.
 SELECT current_setting('server_version'), (round((pg_notification_queue_usage() * 100)::numeric, 1))::text || ' %',
     (SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()),
     (SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND application_name LIKE 'dref%'),

@@ -1,4 +1,4 @@
--- What the checks look at.
+-- The server settings and privileges that the system checks verify.
 SELECT current_setting('fsync'), current_setting('full_page_writes'),
     current_setting('max_connections')::integer - current_setting('superuser_reserved_connections')::integer,
     current_setting('server_encoding'), pg_is_in_recovery(),

@@ -1,5 +1,5 @@
--- The first words of a listening connection. It ends this process's previous one, {old}, should the server still believe in
--- it, and waits for that end; then it takes the advisory lock on its own number, {new} (0: a pooler stands between).
+-- Runs first on a listening connection. Terminates this process's previous one (key {old}) if the server still has it,
+-- and waits until it ends. Then takes the advisory lock on the new key, {new} (0: behind a pooler).
 SELECT pg_terminate_backend(k.pid) FROM pg_locks AS k
 WHERE k.locktype = 'advisory' AND k.objsubid = 1 AND k.granted AND k.mode = 'ExclusiveLock'
     AND k.classid::bigint << 32 | k.objid::bigint = {old}

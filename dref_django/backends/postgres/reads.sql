@@ -1,5 +1,5 @@
--- Several entries, as read.sql: $1 space, $2 names, $3 now, $4 known versions, $5 whether the idempotency keys are asked for instead of
--- the value. A row for each name that has one; the first column is its place, from 1.
+-- Several entries, as read.sql: $1 space, $2 names, $3 now, $4 known versions, $5 whether to return idempotency keys
+-- instead of the value. Returns one row per stored name; the first column is its position in $2, from 1.
 SELECT w.place, e.num, CASE WHEN e.version IS DISTINCT FROM w.known AND NOT w.find THEN e.data END,
     e.num IS NOT NULL OR e.data IS NOT NULL, e.version, e.deadline, dref_now($3), CASE WHEN w.find THEN dref_marks(e) END
 FROM unnest($2::text[], $4::bigint[], $5::boolean[]) WITH ORDINALITY AS w (name, known, find, place)

@@ -1,6 +1,6 @@
--- A page of entries: $1 space, $2 prefix, $3 the last name that could have it, $4 after, $5 limit, $6 whether to send values,
--- $7 now, $8 the bytes of values after which the page ends. Dead ones come back, too: they count for the cursor. The last
--- column is how many there would be without that end.
+-- A page of entries: $1 space, $2 prefix, $3 the highest name with that prefix, $4 after, $5 limit, $6 whether to send
+-- values, $7 now, $8 the page's limit in bytes of values. Includes deleted and expired entries, which advance the
+-- cursor. The last column is the number of rows before the byte limit is applied.
 SELECT e.name, CASE WHEN $6::boolean THEN e.num END, CASE WHEN $6::boolean THEN e.data END,
     e.num IS NOT NULL OR e.data IS NOT NULL, e.version, e.deadline, dref_now($7), e.size, e.found
 FROM (

@@ -1,5 +1,5 @@
--- A page of leases: $1 space, $2 prefix, $3 the last name that could have it, $4 after, $5 limit, $6 now. Free ones come
--- back, too: they count for the cursor. A lease whose holder's process has ended is free (its deadline is 0).
+-- A page of leases: $1 space, $2 prefix, $3 the highest name with that prefix, $4 after, $5 limit, $6 now. Includes
+-- free leases, which advance the cursor. A lease whose holder's process has ended is free (its deadline is 0).
 SELECT l.name, l.owner, l.token, l.since,
     CASE WHEN l.owner <> '' AND l.session <> 0 AND pg_try_advisory_xact_lock_shared(l.session) THEN 0 ELSE l.deadline END,
     l.meta, l.waiters, l.expiries, dref_now($6)

@@ -1,5 +1,5 @@
--- The usual unconditional Write: $1 space, $2 name, $3 integer, $4 bytes, $5 time to live, $6 whether to keep the present one,
--- $7 idempotency key, $8 now. No row: the entry has expired, and dref_one() decides.
+-- Fast path of an unconditional Write: $1 space, $2 name, $3 integer, $4 bytes, $5 time to live, $6 whether to keep the
+-- deadline, $7 idempotency key, $8 now. Returns no row for an expired or deleted entry; dref_one() handles that.
 INSERT INTO dref_entry AS t (space, name, num, data, version, deadline, op)
 VALUES ($1, $2, $3, $4, greatest(1, dref_now($8)), dref_now($8) + $5::bigint, $7)
 ON CONFLICT (space, name) DO UPDATE SET

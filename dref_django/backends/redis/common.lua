@@ -1,5 +1,5 @@
 -- What entries.lua and leases.lua share: constants of core/commands.py, and the index of names. They include this file
--- behind their fast path, and have set `now` before.
+-- after their fast paths, when `now` is already set.
 local RETENTION = 3600000000 -- microseconds for which a deleted or expired key is kept, so that versions go on rising
 local RETENTION_MS = 3600000
 local APPLIED, CONFLICT, OVERFLOW, WRONG_KIND, NOT_FOUND = 0, 1, 2, 3, 4
@@ -10,12 +10,12 @@ local function text(number)
   return string.format('%.0f', number)
 end
 
--- The server's expiry only collects garbage, and is always relative: `now` may be a time that the caller made up.
+-- Key expiry only collects garbage. It is always relative, because the caller may have supplied `now`.
 local function collect_after(key, left)
   redis.call('PEXPIRE', key, text(math.max(0, math.ceil(left / 1000)) + RETENTION_MS))
 end
 
--- As keys.py does.
+-- Must match the escaping in keys.py.
 local function escaped(name)
   return (string.gsub(name, '[%%{}]', { ['%'] = '%25', ['{'] = '%7B', ['}'] = '%7D' }))
 end
@@ -28,8 +28,8 @@ local function key_of(opening, name, mark)
   return opening .. escaped(name) .. '}' .. mark
 end
 
--- Adds a new name to the sorted index, and removes up to two random names whose keys are gone: names that expire unseen
--- do not pile up. Only on one server, where a script may touch any key.
+-- Adds a name to the sorted index, and removes up to two random names whose keys are gone, so that expired names do not
+-- accumulate. Not used on a cluster, where a script cannot touch arbitrary keys.
 local function remember(index, name, mark)
   redis.call('ZADD', index, 0, name)
   local opening = string.match(index, '^[^}]*')
@@ -40,8 +40,8 @@ local function remember(index, name, mark)
   end
 end
 
--- One line for each command, `status number left existed shown`, where the number is a version or a token; what is
--- longer than a number follows as strings of its own. See `decode` in scripts.py.
+-- Formats one line per command, `status number left existed shown`, where the number is a version or a token. Bytes and
+-- lease details follow as separate strings. See `decode` in scripts.py.
 local function header(status, number, left, existed, shown)
   return status .. ' ' .. text(number) .. ' ' .. (left and text(left) or '-') .. (existed and ' 1 ' or ' 0 ') .. shown
 end

@@ -1,14 +1,14 @@
--- A batch of commands on entries in one atomic step: what `Store` in core/store.py defines, command by command.
+-- Applies a batch of entry commands in one atomic step, as `Store` in core/store.py defines them.
 --
--- KEYS: the entry of each command, in order. ARGV: `now` or "" for the server's clock; of each command its letter, the
+-- KEYS: the entry of each command, in order. ARGV: `now` or "" for the server's clock; for each command its letter, the
 -- name, and its fields in the order in which the rules below take them; at the end the sorted index of names ("" on a
 -- cluster, where it would live in another slot) and the prefix of notice channels.
 --
 -- An entry is a hash: v version; i integer or b bytes; d deadline; g time of deletion (then neither i nor b);
--- r0 to r7 the ring of idempotency keys, "op version result" each; n the number of the youngest.
+-- r0 to r7 the ring of idempotency keys, "op version result" each; n the index of the newest.
 --
--- The common cases come first, before anything is defined, as that alone would take half of their time: reads, and one
--- change of a value that has no deadline. They do what the rules below would do, or leave everything to them.
+-- The fast paths (reads, and one change of a value without deadline) come before all definitions, which alone would
+-- take half of their time. They have the same effect as the rules below, or fall through to them.
 local place, at, count = 1, 2, #KEYS
 local lines, bodies = {}, {}
 while ARGV[at] == 'R' do
@@ -54,7 +54,7 @@ if count == 1 and (letter == 'A' or letter == 'W') then
   local base, int = fields[1], fields[2]
   local form, data, result
   if not base or fields[3] or fields[4] then
-    form = nil -- new, mortal or deleted: the rules decide
+    form = nil -- new, deleted or with a deadline: use the rules below
   elseif letter == 'W' then
     if (ARGV[5] == '' or ARGV[5] == base) and (ARGV[6] == '' or ARGV[6] == 'k') and ARGV[7] ~= 's' then
       form, data, result = ARGV[7], ARGV[8], '1'
@@ -86,9 +86,9 @@ end
 
 -- include common.lua
 --
--- First every command is judged against the views, in order, and what it would change is kept as a step. Only when
--- all succeeded are the steps carried out. Additions are the exception: Lua's numbers are doubles, so HINCRBY itself
--- has to tell whether the sum fits; what it did is taken back when a later command fails.
+-- First every command is checked against the views, in order, and its change is recorded as a step. The steps are
+-- applied only if all commands succeed. Additions are the exception: Lua's numbers are doubles, so HINCRBY must run at
+-- once to detect an overflow. It is undone if a later command fails.
 local MAX_INLINE = 32768
 local RING_SIZE = 8
 
@@ -116,7 +116,7 @@ local function look(key)
   local version, deadline, gone = tonumber(fields[1]), tonumber(fields[2]), tonumber(fields[3])
   local ended = gone or deadline
   if ended and ended + RETENTION <= now then
-    view.stale = true -- as if never seen
+    view.stale = true -- counts as never written
     return view
   end
   view.deadline, view.gone, view.has_int = deadline, gone, fields[4]
@@ -173,7 +173,7 @@ local function deadline_for(ttl, view)
   return now + tonumber(ttl)
 end
 
--- Keeps a change as a step, and shows it to the commands that follow. `notice` is the patch letter, `data` its bytes.
+-- Records a change as a step, visible to later commands. `notice` is the patch letter, `data` its bytes.
 local function plan(name, view, change, notice, data, extent)
   local left = change.deadline and change.deadline - now
   change.name, change.view = name, view
@@ -184,7 +184,7 @@ local function plan(name, view, change, notice, data, extent)
   change.notice = notice .. ' ' .. text(change.version) .. ' ' .. text(view.version) .. ' '
     .. (left and text(left) or '-') .. (extent or '') .. '\n' .. data
   steps[#steps + 1] = change
-  if left and left <= 0 then -- it ends as it begins
+  if left and left <= 0 then -- it expires at once
     views[view.key] = { key = view.key, version = change.version + 1 }
   else
     views[view.key] = {
@@ -206,7 +206,7 @@ function rules.R(key)
   return current(APPLIED, view)
 end
 
--- A row of a scan: without the data only its size.
+-- Reads one row of a scan. Returns only the size of bytes, unless the data is requested.
 function rules.S(key, name)
   local wants_data = take() == '1'
   local view = look(key)
@@ -256,7 +256,7 @@ function rules.W(key, name)
   return header(APPLIED, version, left, view.kind, '-')
 end
 
--- An amount beyond 64 bits comes in two parts with a space between; no amount at all: the sum cannot fit.
+-- An amount beyond 64 bits comes as two parts, separated by a space. An empty amount means that the sum cannot fit.
 function rules.A(key, name)
   local op, amount, initial = take(), take(), take()
   local view = look(key)
@@ -282,7 +282,7 @@ function rules.A(key, name)
       if string.find(sum.err, 'overflow', 1, true) then
         return fail(OVERFLOW, view)
       end
-      refusal = sum -- the server refuses to write, or this is not a number of ours
+      refusal = sum -- the server refuses writes, or the field holds no valid integer
       return fail(ABORTED, view)
     end
     local exact = sum > -9007199254740992 and sum < 9007199254740992

@@ -1,6 +1,6 @@
--- Commands on leases, each for itself, in order: what `Lease` in core/leases.py defines.
+-- Applies lease commands independently and in order, as `Lease` in core/leases.py defines them.
 --
--- KEYS: the lease of each command, in order. ARGV: `now` or "" for the server's clock; of each command its letter, the
+-- KEYS: the lease of each command, in order. ARGV: `now` or "" for the server's clock; for each command its letter, the
 -- name, and its fields in the order in which the rules below take them; at the end the sorted index of leases ("" on a
 -- cluster) and the prefix of wake-up channels.
 --
@@ -11,8 +11,8 @@ if not now then
   now = clock[1] * 1000000 + clock[2]
 end
 
--- The common cases come first, before anything is defined, as that alone would take half of their time: a lease that was
--- held before is taken, and given back, while nobody waits. They do what the rules A and L below would do.
+-- The fast paths (acquire and release of an existing lease without waiters) come before all definitions, which alone
+-- would take half of their time. They have the same effect as the rules A and L below.
 local letter = #KEYS == 1 and ARGV[2]
 if letter == 'A' or letter == 'L' then
   local key, owner = KEYS[1], ARGV[4]
@@ -22,7 +22,7 @@ if letter == 'A' or letter == 'L' then
     deadline = nil -- new, or somebody waits: the rules decide
   elseif letter == 'L' then
     if fields[4] == owner and deadline > now and (ARGV[5] == '0' or ARGV[5] == token) and ARGV[6] == '0' then
-      -- The key's expiry stays: it is later than it had to be, and only collects garbage.
+      -- The key keeps its expiry, which is later than necessary but only serves garbage collection.
       redis.call('HSET', key, 'o', '', 'm', '', 'd', '0')
       return '0 ' .. token .. ' - 1 t'
     end

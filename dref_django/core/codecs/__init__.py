@@ -38,10 +38,9 @@ _SHORT_NAMES: Final[dict[str, Codec]] = {codec.name: codec for codec in (Msgpack
 
 
 def get_codec(spec: str | Codec | type) -> Codec:
-    """The codec that `spec` means: "msgpack", "json", "pickle", a dotted path to a class or an instance, or either.
+    """Resolves `spec`: "msgpack", "json", "pickle", a codec class or instance, or a dotted path to one.
 
-    A class is called without arguments. Raises `InvalidCodec` when the path cannot be imported or what it leads to is
-    no codec.
+    A class is called without arguments. Raises `InvalidCodec` if the import fails or the result is not a codec.
     """
     if isinstance(spec, str) and spec in _SHORT_NAMES:
         return _SHORT_NAMES[spec]

@@ -1,4 +1,4 @@
-"""What a codec is."""
+"""The protocol that codecs implement."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ class Codec(Protocol):
     """Turns plain values into bytes and back, deterministically; one instance serves every thread.
 
     `encode` raises `InvalidValue` (or any exception, which is wrapped) for a value it cannot store. A codec need only
-    store what JSON has: a typed ref hands it dict with str keys, list, str, int, float, bool and None. It may say with
-    an attribute `natives` (a frozenset) which of bytes, datetime, date, time, timedelta, Decimal and UUID it stores
-    itself, and with `any_keys = True` that its maps may have any hashable key.
+    store JSON's types: a typed ref passes it dict with str keys, list, str, int, float, bool and None. The optional
+    attribute `natives` (a frozenset) lists which of bytes, datetime, date, time, timedelta, Decimal and UUID the codec
+    stores itself. `any_keys = True` declares that its maps accept any hashable key.
     """
 
     @property

@@ -12,7 +12,7 @@ from .plan import ANY, Conversion, Keep, Plan, plan_of, unchanged
 from .refusal import Refused, describe, key_step
 
 _ARRAYS: Final = (list, tuple, set, frozenset)
-"""What a tuple or set is read from: the last three come from a ref that had no type yet."""
+"""Stored types that can be read as a tuple or set. The last three were written while the ref was untyped."""
 
 
 def array_plan(title: str, kind: Any, item: Plan, encode: Callable[[object], bytes]) -> Plan:
@@ -23,7 +23,7 @@ def array_plan(title: str, kind: Any, item: Plan, encode: Callable[[object], byt
     lifts = dict.fromkeys(_ARRAYS, lambda plain: kind(item.lift.each(plain)))
     if kind is tuple:
         return plan_of(title, {tuple: item.lower.each}, lifts, keeps)
-    # Texts and numbers have an order of their own; all others are sorted by their bytes.
+    # str and int items are sorted by value, all others by their encoded bytes.
     order = None if item.lower.by_type in ({str: unchanged}, {int: unchanged}) else encode
     return plan_of(title, {kind: lambda value: sorted(item.lower.each(value), key=order)}, lifts, keeps)
 
@@ -105,9 +105,9 @@ def _converted(pairs: Iterable[Any], key_of: Conversion, item_of: Conversion) ->
 
 
 def _keep_items(item: Plan, encode: Callable[[object], bytes], *, positional: bool) -> Keep:
-    """Finds for each new item the stored one that it was: the same as far as this process knows, wherever it moved.
+    """Keeps the unknown fields of items. A new item matches the stored item with equal known fields, at any index.
 
-    With `positional`, a changed item of a list of the same length was the one at its place, if that has not moved.
+    With `positional` and an unchanged length, a changed item matches the stored item at its index, unless that moved.
     """
 
     def keep(new: list[Any], stored: list[Any]) -> list[Any]:

@@ -32,10 +32,9 @@ class Gate:
         self.objection = objection
 
     def check(self, value: Any, *, closely: bool = False, depth: int = MAX_DEPTH) -> None:
-        """Raises `Refused`, with its place, for the first thing in `value` that cannot be stored.
+        """Raises `Refused`, with the path, for the first part of `value` that cannot be stored.
 
-        By default it only looks at types. `closely` looks at each scalar's value, too: it finds the place of what an
-        encoder has refused.
+        By default it checks only types. `closely` also checks each scalar's value, to locate an encoder's error.
         """
         kind = type(value)
         if kind in self.scalars:

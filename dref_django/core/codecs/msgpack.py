@@ -62,12 +62,12 @@ class MsgpackCodec:
             return _unpack(data)
         except Refused:
             raise
-        except Exception as error:  # msgpack raises many kinds, and a parser of a payload any
+        except Exception as error:  # msgpack and the parsers of ext payloads raise many kinds
             raise Refused(f"the stored {len(data)} bytes are not readable as msgpack: {error}") from error
 
 
 def _pack(value: object) -> bytes:
-    # A packer of its own for each call: one that is shared can neither be re-entered for an ext nor by a thread.
+    # A new packer per call: a shared one is neither re-entrant (for ext types) nor thread-safe.
     packed: bytes = msgpack.Packer(default=_to_ext, strict_types=True).pack(value)
     return packed
 

@@ -13,7 +13,7 @@ PROTOCOL: Final = 5
 
 
 class PickleCodec:
-    """Any picklable value. Whoever can write to the back end can run code in every process that reads: trusted only."""
+    """Stores any picklable value. Anyone who can write to the back end can run code in every process that reads."""
 
     name = "pickle"
     natives: Final[frozenset[type]] = frozenset(TEXT)

@@ -41,7 +41,7 @@ class Conversion:
         return convert(value)
 
     def changes_none(self, values: Collection[Any]) -> bool:
-        """Whether all `values` stand for themselves, which is much faster to find out than to convert each."""
+        """Whether none of `values` needs conversion. This check is much faster than converting each value."""
         return self.same.issuperset(map(type, values))
 
     def each(self, values: Collection[Any]) -> list[Any]:

@@ -1,7 +1,7 @@
 """Plans of types with named fields: dataclasses, NamedTuples and TypedDicts. All are stored as maps.
 
-When read, a field that is missing takes its default, one that is not known is left out: so a field with a default may
-be added or removed while old and new processes run side by side. An update keeps the fields that it does not know.
+On reading, a missing field gets its default and an unknown field is ignored. So a field with a default may be added or
+removed while old and new processes run side by side. An update keeps unknown fields.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def is_record(kind: type) -> bool:
 
 
 class Record:
-    """One dataclass, NamedTuple or TypedDict. Its plan exists before those of its fields, which may contain it."""
+    """One dataclass, NamedTuple or TypedDict. Its plan is created before its fields' plans, for recursive types."""
 
     def __init__(self, kind: Any) -> None:
         self.kind = kind
@@ -82,7 +82,7 @@ class Record:
         for name, value in values.items():
             if (conversion := conversions.get(name)) is None:
                 continue
-            if type(value) in conversion.same:  # most fields: spares them two calls
+            if type(value) in conversion.same:  # true for most fields; saves two calls
                 result[name] = value
                 continue
             try:
@@ -96,7 +96,7 @@ class Record:
 
 
 def keep_fields(fields: Mapping[str, Plan], new: dict[str, Any], stored: dict[str, Any]) -> dict[str, Any]:
-    """`new` with the fields of `stored` that are not among `fields`, in the stored order: few bytes change."""
+    """Returns `new` plus the unknown fields of `stored`. Keeps the stored order, so that few bytes change."""
     kept = {}
     for name, old in stored.items():
         if name not in fields:
@@ -107,7 +107,7 @@ def keep_fields(fields: Mapping[str, Plan], new: dict[str, Any], stored: dict[st
 
 
 def _fields_of(kind: type[Any]) -> Iterator[tuple[str, Any, bool]]:
-    """Name, annotation, and whether a value must have it."""
+    """Yields (name, annotation, is required) for each field."""
     try:
         hints = typing.get_type_hints(kind, include_extras=True)
     except Exception as error:  # whatever an annotation raises when it is evaluated

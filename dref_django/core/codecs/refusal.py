@@ -1,4 +1,4 @@
-"""The errors of codecs: what cannot be stored or read, and where it stands inside the value."""
+"""The errors of codecs: what cannot be stored or read, and its path inside the value."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from dref_django.exceptions import InvalidValue
 MAX_DEPTH = 100
 """How deep containers may be nested. A value that contains itself is refused by this bound as well.
 
-Reading a tuple or set inside another takes three Python frames: this depth is readable well below the recursion limit,
-so that what one caller could store, a caller deeper in its own stack can read."""
+Decoding a nested tuple or set takes three Python frames per level. This depth stays well below the recursion limit, so
+a caller with a deep stack can still read what another caller has stored."""
 TOO_DEEP = f"nested deeper than {MAX_DEPTH} levels (or it contains itself)"
 
 _SHOWN = (str, int, float, bool, type(None), bytes)
@@ -16,7 +16,7 @@ _SHOWN_LENGTH = 60
 
 
 class Refused(InvalidValue):
-    """An `InvalidValue` that knows its place: `path` such as ".items[3].price", empty for the whole value."""
+    """An `InvalidValue` with a `path`, such as ".items[3].price". The path is empty for the whole value."""
 
     def __init__(self, reason: str, path: str = "") -> None:
         super().__init__(f"{path or 'the value'}: {reason}")
@@ -24,7 +24,7 @@ class Refused(InvalidValue):
         self.path = path
 
     def under(self, step: str) -> Refused:
-        """The same refusal seen from one level further out."""
+        """Returns the same error with `step` prepended to its path."""
         return Refused(self.reason, step + self.path)
 
 

@@ -82,7 +82,7 @@ def bytes_from_text(text: str) -> bytes:
 
 
 def zone_objection(value: object) -> str | None:
-    """Why the time zone of a datetime or time would not come back, None when it would."""
+    """Returns why the time zone of a datetime or time cannot be stored, or None if it can."""
     if not isinstance(value, datetime | time) or value.tzinfo is None or value.tzinfo is UTC:
         return None
     offset = value.utcoffset()
@@ -102,7 +102,7 @@ TEXT: Final[dict[type, tuple[Callable[[Any], str], Callable[[str], Any]]]] = {
     UUID: (str, UUID),
     bytes: (bytes_to_text, bytes_from_text),
 }
-"""How each scalar is written and read as text. Reading raises ValueError on text that is none."""
+"""How each scalar is written and read as text. Reading raises ValueError for invalid text."""
 
 
 def _key(value: datetime | time) -> str | None:

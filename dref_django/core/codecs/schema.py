@@ -47,8 +47,8 @@ class Schema:
     def encode(self, value: object, base: Data | None = None) -> Data:
         """What is stored for `value`: an int for a value whose plain form is an int, else the codec's bytes.
 
-        `base` is the stored data that it replaces: fields in it that this process's types do not know survive. A base
-        that cannot be read is ignored, there is nothing in it to keep.
+        `base` is the stored data that `value` replaces. Fields of `base` that this process's types do not know are
+        kept. An unreadable `base` is ignored.
 
         Raises `InvalidValue` with ref and path for a value of another type or one that the codec cannot store,
         `CounterOverflow` for an int beyond signed 64 bits, `ValueTooLarge` beyond `max_size` bytes.
@@ -76,7 +76,7 @@ class Schema:
         return data
 
     def decode(self, data: Data) -> Any:
-        """The value that `data` stands for, newly made. Raises `InvalidValue` with ref and path if it does not fit."""
+        """Decodes `data` into a new value. Raises `InvalidValue` with ref and path if it does not fit the type."""
         try:
             plain = data if type(data) is int else self.codec.decode(data)  # type: ignore[arg-type]
             return self._plan.lift(plain)

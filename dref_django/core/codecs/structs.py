@@ -15,7 +15,7 @@ _PATH: Final = re.compile(r" - at `(?:key in )?\$([^`]*)`$")
 
 
 def is_struct(kind: Any) -> bool:
-    """Whether it is a msgspec Struct. msgspec is never imported for it: a Struct's class has done that."""
+    """Whether `kind` is a msgspec Struct. Never imports msgspec: if a Struct exists, it is already imported."""
     msgspec = sys.modules.get("msgspec")
     return msgspec is not None and isinstance(kind, type) and issubclass(kind, msgspec.Struct)
 
@@ -23,7 +23,7 @@ def is_struct(kind: Any) -> bool:
 def struct_plan(type_: Any, kinds: list[Any], natives: frozenset[type], any_keys: bool, keep: Keep) -> Plan:
     """The plan of one Struct, or of a union of tagged ones.
 
-    Where the type may hold a set, its dictionaries are stored sorted by key too: so msgspec makes sets deterministic.
+    If the type may hold a set, its dicts are also stored sorted by key: msgspec's option for sorting sets does both.
     """
     import msgspec  # optional, and loaded already by whoever made the Struct
 
@@ -59,7 +59,7 @@ def stored_fields(kind: Any) -> dict[str, Any]:
 
 
 def keep_struct_fields(kind: Any, fields: Mapping[str, Plan], new: dict[str, Any], stored: dict[str, Any]) -> Any:
-    """As `keep_fields`, if both are of this Struct as far as a tag says."""
+    """Like `keep_fields`, but returns `new` unchanged if either value has the tag of another Struct."""
     tag_field, tag = kind.__struct_config__.tag_field, kind.__struct_config__.tag
     if tag_field is not None and not new.get(tag_field) == stored.get(tag_field) == tag:
         return new
@@ -67,7 +67,7 @@ def keep_struct_fields(kind: Any, fields: Mapping[str, Plan], new: dict[str, Any
 
 
 def _refusal(error: Exception) -> Refused:
-    """msgspec's "Expected `int`, got `str` - at `$.a[0]`" in the words of this package."""
+    """Converts a msgspec error, such as "Expected `int`, got `str` - at `$.a[0]`", to `Refused`."""
     text = str(error)
     match = _PATH.search(text)
     reason = _PATH.sub("", text).replace("`", "")

@@ -1,6 +1,6 @@
 """Compiles annotations into plans. Scalars, enums, literals and unions are made here.
 
-Nothing is coerced: bool is no int, '5' is no 5; only an int where a float is expected becomes the float that equals it.
+Nothing is coerced: a bool is not an int, and '5' is not 5. The one exception: an int is accepted as the equal float.
 
 msgspec converts its Structs (`structs.py`) and nothing else. It would store other types differently (a NamedTuple as an
 array, a datetime in JSON without the name of its time zone, a set inside `Any` as a list), and it refuses some that may
@@ -85,7 +85,7 @@ class _Compiler:
             finished = dict(self.records)
             try:
                 fields[name] = self.plan(type_)
-            except Unsupported:  # msgspec takes types that we do not; an update replaces what is in them
+            except Unsupported:  # msgspec supports more types than we do; an update replaces such a field whole
                 fields[name], self.records = ANY, finished
         return plan
 
@@ -101,7 +101,7 @@ class _Compiler:
     def _union(self, type_: Any, args: tuple[Any, ...]) -> Plan:
         structs = [arg for arg in args if is_struct(arg)]
         plans = [self.plan(arg) for arg in args if arg not in structs]
-        if structs:  # one member, told apart by msgspec's tags
+        if structs:  # all Structs count as one member; msgspec distinguishes them by their tags
             members = [self.plan(struct) for struct in structs]
 
             def keep(new: Any, stored: Any) -> Any:
@@ -113,7 +113,7 @@ class _Compiler:
 
 
 def title_of(type_: Any) -> str:
-    """The annotation as a user wrote it, nearly."""
+    """Formats an annotation roughly as the user wrote it."""
     if type_ is type(None):
         return "None"
     if isinstance(type_, type) and not get_args(type_):

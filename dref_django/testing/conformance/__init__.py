@@ -13,9 +13,9 @@
         pass
 
 `backend` starts on an empty key prefix; one object may serve the whole module, since every test uses names of its own.
-A second fixture, `peer`, may give another object on the same truth (another process's view); it is `backend` itself
-unless the subclass overrides it. Every test of a command runs twice, through `execute` and through `aexecute`. What a
-back end declares (`ordered_notices`, `fifo_waiters`) is what it is held to. This package needs pytest.
+A second fixture, `peer`, may return another back end object on the same data, as another process would have; by default
+it is `backend`. Every test of a command runs twice, through `execute` and through `aexecute`. Ordering is tested only
+if the back end declares it (`ordered_notices`, `fifo_waiters`). This package needs pytest.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Batches: one atomic step or none, and the memory of what was applied."""
+"""Tests that batches are atomic and store their idempotency keys."""
 
 from __future__ import annotations
 
@@ -140,7 +140,7 @@ class BatchContract(Contract):
             client.batch(commands)
 
     def test_concurrent_batches_are_each_one_step(self, backend: Backend, names: list[str]) -> None:
-        """Amounts move between two counters; whoever looks within a batch finds none of them on the way."""
+        """Batches move amounts between two counters; every batch must see the same total."""
         a, b, c = names
         backend.execute([Write(a, 1000)])
         sums: list[int] = []

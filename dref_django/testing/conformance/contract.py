@@ -1,4 +1,4 @@
-"""What every part of the suite stands on: a back end, two ways to call it, names that nobody else uses."""
+"""The shared fixtures of the suite: sync and async clients, a listener, and unique names."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from .listener import Listener
 
 SECOND: Final = 1_000_000
 NOW: Final = time.time_ns() // 1000 + 86_400 * SECOND
-"""Where most tests begin: a day ahead, so that garbage collection by the server's clock touches nothing of theirs."""
+"""The default time in tests. It is a day ahead, so that the server's garbage collection leaves their data alone."""
 
 _numbers = itertools.count(1)
 
@@ -43,7 +43,7 @@ class Client:
         return reply
 
     def owner(self, number: int) -> str:
-        """A holder or waiter in this process, which is woken here."""
+        """Returns an owner name whose wakes are delivered to this process."""
         return f"{self.backend.node_id()}/{number}"
 
     def data(self, name: str, *, now: int | None = NOW) -> Data | None:
@@ -56,7 +56,7 @@ class Client:
         return [row for row in self._rows(ScanLeases(prefix, "", limit), now) if isinstance(row, LeaseInfo)]
 
     def _rows(self, command: Scan | ScanLeases, now: int | None) -> Iterator[Row | LeaseInfo]:
-        """Of all pages, one after the other."""
+        """Yields the rows of all pages."""
         while True:
             reply = self(command, now=now)
             assert len(reply.page) <= command.limit
@@ -69,7 +69,7 @@ class Client:
 
 @contextmanager
 def listening(backend: Backend) -> Iterator[Listener]:
-    """A feed of the back end that is up, and what it delivers."""
+    """Yields a listener on a connected feed of the back end."""
     listener = Listener(backend)
     try:
         listener.wait_until_up()
@@ -79,11 +79,11 @@ def listening(backend: Backend) -> Iterator[Listener]:
 
 
 class Contract:
-    """The fixtures of the suite, but for `backend`, which who uses the suite gives."""
+    """The fixtures of the suite, except `backend`, which the user of the suite provides."""
 
     @pytest.fixture
     def peer(self, backend: Backend) -> Backend:
-        """The same truth through another object, as another process has it. By default the back end itself."""
+        """Another back end object on the same data, as in another process. By default `backend` itself."""
         return backend
 
     @pytest.fixture(params=["sync", "async"])

@@ -1,4 +1,4 @@
-"""Leases: who holds one, who is next, and that a token never comes twice."""
+"""Tests leases: holders, the order of waiters, and unique fencing tokens."""
 
 from __future__ import annotations
 
@@ -202,7 +202,7 @@ class LeaseContract(Contract):
         assert info is not None
         assert info.waiters == ()
 
-    # --- looking and breaking -----------------------------------------------------------------------------------
+    # --- inspecting and breaking --------------------------------------------------------------------------------
 
     def test_inspect_tells_everything(self, client: Client, name: str) -> None:
         assert client(Inspect(name)).status is Status.NOT_FOUND

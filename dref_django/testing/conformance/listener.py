@@ -13,11 +13,11 @@ from dref_django.core.commands import Data, Notice, Patch, Wake
 from dref_django.core.splices import apply_splice
 
 PATIENCE: Final = 10.0
-"""Seconds that a test waits for what must come."""
+"""Seconds that a test waits for an expected event."""
 
 
 class Listener:
-    """One feed on the background loop; what it delivered, in the order in which it did."""
+    """Runs one feed on the background loop, and records its events in order of delivery."""
 
     def __init__(self, backend: Backend) -> None:
         self.epochs: list[str] = []
@@ -49,10 +49,10 @@ class Listener:
             record()
             self._condition.notify_all()
 
-    # --- what tests ask -----------------------------------------------------------------------------------------
+    # --- for tests ----------------------------------------------------------------------------------------------
 
     def subscribe(self, *names: str, prefixes: Collection[str] = ()) -> None:
-        """Returns when the back end says that it is done."""
+        """Returns when the back end has confirmed the subscription."""
         event_loop.submit(self._feed.subscribe(names, prefixes)).result(PATIENCE)
 
     def unsubscribe(self, *names: str, prefixes: Collection[str] = ()) -> None:
@@ -62,9 +62,9 @@ class Listener:
         self._wait(lambda: bool(self.epochs), "the feed to be up")
 
     def wait_for_version(self, name: str, version: int, *, base: int | None = None) -> list[Notice]:
-        """Everything of a name up to the notice of that version, after `base` if that is given.
+        """Waits for `version`, and returns the name's notices up to it (only those after `base`, if given).
 
-        Where notices have no order they are sorted, and all that lead from `base` to `version` are waited for.
+        If the back end does not order notices, it waits for the whole chain from `base` to `version`, and sorts it.
         """
 
         def complete() -> bool:
@@ -80,7 +80,7 @@ class Listener:
         return [notice for notice in self.of(name) if (base or 0) < notice.version <= version]
 
     def wait_for_versions(self, name: str, versions: Collection[int]) -> list[Notice]:
-        """Everything of a name, once the notices of all these versions have come."""
+        """Waits for the notices of all these versions, and returns all notices of the name."""
         self._wait(
             lambda: {notice.version for notice in self.of(name)} >= set(versions), f"versions {versions} of {name!r}"
         )
@@ -90,7 +90,7 @@ class Listener:
         self._wait(lambda: self.wakes.count(wake) >= times, repr(wake))
 
     def forget(self) -> None:
-        """Everything so far."""
+        """Clears the recorded notices and wakes."""
         with self._condition:
             self.notices.clear()
             self.wakes.clear()
@@ -113,7 +113,7 @@ class Listener:
 
 
 def replay(data: Data | None, version: int, notices: Sequence[Notice], read: Callable[[], Data | None]) -> Data | None:
-    """The value after the notices, which must continue each other from `version` on. `read` answers a hint."""
+    """Applies the notices, which must form a chain from `version`, to `data`. Calls `read` for a HINT."""
     for notice in notices:
         assert notice.base == version, f"{notice} does not continue version {version}"
         assert notice.version > notice.base

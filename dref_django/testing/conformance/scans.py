@@ -12,7 +12,7 @@ from dref_django.core.names import GROUP_SEPARATOR
 
 from .contract import NOW, SECOND, Client, Contract
 
-# A name ends as these say, and each is also a prefix that must match itself and nothing else.
+# Unusual endings of names. Each is also tested as a prefix, which must match literally.
 ODD: Final = {
     "space": " a b ",
     "slash": "a/b",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections import OrderedDict, deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable
 from typing import Final
 
@@ -13,7 +13,7 @@ DEFAULT_BUFFER: Final = 1000
 
 
 class Buffer:
-    """Keeps the newest change per name, or with `every` the last `limit` changes."""
+    """Keeps the newest change per name, and with `every` also the last `limit` changes."""
 
     def __init__(self, every: bool, limit: int, notify: Callable[[], None]) -> None:
         if limit < 1:
@@ -25,19 +25,15 @@ class Buffer:
         self._mutex = threading.Lock()
         self._queue: deque[RawChange] = deque()
         self._newest: OrderedDict[str, RawChange] = OrderedDict()  # a dict gets slower at removing its first item
+        self._queued: Counter[str] = Counter()
+        self._gaps: set[str] = set()  # names whose next change in the queue follows a dropped one
 
     def push(self, raw: RawChange) -> None:
         with self._mutex:
-            if not self.every:
-                before = self._newest.get(raw.name)
-                if before is not None:
-                    raw = raw._replace(gap=raw.gap or before.gap, base=before.base)
-                self._newest[raw.name] = raw
+            if self.every:
+                self._enqueue(raw)
             else:
-                self._queue.append(raw)
-                if len(self._queue) > self._limit:
-                    self._queue.popleft()
-                    self._queue[0] = self._queue[0]._replace(gap=True)
+                self._keep_newest(raw)
         self._notify()
 
     def end(self) -> None:
@@ -46,6 +42,32 @@ class Buffer:
 
     def pop(self) -> RawChange | None:
         with self._mutex:
-            if self.every:
-                return self._queue.popleft() if self._queue else None
-            return self._newest.popitem(last=False)[1] if self._newest else None
+            if self._newest:
+                return self._newest.popitem(last=False)[1]
+            return self._dequeue() if self._queue else None
+
+    def _keep_newest(self, raw: RawChange) -> None:
+        before = self._newest.get(raw.name)
+        if before is not None:
+            raw = raw._replace(gap=raw.gap or before.gap or self.every, base=before.base)
+        self._newest[raw.name] = raw
+
+    def _enqueue(self, raw: RawChange) -> None:
+        self._queued[raw.name] += 1
+        self._queue.append(raw)
+        if len(self._queue) > self._limit:
+            oldest = self._dequeue()
+            if oldest.name in self._queued:
+                self._gaps.add(oldest.name)
+            else:
+                self._keep_newest(oldest)
+
+    def _dequeue(self) -> RawChange:
+        raw = self._queue.popleft()
+        self._queued[raw.name] -= 1
+        if not self._queued[raw.name]:
+            del self._queued[raw.name]
+        if raw.name in self._gaps:
+            self._gaps.remove(raw.name)
+            return raw._replace(gap=True)
+        return raw

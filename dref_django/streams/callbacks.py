@@ -88,6 +88,7 @@ class Subscription(Generic[T]):
             if hub is self._hub or self._closed:
                 return
             self._hub = hub
+            self._scheduled = False  # a fork has emptied the queue of the callback thread
             self._buffer = self._new_buffer()
             self.started = hub.add(self._buffer, name=self._name, prefix=self._prefix)
 

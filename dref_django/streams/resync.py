@@ -138,9 +138,12 @@ class Resync:
             if reply is None or self.cache.entries.get(entry.name) is not entry:
                 continue
             recheck = batch[entry.name]
-            if reply.version < entry.version and not (recheck.fresh and entry.version == version):
+            if reply.version < entry.version and entry.version != version:
                 continue  # a newer notification overtook the read, possibly the first of a new epoch
-            self._apply(entry, reply, recheck)
+            if reply.version >= entry.version or recheck.fresh:
+                self._apply(entry, reply, recheck)
+            elif reply.version == 0 and entry.data is not None:  # deleted so long ago that its version is gone, too
+                self.cache.move(entry, entry.version + 1, None, None, gap=True)
 
     async def _read(self, reads: list[Read]) -> Sequence[Reply | None]:
         """Returns None for a damaged entry, so that the others can be read. The next heartbeat retries it."""
@@ -157,7 +160,8 @@ class Resync:
     def _apply(self, entry: CacheEntry, reply: Reply, recheck: Recheck) -> None:
         cache = self.cache
         if not entry.known:
-            cache.begin(entry, reply.version, reply.data, reply.left)
+            skipped = any(notice.version < reply.version for notice in entry.early.values())
+            cache.begin(entry, reply.version, reply.data, reply.left, skipped=skipped)
         elif reply.version == entry.version:
             cache.set_near(entry, reply.left)
         elif _follows(entry, reply, recheck):

@@ -73,8 +73,10 @@ class Watcher(ABC, Generic[T]):
         """The next item; None at the end."""
         yield from self._open()
         deadline = None if self._timeout is None else clock() + self._timeout
-        while not self._is_over():
-            self._waker.clear()
+        while True:
+            self._waker.clear()  # first, or the wake-up of `close` could be lost
+            if self._is_over():
+                return None
             try:
                 news, pause = yield from self._look()
             except Unavailable as error:
@@ -92,7 +94,6 @@ class Watcher(ABC, Generic[T]):
                     return None
                 pause = left if pause is None else min(pause, left)
             yield Pause(pause, self._waker)
-        return None
 
     def _open(self) -> Flow[None]:
         """Subscribes, and waits for the snapshot."""

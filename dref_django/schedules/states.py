@@ -66,6 +66,7 @@ def read(some: Sequence[KnownState]) -> None:
         raise
     except DRefError as error:
         if len(some) == 1:
+            some[0].version = ABSENT  # or the next read would answer UNCHANGED
             return some[0].give_up(error)
         for known in some:
             read([known])

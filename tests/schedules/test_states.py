@@ -1,8 +1,10 @@
 """States that a scheduler reads and replaces together, on every back end."""
 
-from dref_django import schedule
+from unittest.mock import patch
+
+from dref_django import DRefError, schedule
 from dref_django.backends import Backend
-from dref_django.schedules.declared import schedules
+from dref_django.schedules.declared import Schedule, schedules
 from dref_django.schedules.rules import State
 from dref_django.schedules.states import KnownState, read, write
 
@@ -18,3 +20,12 @@ def test_only_states_that_nobody_has_changed_are_replaced(any_backend: Backend) 
     read(theirs)
     for known in (ours, theirs):
         assert [each.state and each.state.token for each in known] == [1, 5, 5, 1]
+
+
+def test_state_is_known_again_after_a_read_that_failed(any_backend: Backend) -> None:
+    known = KnownState(Schedule("report", print, "0 3 * * *"))
+    write({known: State()})
+    with patch.object(any_backend, "execute", side_effect=DRefError("refused once")):
+        read([known])
+    read([known])
+    assert known.state == State()

@@ -8,10 +8,9 @@ with `set(False)`. Such a process reads a flag that is being rolled out as off.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from datetime import UTC, datetime
 from functools import cached_property, lru_cache
 from typing import Any, Final, Unpack
-
-from django.utils import timezone
 
 from dref_django import backends
 from dref_django.backends import settings as conf
@@ -26,7 +25,7 @@ from dref_django.refs.ref import DRef
 from dref_django.streams.callbacks import Subscription
 
 from .rollout import FOR_ALL, FOR_NOBODY, SWITCHED_OFF, Decision, Rollout, Rules, changed, evaluate, with_variant
-from .visitor import Visitor, avisitor_of, visitor_of
+from .visitor import Visitor, avisitor_of, check_visitor, visitor_of
 
 ROLLOUTS: Final = RESERVED + "rollout" + GROUP_SEPARATOR
 """A flag's rules are stored under this prefix plus its stored name. Other releases also hide reserved names."""
@@ -86,6 +85,7 @@ class Flag(DRef[bool]):
             return overridden
         rollout = self.rollout.peek()
         if rollout is None:
+            check_visitor(who)
             return FOR_ALL if self.peek() else FOR_NOBODY
         return self._decide(rollout, self.for_everybody.peek(), visitor_of(who))
 
@@ -94,6 +94,7 @@ class Flag(DRef[bool]):
             return overridden
         rollout = await self.rollout.apeek()
         if rollout is None:
+            check_visitor(who)
             return FOR_ALL if await self.apeek() else FOR_NOBODY
         for_everybody, visitor = await self.for_everybody.apeek(), await avisitor_of(who)
         if for_everybody is None:
@@ -102,7 +103,7 @@ class Flag(DRef[bool]):
 
     def _decide(self, rollout: Rollout, for_everybody: bool | None, visitor: Visitor) -> Decision:
         if for_everybody is None:
-            return evaluate(self.name, rollout, visitor, timezone.now)
+            return evaluate(self.name, rollout, visitor, _now)
         if for_everybody and rollout.variants:
             return with_variant(FOR_ALL, self.name, rollout, visitor)
         return FOR_ALL if for_everybody else SWITCHED_OFF
@@ -232,3 +233,8 @@ def on_flag_change(callback: Callable[[Flag], Any], flags: Iterable[Flag] | None
         return [ref.on_change(lambda _: callback(flag)) for ref in (flag, flag.rollout)]
 
     return [subscription for flag in (declared_flags() if flags is None else flags) for subscription in watch(flag)]
+
+
+def _now() -> datetime:
+    """Not `timezone.now`, which is naive without USE_TZ."""
+    return datetime.now(UTC)

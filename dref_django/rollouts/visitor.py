@@ -14,12 +14,14 @@ import secrets
 from collections.abc import Callable, Mapping
 from functools import cached_property
 from typing import Any, Final
+from uuid import UUID
 
 from asgiref.sync import iscoroutinefunction, sync_to_async
 from django.conf import settings
 from django.http import HttpRequest, HttpResponseBase
 from django.utils.cache import patch_vary_headers
 from django.utils.decorators import sync_and_async_middleware
+from django.utils.functional import LazyObject
 from django.utils.module_loading import import_string
 
 COOKIE: Final = "dref_visitor"
@@ -109,7 +111,7 @@ class RequestVisitor(Visitor):
 
 
 def visitor_of(who: Any) -> Visitor:
-    """The visitor for a request, a user, a key (text or number), or a mapping of attributes, one of them "key"."""
+    """The visitor for a request, a user, a key (str, int, UUID), or a mapping of attributes, one of them "key"."""
     if isinstance(who, Visitor):
         return who
     if (headers := getattr(who, "META", None)) is not None:
@@ -121,9 +123,15 @@ def visitor_of(who: Any) -> Visitor:
         return Visitor(user=who)
     if isinstance(who, Mapping):
         return Visitor(str(who.get("key", "")), who)
-    if isinstance(who, str | int):
-        return Visitor(str(who))
-    raise TypeError(f"a flag is asked for a request, a user, a key or a mapping of attributes, not for {who!r}")
+    check_visitor(who)
+    return Visitor(str(who))
+
+
+def check_visitor(who: object) -> None:
+    """Raises TypeError. Flags without rules call it too, so that a wrong argument shows before a rollout starts."""
+    kinds = (LazyObject, str, int, UUID, Visitor, Mapping)  # LazyObject first: the others would load `request.user`
+    if not (isinstance(who, kinds) or hasattr(who, "META") or hasattr(who, "is_authenticated")):
+        raise TypeError(f"a flag needs a request, a user, a key or a mapping of attributes, not {who!r}")
 
 
 async def avisitor_of(who: Any) -> Visitor:

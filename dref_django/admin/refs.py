@@ -127,7 +127,7 @@ def _show(frame: Frame, ref: catalog.StoredRef | None, name: str, **more: Any) -
 def _change(frame: Frame, request: HttpRequest, name: str, before: catalog.StoredRef | None) -> HttpResponse:
     entered, seen = request.POST.get("value", ""), request.POST.get("version", "")
     if not seen.isdecimal():
-        raise Http404("the form names no version")
+        raise Http404("the form was sent without a valid version")
     try:
         data = catalog.encoded(name, entered, using=frame.using)
     except (CounterOverflow, InvalidName, InvalidValue, ValueTooLarge) as error:

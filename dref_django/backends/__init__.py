@@ -39,7 +39,7 @@ def get_backend(alias: str = DEFAULT_ALIAS) -> Backend:
         if alias not in _backends:
             _backends[alias] = make_backend(conf.configuration_in_use(alias))
             if conf.is_forgotten() and not conf.is_replaced_in_tests():
-                logger.warning("dref: DREF_BACKEND is not set, so this process has refs and locks of its own")
+                logger.warning("dref: DREF_BACKEND is not set, so this process does not share its refs and locks")
         return _backends[alias]
 
 
@@ -58,7 +58,7 @@ def make_backend(configuration: conf.Configuration) -> Backend:
         ) from error
     backend = factory(configuration.params)
     if not isinstance(backend, Backend):
-        raise ImproperlyConfigured(f"{configuration.path!r} is no subclass of dref_django.backends.base.Backend.")
+        raise ImproperlyConfigured(f"{configuration.path!r} is not a subclass of dref_django.backends.base.Backend.")
     return backend
 
 

@@ -121,7 +121,7 @@ def refuse_running_loop() -> None:
     if is_in_loop() and not os.environ.get("DJANGO_ALLOW_ASYNC_UNSAFE"):
         raise SynchronousOnlyOperation(
             "This call blocks and cannot be made from inside a running event loop. "
-            "Await its a-twin (aget, aset, aupdate ...), or wrap it in sync_to_async."
+            "Await its async version (aget, aset, aupdate ...), or wrap it in sync_to_async."
         )
 
 

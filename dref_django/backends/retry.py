@@ -78,7 +78,7 @@ def _prove(backend: Backend, commands: Sequence[Command], error: ReplyLost, dead
     names = ", ".join(repr(command.name) for command in mutations)
     unknown = OutcomeUnknown(
         f"{names}: the connection was lost before the reply came, and the back end cannot prove whether the change "
-        "was applied. Read the value and decide; it is never sent again by itself.",
+        "was applied. Read the value and decide; it is not retried automatically.",
         name=mutations[0].name,
     )
     searches = [Find(command.name, command.op) for command in mutations]

@@ -42,5 +42,5 @@ def seconds(what: str, value: Any, least: float) -> float:
     if isinstance(value, timedelta):
         value = value.total_seconds()
     if isinstance(value, bool) or not isinstance(value, int | float) or not least <= value < 2**31:
-        raise ValueError(f"{what} is a timedelta or a number of seconds, {least:g} or more, not {value!r}")
+        raise ValueError(f"{what} must be a timedelta or a number of seconds, {least:g} or more, not {value!r}")
     return float(value)

@@ -420,7 +420,9 @@ def check_name(name: object) -> str:
     if not isinstance(name, str):
         raise InvalidName(f"a name must be a str, not {type(name).__name__}: {name!r}")
     if not 1 <= len(name) <= MAX_NAME_LENGTH:
-        raise InvalidName(f"a name has 1 to {MAX_NAME_LENGTH} characters, this one has {len(name)}: {name[:60]!r}")
+        raise InvalidName(
+            f"a name must have 1 to {MAX_NAME_LENGTH} characters, this one has {len(name)}: {name[:60]!r}"
+        )
     if _NOT_IN_NAMES.search(name):
         raise InvalidName(f"control characters and lone surrogates are not allowed in a name: {name!r}")
     return name

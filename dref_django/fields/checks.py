@@ -47,8 +47,8 @@ def _error(number: int, text: str, hint: str, obj: object) -> checks.CheckMessag
 def _pair(one: DRefField[Any], other: DRefField[Any]) -> list[checks.CheckMessage]:
     if one.ref_using != other.ref_using or not one.pattern.may_collide(other.pattern):
         return []
-    text = f"A ref of {one} may have the name of one of {other}: {one.pattern} and {other.pattern}."
-    return [_error(81, text, "Put {app}, {model} and {field} into the patterns, or leave name= away.", one.owner)]
+    text = f"A ref of {one} may have the same name as a ref of {other}: {one.pattern} and {other.pattern}."
+    return [_error(81, text, "Put {app}, {model} and {field} into the patterns, or remove name=.", one.owner)]
 
 
 def _key(field: DRefField[Any]) -> Iterator[checks.CheckMessage]:
@@ -60,14 +60,14 @@ def _key(field: DRefField[Any]) -> Iterator[checks.CheckMessage]:
             yield _error(80, text + "no ref can be named after it.", hint, field.owner)
     if field.columns is not None and len(parts) > 1:
         text = f"{field}: rows with a composite primary key cannot be mirrored."
-        hint = "Leave mirror=True away, or give the model a primary key of one column."
+        hint = "Remove mirror=True, or give the model a primary key of one column."
         yield _error(82, text, hint, field.owner)
 
 
 def _options(field: DRefField[Any]) -> Iterator[checks.CheckMessage]:
     if field.column_options:
         text = f"{field} has no column, so {', '.join(field.column_options)} would have no effect."
-        hint = "Leave the option away. A value that may be None has a type that says so: type=str | None."
+        hint = "Remove the option. A value that may be None has a type that says so: type=str | None."
         yield _error(83, text, hint, field.owner)
 
 

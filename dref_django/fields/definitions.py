@@ -208,8 +208,8 @@ class DRefField(models.Field, Generic[T]):
         """The value, encoded. Raises `InvalidValue` for one that the field cannot hold."""
         if isinstance(value, RowRef) or hasattr(value, "resolve_expression"):
             raise InvalidValue(
-                f"{self} is given a value, not {value!r}; of another ref take get(), "
-                "and instead of F() use its own increment() or update()"
+                f"{self} must be given a plain value, not {value!r}; to copy another ref call its get(), and instead "
+                "of F() use the ref's increment() or update()"
             )
         return self._stored().encode(value)
 
@@ -291,7 +291,7 @@ class DRefCounterField(DRefField[int]):
 
     def __init__(self, verbose_name: str | None = None, *, default: int = 0, **options: Any) -> None:
         if type(default) is not int or not INT_MIN <= default <= INT_MAX:
-            raise ValueError(f"the default of a counter is a signed 64-bit integer, not {default!r}")
+            raise ValueError(f"the default of a counter must be a signed 64-bit integer, not {default!r}")
         super().__init__(verbose_name, default=default, type=int, **options)
         del self._given["type"]
 

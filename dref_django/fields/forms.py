@@ -149,7 +149,7 @@ class JsonFormField(RefFormField):
             return self.ref_field.of_plain(json.loads(value))
         except (DRefError, ValueError) as error:
             raise ValidationError(
-                _("This is not the JSON of such a value: %(error)s"), code="invalid", params={"error": error}
+                _("This is not valid JSON for this field: %(error)s"), code="invalid", params={"error": error}
             ) from error
 
     def bound_data(self, data: Any, initial: Any) -> Any:
@@ -172,7 +172,7 @@ def save_edit(field: DRefField[Any], row: models.Model, new: Any) -> None:
     shown: dict[str, Any] = vars(row).get(SHOWN, {})
     if field.name not in shown:
         raise TypeError(
-            f"the form's own field {field.name!r} does not say what it has shown; make it with "
+            f"the form's own field {field.name!r} does not submit the value it displayed; make it with "
             f"{field.owner.__name__}._meta.get_field({field.name!r}).formfield()"
         )
     before = shown[field.name]

@@ -152,14 +152,14 @@ def pk_text(model: type[models.Model], pk: Any) -> str:
     try:
         parts = [_part_text(*each) for each in zip(fields, [pk] if len(fields) == 1 else pk, strict=True)]
     except (ValidationError, ValueError, TypeError) as error:
-        raise InvalidName(f"{pk!r} is no primary key of {model._meta.label}") from error
+        raise InvalidName(f"{pk!r} is not a valid primary key of {model._meta.label}") from error
     return parts[0] if len(parts) == 1 else ",".join(part.replace(",", "%2C;") for part in parts)
 
 
 def _part_text(field: Any, part: Any) -> str:
     value = field.to_python(part)
     if value is None or (isinstance(part, float) and value != part):
-        raise ValueError(f"{part!r} stands for no row")
+        raise ValueError(f"{part!r} cannot identify a row")
     return _UNSAFE.sub(lambda found: f"%{ord(found[0]):02X};", str(value))
 
 
@@ -187,7 +187,7 @@ def namespace(model: type[models.Model], alias: str) -> str:
     if not found:
         return ""
     if NAMESPACE_END in found:
-        raise InvalidName(f"{SETTING}: a namespace has no {NAMESPACE_END!r} in it: {found!r}")
+        raise InvalidName(f"{SETTING}: a namespace must not contain {NAMESPACE_END!r}: {found!r}")
     return check_name(found) + NAMESPACE_END
 
 

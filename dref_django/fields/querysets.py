@@ -28,7 +28,7 @@ else:
 
 READS: Final = 1000
 """Refs that are read in one round trip."""
-NO_ROWS: Final = "with_refs() reads refs of rows; it does not go together with values() and values_list()"
+NO_ROWS: Final = "with_refs() reads refs of rows; it cannot be combined with values() or values_list()"
 PAGE: Final = 2000
 """Rows of a queryset that is fetched as a whole, whose refs are read together."""
 

@@ -113,7 +113,9 @@ class Connection:
             return
         if len(text) > self._limits.max_message_size:
             limit = self._limits.max_message_size
-            return self._fail(wire.TOO_BIG, "too-large", f"a message has up to {limit} characters, not {len(text)}")
+            return self._fail(
+                wire.TOO_BIG, "too-large", f"a message may have at most {limit} characters, not {len(text)}"
+            )
         request, is_counted = None, False
         try:
             request = wire.Request(text)
@@ -132,7 +134,7 @@ class Connection:
         refill = (now - self._refilled) * self._limits.rate
         self._refilled, self._tokens = now, min(self._tokens + refill, self._limits.burst) - 1
         if self._tokens < 0:
-            self._fail(wire.TOO_MANY_REQUESTS, "rate", f"up to {self._limits.rate:g} messages a second")
+            self._fail(wire.TOO_MANY_REQUESTS, "rate", f"at most {self._limits.rate:g} messages per second")
         return self._tokens >= 0
 
     async def _answer(self, request: wire.Request) -> None:
@@ -210,9 +212,9 @@ class Connection:
         """Describes the limit that these additional names and prefixes would exceed; "" if there is none."""
         most, most_prefixes = self._limits.max_subscriptions, self._limits.max_prefixes
         if len(self._prefixes) + prefixes > most_prefixes:
-            return f"a page watches up to {most_prefixes} prefixes (MAX_PREFIXES)"
+            return f"a page may watch at most {most_prefixes} prefixes (MAX_PREFIXES)"
         if self.subscriptions + self.rooms + names + prefixes > most:
-            return f"a page watches up to {most} names and prefixes (MAX_SUBSCRIPTIONS)"
+            return f"a page may watch at most {most} names and prefixes (MAX_SUBSCRIPTIONS)"
         return ""
 
     async def _watchable(self, user: Any, names: Iterable[str]) -> set[str]:
@@ -227,7 +229,8 @@ class Connection:
         wanted = [room for room in rooms if room not in self._rooms]
         if self.subscriptions + self.rooms + len(wanted) > self._limits.max_subscriptions:
             text = (
-                f"a page is in up to {self._limits.max_subscriptions} rooms, less what it watches (MAX_SUBSCRIPTIONS)"
+                f"a page may have at most {self._limits.max_subscriptions} rooms and subscriptions in total "
+                "(MAX_SUBSCRIPTIONS)"
             )
             return self._reply(wire.error("too-many", text, request_id, rooms=wanted))
         try:
@@ -317,7 +320,7 @@ class Connection:
                 logger.exception("dref: the rooms of a page could not be checked; the page is disconnected")
                 return self.drop("your rooms cannot be checked now")
             if lost_rooms:
-                self._reply(wire.error("forbidden", "you may not be here any more", rooms=lost_rooms))
+                self._reply(wire.error("forbidden", "you may no longer be in this room", rooms=lost_rooms))
 
     # --- heartbeats, and the end --------------------------------------------------------------------------------
 
@@ -331,13 +334,13 @@ class Connection:
         try:
             await self._outbox.run()
         except Exception as error:  # servers raise different errors for a closed socket; `end` follows
-            logger.debug("dref: a websocket ended while it was sent to: %s", error)
+            logger.debug("dref: a websocket ended during a send: %s", error)
 
     def _reply(self, message: str) -> None:
         try:
             self._outbox.reply(message)
         except TooManyReplies:
-            self._fail(wire.TOO_MANY_REQUESTS, "rate", "answers are not taken")
+            self._fail(wire.TOO_MANY_REQUESTS, "rate", "the client does not read its replies")
 
     def _restart(self) -> None:
         self._fail(wire.RESTARTING, "restarting", "connect again")

@@ -95,7 +95,7 @@ class VisitorFlags:
                 self._visitor = self._visitor or visitor_of_scope(self._scope, self._user)
                 is_on = await flag.aon(self._visitor)
             except Exception:  # raised by the project's function of attributes, for example
-                logger.exception("dref: a page is not sent %r", name)
+                logger.exception("dref: %r could not be sent to a page", name)
                 return
             if name in self._tasks and self._sent.get(name) is not is_on:
                 self._sent[name] = is_on

@@ -149,6 +149,6 @@ class GroupBridge:
             layer = get_channel_layer(self.layer)
             await layer.group_send(self.group, {**message, "version": change.version, "deleted": change.deleted})
         except Exception:
-            logger.exception("dref: the channel layer %r does not take %r", self.layer, change.name)
+            logger.exception("dref: the channel layer %r failed to send %r", self.layer, change.name)
             return False
         return True

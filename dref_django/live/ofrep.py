@@ -106,7 +106,7 @@ async def _visitor(request: HttpRequest) -> Visitor:
     context = body.get("context") if isinstance(body, dict) else None
     key = context.get("targetingKey", "") if isinstance(context, dict) else None
     if not isinstance(key, str):
-        raise _Refused("INVALID_CONTEXT", 'the request is {"context": {"targetingKey": "text", ...}}')
+        raise _Refused("INVALID_CONTEXT", 'the request must be {"context": {"targetingKey": "text", ...}}')
     visitor = await avisitor_of(request)
     if key and not visitor.user and COOKIE not in request.COOKIES:
         visitor.key = key

@@ -49,8 +49,9 @@ def refusal(request: HttpRequest, origins: Iterable[str]) -> str:
     if any(_matches(scheme, netloc, trusted) for trusted in (*settings.CSRF_TRUSTED_ORIGINS, *origins)):
         return ""
     return (
-        f"its page is of {origin[:LONGEST]!r}, the server is {host[:LONGEST]!r}. If that page may connect, add its "
-        "origin to CSRF_TRUSTED_ORIGINS or DREF_LIVE['ORIGINS']; behind a proxy check the Host header that it passes on"
+        f"the page's origin is {origin[:LONGEST]!r}, the server is {host[:LONGEST]!r}. If that page may connect, add "
+        "its origin to CSRF_TRUSTED_ORIGINS or DREF_LIVE['ORIGINS']; behind a proxy check the Host header that it "
+        "passes on"
     )
 
 

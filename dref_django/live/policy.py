@@ -102,10 +102,10 @@ def configured() -> EitherPolicy:
         policy = import_string(path) if isinstance(path, str) else path
         policy = policy() if isinstance(policy, type) else policy
     except Exception as error:
-        raise ImproperlyConfigured(f"DREF_POLICY: {path!r} cannot be imported and made: {error}") from error
+        raise ImproperlyConfigured(f"DREF_POLICY: {path!r} cannot be imported or instantiated: {error}") from error
     if not isinstance(policy, EitherPolicy):
         raise ImproperlyConfigured(
-            f"DREF_POLICY: {path!r} is no subclass of dref_django.live.policy.Policy or AsyncPolicy."
+            f"DREF_POLICY: {path!r} is not a subclass of dref_django.live.policy.Policy or AsyncPolicy."
         )
     return policy
 

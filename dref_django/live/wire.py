@@ -50,10 +50,10 @@ class Request:
         except (ValueError, RecursionError) as error:
             raise BadRequest("malformed", f"not JSON: {error}") from error
         if not isinstance(message, dict):
-            raise BadRequest("malformed", "a message is a JSON object with a type")
+            raise BadRequest("malformed", "a message must be a JSON object with a type")
         id_ = message.get("id")
         if not (id_ is None or (isinstance(id_, str) and len(id_) <= 64) or type(id_) is int):
-            raise BadRequest("malformed", "id is a whole number or a string of up to 64 characters")
+            raise BadRequest("malformed", "id must be a whole number or a string of up to 64 characters")
         self._message = message
         self.type = message.get("type")
         self.id: RequestId = id_
@@ -73,20 +73,20 @@ class Request:
     def _strings(self, key: str) -> list[str]:
         given = self._message.get(key, [])
         if not isinstance(given, list) or not all(isinstance(each, str) for each in given):
-            raise BadRequest("malformed", f"{key} is a list of strings")
+            raise BadRequest("malformed", f"{key} must be a list of strings")
         return list(dict.fromkeys(given))
 
     def name(self) -> str:
         name = self._message.get("name")
         if not isinstance(name, str):
-            raise BadRequest("malformed", "name is a string")
+            raise BadRequest("malformed", "name must be a string")
         _check(name)
         return name
 
     def whole(self, key: str, default: int | None = None) -> int:
         number = self._message.get(key, default)
         if type(number) is not int:
-            raise BadRequest("malformed", f"{key} is a whole number")
+            raise BadRequest("malformed", f"{key} must be a whole number")
         return number
 
     def value(self) -> str:
@@ -102,7 +102,7 @@ class Request:
         """Returns the positions that the client already holds, by name."""
         given = self._message.get("resume", {})
         if not isinstance(given, dict):
-            raise BadRequest("malformed", "resume is an object of name to [epoch, version]")
+            raise BadRequest("malformed", "resume must be an object of name to [epoch, version]")
         positions: dict[str, Position] = {}
         for name, position in given.items():
             match position:

@@ -79,7 +79,9 @@ def _chooser(lock: Lock[Any], function: Callable[..., Any]) -> Callable[[Any, Ma
     signature = inspect.signature(function)
     wanted = list(inspect.signature(compute).parameters) if lock.name_function else _fields(lock.names[0])
     if missing := [name for name in wanted if name not in signature.parameters]:
-        raise TypeError(f"The lock's name depends on {', '.join(missing)}: no argument of {function.__qualname__}().")
+        raise TypeError(
+            f"The lock's name depends on {', '.join(missing)}: not an argument of {function.__qualname__}()."
+        )
 
     def lock_for(args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Lock[Any]:
         call = signature.bind(*args, **kwargs)
@@ -94,7 +96,7 @@ def _template(names: tuple[str, ...]) -> Callable[..., str] | None:
     if not any("{" in name for name in names):
         return None
     if len(names) > 1:
-        raise TypeError("Of several lock names none can depend on arguments; take them in a with block.")
+        raise TypeError("With several lock names, none may depend on arguments; use a with block.")
     return names[0].format
 
 
@@ -110,7 +112,7 @@ def _refuse_unguardable(function: Any) -> None:
         raise TypeError(f"@lock guards a function, not a {kind.__name__}: put @{kind.__name__} above @lock.")
     if kind not in FUNCTIONS or hasattr(function, "delay"):
         raise TypeError(
-            f"@lock guards a function, not a {kind.__name__}. Of a task, put @lock below the decorator that makes it "
-            "(@shared_task, @task, @job): what the worker runs is what is below."
+            f"@lock guards a function, not a {kind.__name__}. For a task, put @lock below the task decorator "
+            "(@shared_task, @task, @job): the worker runs only what is below it."
         )
     refuse_generator("lock", function)

@@ -63,7 +63,7 @@ class FencedQuerySet(models.QuerySet[M, Row]):
 
     def bulk_create(self, objs: Iterable[M], *args: Any, **kwargs: Any) -> list[M]:
         if current_token() is not None and (kwargs.get("update_conflicts") or len(args) > 2):
-            raise ValueError("bulk_create(update_conflicts=...) cannot be fenced: it does not ask for the rows' tokens")
+            raise ValueError("bulk_create(update_conflicts=...) cannot be fenced: it does not check the rows' tokens")
         return super().bulk_create(objs, *args, **kwargs)
 
     update.alters_data = delete.alters_data = bulk_update.alters_data = bulk_create.alters_data = True  # type: ignore[attr-defined]
@@ -155,8 +155,8 @@ class FencedModel(models.Model):
             if not isinstance(manager.all(), FencedQuerySet):
                 found.append(
                     checks.Error(
-                        f"The {which} manager of {cls.__name__} is not made of FencedQuerySet, so that a fence does "
-                        "not hold what it updates or deletes.",
+                        f"The {which} manager of {cls.__name__} does not use FencedQuerySet, so its updates and "
+                        "deletes are not fenced.",
                         hint="Make it with models.Manager.from_queryset(FencedQuerySet), or derive it from "
                         "FencedManager.",
                         obj=cls,
@@ -183,8 +183,8 @@ def claim(rows: models.QuerySet[Any], token: int) -> None:
     models.QuerySet.update(mine.filter(fence_token__lte=token), fence_token=token)
     if rows.filter(fence_token__gt=token).exists():
         raise LockLost(
-            f"A row of {rows.model._meta.label} was changed under a newer token than {token}: the lock is another's. "
-            "Nothing was changed."
+            f"A row of {rows.model._meta.label} was changed under a newer token than {token}: the lock has passed to "
+            "another holder. Nothing was changed."
         )
 
 

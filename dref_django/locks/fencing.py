@@ -38,7 +38,7 @@ def fence(held: Fencing | int) -> Iterator[None]:
     when `held` is lost.
     """
     if not isinstance(held if isinstance(held, int) else getattr(held, "token", None), int):
-        raise TypeError(f"fence() takes what one lock gave, or its token, not {held!r}")
+        raise TypeError(f"fence() takes the handle of a single lock, or its token, not {held!r}")
     before = _current.set(held)
     try:
         current_token()  # raises when it is lost

@@ -111,7 +111,7 @@ def acquire_any(backend: Backend, commands: Sequence[Acquire], deadline: float) 
         while again or clock() < deadline:
             waker.clear()
             if lifecycle.is_exiting():
-                raise Unavailable(f"{commands[0].name!r} is not waited for any more: the process ends.")
+                raise Unavailable(f"Stopped waiting for {commands[0].name!r}: the process is exiting.")
             sent = backend.clock.monotonic()
             replies: list[Reply] = yield commands
             granted = [place for place, reply in enumerate(replies) if reply.status is Status.APPLIED]

@@ -109,7 +109,7 @@ class Lock(Generic[OtherwiseT]):
         self.on_lost = None if on_lost is None else checked_callback("on_lost", on_lost)
         self.reentrant = reentrant
         if otherwise not in ("raise", "skip"):
-            raise ValueError(f'otherwise is "raise" or "skip", not {otherwise!r}')
+            raise ValueError(f'otherwise must be "raise" or "skip", not {otherwise!r}')
         self.otherwise: OtherwiseT = otherwise
         self._blocks: Blocks[Scope] = Blocks()
 
@@ -212,7 +212,7 @@ class Lock(Generic[OtherwiseT]):
         except DRefError as error:
             if strict:
                 raise
-            logger.warning("dref: %s could not be released and will run out: %s", ", ".join(map(repr, handles)), error)
+            logger.warning("dref: %s could not be released and will expire: %s", ", ".join(map(repr, handles)), error)
             return
         except BaseException:
             self._release_soon(handles)
@@ -333,7 +333,7 @@ class Lock(Generic[OtherwiseT]):
             try:
                 drive(owned[0].backend, self._release(owned, strict=False))
             except LockLost as loss:
-                logger.warning("dref: lost before the transaction was over: %s", loss)
+                logger.warning("dref: a lock was lost before the transaction was over: %s", loss)
 
         transaction_hooks.after_all(transactions, ended)
         for key, held in zip(keys, owned, strict=True):

@@ -77,7 +77,7 @@ class Turn:
 
     def _handle(self) -> LockHandle:
         if self.held is None:
-            raise ValueError(f"{self._guard.names[0]!r} was skipped: there is no lock. Ask `if turn:` first.")
+            raise ValueError(f"{self._guard.names[0]!r} was skipped: there is no lock. Check `if turn:` first.")
         return self.held
 
     def __enter__(self) -> Self:
@@ -119,7 +119,7 @@ class Turn:
         except LockTimeout:
             if self._guard.otherwise == "raise":
                 raise
-            logger.info("dref: once %r is left to the process that still runs it", self._guard.names[0])
+            logger.info("dref: once %r was skipped: another process is still running it", self._guard.names[0])
 
 
 class Once:
@@ -302,7 +302,7 @@ def _text(key: object) -> str:
     if key is None:
         return ""
     if type(key).__str__ is object.__str__ and type(key).__repr__ is object.__repr__:
-        raise TypeError(f"key is a str, number, date ... that is written the same on every host, not {key!r}")
+        raise TypeError(f"key must be a str, number, date ... that is written the same on every host, not {key!r}")
     return check_name(str(key))
 
 

@@ -71,7 +71,7 @@ class Partitions:
         using: str = conf.DEFAULT_ALIAS,
     ) -> None:
         if not 1 <= count <= MAX_COUNT:
-            raise ValueError(f"count is a number from 1 to {MAX_COUNT}, not {count!r}")
+            raise ValueError(f"count must be a number from 1 to {MAX_COUNT}, not {count!r}")
         self.name = check_name(name)
         self.count = count
         self.ttl = seconds("ttl", ttl, MIN_TTL)
@@ -279,7 +279,7 @@ class Partitions:
         try:
             yield from term.release_flow()
         except DRefError as error:
-            logger.warning("dref: %r could not be released and will run out: %s", term, error)
+            logger.warning("dref: %r could not be released and will expire: %s", term, error)
 
     def _stop_worker(self, number: int) -> LockHandle:
         """Calls `on_lost` and returns the term, so that the worker stops before the partition is released."""

@@ -115,7 +115,7 @@ class Presence:
         try:
             given: Info = json.loads(json.dumps(dict(info or {}), allow_nan=False))
         except (TypeError, ValueError) as error:
-            raise InvalidValue(f"presence {self.name!r}: info is a dict that JSON can hold: {error}") from error
+            raise InvalidValue(f"presence {self.name!r}: info must be a dict that JSON can hold: {error}") from error
         mine = publisher_of(self._backend(), self.ttl)
         done = mine.join(self.name, member, given)
         try:
@@ -182,7 +182,7 @@ class PresenceStream(Watcher[PresenceChange]):
         try:
             yield from delete_entries(dead)
         except DRefError as error:
-            logger.info("dref: what a dead process left stays for the next to remove: %s", error)
+            logger.info("dref: could not remove the presence of a dead process; a later reader will: %s", error)
 
     def _change(self) -> PresenceChange | None:
         members, before = _members(self._entries), self._reported

@@ -35,7 +35,7 @@ LAST_TRY: Final = 0.2
 IDLE: Final = 60.0
 BATCH: Final = 500
 CLOSE_TIMEOUT: Final = 1.0
-NOT_RENEWED: Final = "it ran out, was broken, or another holds it now"
+NOT_RENEWED: Final = "it expired, was broken, or has another holder now"
 
 
 class _QueuedRelease(NamedTuple):
@@ -141,7 +141,7 @@ class LeaseRenewer:
             try:
                 self._backend.execute(releases, timeout=CLOSE_TIMEOUT)
             except Exception as error:
-                logger.warning("dref: %d leases could not be released and will run out: %s", len(releases), error)
+                logger.warning("dref: %d leases could not be released and will expire: %s", len(releases), error)
 
     def forget(self) -> None:
         """In a forked child: drops the parent's leases without releasing them."""
@@ -205,8 +205,8 @@ class LeaseRenewer:
                     continue  # no warning: the main function held the lock until it returned
                 extra = {"dref_event": "lock_abandoned", "dref_name": lease}
                 logger.warning(
-                    "dref: %r is released, as nothing refers to its handle any more: a time limit struck while it was "
-                    "taken or released, or the result of acquire() was dropped",
+                    "dref: %r is released, as nothing refers to its handle any more: a time limit interrupted its "
+                    "acquisition or release, or the result of acquire() was dropped",
                     lease,
                     extra=extra,
                 )
@@ -279,13 +279,13 @@ class LeaseRenewer:
             self._release_at = now + RETRY
             if len(again) < len(queued):
                 count = len(queued) - len(again)
-                logger.warning("dref: %d leases could not be released and will run out: %s", count, error)
+                logger.warning("dref: %d leases could not be released and will expire: %s", count, error)
 
 
 renewer_of: Final = lifecycle.PerBackend(
     lifecycle.Stage.LOCKS,
     LeaseRenewer,
     after_fork=LeaseRenewer.forget,
-    at_exit=lambda renewer: renewer.close("the process ends", notify=False),
+    at_exit=lambda renewer: renewer.close("the process is exiting", notify=False),
     on_discard=lambda renewer: renewer.close("its back end was discarded (the settings were changed)", notify=True),
 )

@@ -44,7 +44,7 @@ class Semaphore(Lock[OtherwiseT]):
 
     def __init__(self, name: str, permits: int, **options: Unpack[LockOptions[OtherwiseT]]) -> None:
         if type(permits) is not int or not 1 <= permits <= MAX_PERMITS:
-            raise ValueError(f"permits is a number from 1 to {MAX_PERMITS}, not {permits!r}")
+            raise ValueError(f"permits must be a number from 1 to {MAX_PERMITS}, not {permits!r}")
         super().__init__(name, **options)
         self.permits = permits
 

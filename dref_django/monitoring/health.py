@@ -74,7 +74,7 @@ def check(alias: str = conf.DEFAULT_ALIAS, *, timeout: float = TIMEOUT) -> Healt
     hub = get_hub(backend)
     if not hub.listens or hub.status is FeedStatus.READY:
         return Health(alias, kind, State.LATE if late else State.READY, late, latency)
-    reason = f"the listener is away: {hub.trouble}" if hub.trouble else "watched values are being compared"
+    reason = f"the listener is disconnected: {hub.trouble}" if hub.trouble else "watched values are being read again"
     return Health(alias, kind, State.STALE, (reason, *late), latency)
 
 

@@ -192,7 +192,7 @@ class BaseRef(Generic[T]):
                 half = bound.backend.params.timeout / 2
                 limit = min(LONGEST_BLOCK, half) if in_loop else half
                 try:
-                    yield Await(bound.hub.keep_near(self.name), f"the first look at {self.name!r}", limit)
+                    yield Await(bound.hub.keep_near(self.name), f"the first read of {self.name!r}", limit)
                     near = bound.hub.copy_of(self.name)
                 except Unavailable:
                     if in_loop:
@@ -287,21 +287,21 @@ def undeclared(ref: B, name: str) -> B:
 
 def _checked_history(number: Any) -> int:
     if type(number) is not int or number < 0:
-        raise ValueError(f"history is the number of changes to remember, 0 or more, not {number!r}")
+        raise ValueError(f"history must be the number of changes to remember, 0 or more, not {number!r}")
     return number
 
 
 def checked_default(kind: type[T], default: T) -> T:
     """Requires the exact type: the string "False" from an environment variable would count as true."""
     if type(default) is not kind:
-        raise ValueError(f"the default is of type {kind.__name__}, not {default!r}")
+        raise ValueError(f"the default must be of type {kind.__name__}, not {default!r}")
     return default
 
 
 def checked_amount(name: str, amount: Any) -> int:
     """Returns `amount` if it is a signed 64-bit integer, else raises `InvalidValue` or `CounterOverflow`."""
     if isinstance(amount, bool) or not isinstance(amount, int):
-        raise InvalidValue(f"{name!r} is changed by integers, not by {amount!r}")
+        raise InvalidValue(f"{name!r} can only be changed by integers, not by {amount!r}")
     if not INT_MIN <= amount <= INT_MAX:
         raise CounterOverflow(f"{name!r}: {amount} does not fit in a signed 64-bit integer; it was not changed")
     return amount

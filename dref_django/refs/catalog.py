@@ -211,7 +211,7 @@ def encoded(name: str, text: str, *, using: str = conf.DEFAULT_ALIAS) -> Data:
     try:
         json.loads(text)
     except ValueError as error:
-        hint = "write true or false" if _schema(name, using).type_ is bool else "text stands in double quotes"
+        hint = "write true or false" if _schema(name, using).type_ is bool else "text must be in double quotes"
         raise InvalidValue(f"{label(name)!r}: this is not JSON ({error}); {hint}") from error
     value = _json_schema(name, using).decode(text.encode())
     return _schema(name, using).encode(value)
@@ -258,7 +258,7 @@ def write(
 
 def refuse_reserved(name: str) -> None:
     if is_reserved(name):
-        raise InvalidName(f"{label(name)!r} is a record of dref_django's own, and cannot be changed as a ref.")
+        raise InvalidName(f"{label(name)!r} is an internal record of dref_django, and cannot be changed as a ref.")
 
 
 def records(name: str, *, using: str = conf.DEFAULT_ALIAS) -> list[history.Record]:

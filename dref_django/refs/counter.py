@@ -105,7 +105,9 @@ class Counter(_Integer[int]):
             raise CounterOverflow(
                 f"{self.name!r}: {reply.data!r} + {amount} does not fit in a signed 64-bit integer; it was not changed"
             )
-        raise WrongKind(f"{self.name!r} holds something else than an integer; it was not changed. Is the name in use?")
+        raise WrongKind(
+            f"{self.name!r} holds something other than an integer; it was not changed. Does another ref use it?"
+        )
 
 
 def counter_for(name: str, using: str = conf.DEFAULT_ALIAS) -> Counter | BufferedCounter:
@@ -138,7 +140,7 @@ class BufferedCounter(_Integer[None]):
         group: str | None = None,
     ) -> None:
         if not 0 < flush_interval < math.inf:
-            raise ValueError(f"flush_interval is a positive number of seconds, not {flush_interval!r}")
+            raise ValueError(f"flush_interval must be a positive number of seconds, not {flush_interval!r}")
         super().__init__(name, checked_default(int, default), type=int, using=using, group=group)
         self._interval = flush_interval
 

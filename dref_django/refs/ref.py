@@ -482,5 +482,5 @@ def _microseconds(ref: DRef[Any], ttl: Any) -> int | None:
     if ttl is None:
         return None
     if isinstance(ttl, bool) or not isinstance(ttl, int | float) or not 0 < ttl < 2**31:
-        raise InvalidValue(f"{ref.name!r}: ttl is a positive number of seconds, not {ttl!r}")
+        raise InvalidValue(f"{ref.name!r}: ttl must be a positive number of seconds, not {ttl!r}")
     return max(int(ttl * 1_000_000), 1)

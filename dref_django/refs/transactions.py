@@ -39,7 +39,7 @@ class Transaction:
 
     def __init__(self, *, using: str = conf.DEFAULT_ALIAS, attempts: int = ATTEMPTS) -> None:
         if attempts < 1:
-            raise ValueError(f"attempts is a number of 1 or more, not {attempts!r}")
+            raise ValueError(f"attempts must be a number of 1 or more, not {attempts!r}")
         self._using = using
         self._attempts = attempts
 
@@ -126,7 +126,7 @@ class Transaction:
 
 def _refuse_undecoratable(function: Any) -> None:
     if not callable(function) or inspect.isclass(function):
-        raise TypeError(f"transaction decorates a function, not {function!r}; its options go by name (using=).")
+        raise TypeError(f"transaction decorates a function, not {function!r}; pass options by keyword (using=).")
     refuse_generator("transaction", function)
 
 

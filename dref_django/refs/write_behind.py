@@ -104,7 +104,7 @@ class WriteBehind:
         except Unavailable as error:
             for name, pending in batch.items():
                 self.add(backend, name, pending.amount, pending.default, pending.interval)
-            return [Unavailable(f"{names}: not written, tried again after flush_interval. {error}")]
+            return [Unavailable(f"{names}: not written, will be retried after flush_interval. {error}")]
         except OutcomeUnknown as error:
             return [OutcomeUnknown(f"{names}: it is unknown whether the last flush was applied. {error}")]
         except DRefError as error:
@@ -115,7 +115,7 @@ class WriteBehind:
             return []
         if len(batch) > 1:
             return [error for name, pending in batch.items() for error in self._write(backend, {name: pending})]
-        why = "would not fit in 64 bits" if replies[0].status is Status.OVERFLOW else "what is stored is no integer"
+        why = "would not fit in 64 bits" if replies[0].status is Status.OVERFLOW else "what is stored is not an integer"
         return [DRefError(f"{names}: {adds[0].amount} could not be added and is lost: {why}.")]
 
 

@@ -162,8 +162,9 @@ class Flag(DRef[bool]):
     def _check_can_roll_out(self) -> None:
         if not self.can_roll_out:
             raise InvalidValue(
-                f"{self!r} is on by default or belongs to a row, so it cannot be on for some. To roll out one that is "
-                "on by default, set it to True, declare it with default=False, and then begin."
+                f"{self!r} is on by default or belongs to a row, so it cannot be on for some visitors only. To roll "
+                "out one that is on by default, set it to True, declare it with default=False, and then start the "
+                "rollout."
             )
 
     # --- for everybody ------------------------------------------------------------------------------------------

@@ -85,7 +85,9 @@ class DRefProvider(AbstractProvider):
 
     def _announce_status(self, is_stale: bool) -> None:
         if is_stale and not self._is_stale:
-            self.emit_provider_stale(ProviderEventDetails(message="the back end is away; the last known rules hold on"))
+            self.emit_provider_stale(
+                ProviderEventDetails(message="the back end cannot be reached; the last known rules still apply")
+            )
         elif self._is_stale and not is_stale:
             self.emit_provider_ready(ProviderEventDetails())
         self._is_stale = is_stale

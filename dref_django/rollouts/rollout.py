@@ -126,7 +126,7 @@ def changed(rollout: Rollout | None, rules: Rules) -> Rollout:
 
 def _percent(value: Any) -> float | None:
     if value is not None and (isinstance(value, bool) or not 0 <= value <= 100):
-        raise InvalidValue(f"percent is a number from 0 to 100, or None, not {value!r}")
+        raise InvalidValue(f"percent must be a number from 0 to 100, or None, not {value!r}")
     return value if value is None else float(value)
 
 
@@ -138,7 +138,7 @@ def _texts(values: Any) -> frozenset[str]:
 
 def _variants(weights: Mapping[str, float]) -> tuple[Variant, ...]:
     if weights and (min(weights.values()) < 0 or not any(weights.values())):
-        raise InvalidValue(f"variants are names with weights, 0 or more and not all 0, not {weights!r}")
+        raise InvalidValue(f"variants must be names with weights, 0 or more and not all 0, not {weights!r}")
     return tuple(Variant(name, float(weight)) for name, weight in weights.items())
 
 

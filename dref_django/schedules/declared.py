@@ -53,7 +53,7 @@ class Schedule:
         try:
             zone = ZoneInfo(name)
         except (KeyError, ValueError, OSError) as error:
-            raise ValueError(f"{name!r} is no time zone") from error
+            raise ValueError(f"{name!r} is not a known time zone") from error
         return Cron(self.expression, zone)
 
 
@@ -106,7 +106,7 @@ def schedule(
         raise ValueError('schedule() takes a cron expression, schedule("0 3 * * *"), or schedule(every=seconds)')
     for option, value, known in (("missed", missed, Missed), ("overlap", overlap, Overlap)):
         if value not in get_args(known):
-            raise ValueError(f"{option} is one of {', '.join(map(repr, get_args(known)))}, not {value!r}")
+            raise ValueError(f"{option} must be one of {', '.join(map(repr, get_args(known)))}, not {value!r}")
     step = None if every is None else seconds("every", every, SHORTEST)
     longest = seconds("grace", grace, 0)
 

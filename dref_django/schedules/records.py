@@ -92,7 +92,7 @@ def _act(name: str, actor: str, what: str, function: Callable[[State, datetime],
     if schedule is None:
         raise LookupError(f"there is no schedule {name!r}")
     if not actor:
-        raise ValueError("who does it? actor is empty")
+        raise ValueError("actor must not be empty: name who makes the change")
     now = BackendClock(backends.get_backend(schedule.using)).now()
     ref = state_of(schedule)
 

@@ -158,7 +158,7 @@ class Scheduler:
             return self._look(*self._prepare())
         except Exception as error:  # this thread must go on, whatever happened
             is_expected = isinstance(error, DRefError)
-            logger.warning("dref: schedules wait for %r: %s", self._using, error, exc_info=not is_expected)
+            logger.warning("dref: schedules on %r are delayed: %s", self._using, error, exc_info=not is_expected)
             return RETRY
 
     def _prepare(self) -> tuple[LockHandle, BackendClock]:

@@ -52,7 +52,7 @@ class Cron:
             read = CronSim(expression, EPOCH.replace(tzinfo=None))
             self.words = f"{read.explain()} ({zone.key})"
         except CronSimError as error:
-            raise ValueError(f"{expression!r} is no cron expression: {error}") from error
+            raise ValueError(f"{expression!r} is not a valid cron expression: {error}") from error
         self.key = f"{expression} {zone.key}"
         self._expression = expression
         self._zone = zone

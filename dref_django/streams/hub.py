@@ -283,7 +283,7 @@ class Hub:
         moved = not began and self._cache.epoch != epoch
         if self._down_since:
             away = time.monotonic() - self._down_since
-            effect = "to another server, so values may go back" if moved else "watchers are told of missed changes"
+            effect = "to another server, so values may be older" if moved else "watchers are notified of missed changes"
             alias = self.backend.params.alias
             extra = {"dref_event": "reconnected", "dref_alias": alias, "dref_seconds": round(away, 3)}
             logger.warning("dref: back end %r reconnected after %.1f s: %s", alias, away, effect, extra=extra)

@@ -101,7 +101,7 @@ def dref_flag(
     tag for secrets.
     """
     if when not in {"on", "off"}:
-        raise template.TemplateSyntaxError(f"dref_flag: when={when!r}, it is 'on' or 'off'.")
+        raise template.TemplateSyntaxError(f"dref_flag: when must be 'on' or 'off', not {when!r}.")
     ref = _ref(ref)
     name = ref.name
     if isinstance(ref, Flag) and ref.can_roll_out and value_of(ref.rollout) is not None:
@@ -208,7 +208,7 @@ def _ref(ref: object) -> DRef[Any]:
         return ref
     if isinstance(ref, str):
         return ref_for(ref)
-    text = f"a tag of dref takes a ref or its name, not {ref!r}. ({{% with %}} makes a value of a ref.)"
+    text = f"a tag of dref takes a ref or its name, not {ref!r}. ({{% with %}} turns a ref into its value.)"
     raise template.TemplateSyntaxError(text)
 
 

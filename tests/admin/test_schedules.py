@@ -94,4 +94,4 @@ def test_what_is_not_there_is_404(superuser: Client, fields: dict[str, str]) -> 
 def test_timetable_that_nobody_can_read_is_said_to_be(superuser: Client) -> None:
     schedule("a b c d e", name="billing")(print)
     answer = superuser.get(PAGE)
-    assert (answer.status_code, "is no cron expression" in text_of(answer)) == (503, True)
+    assert (answer.status_code, "is not a valid cron expression" in text_of(answer)) == (503, True)

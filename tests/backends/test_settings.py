@@ -124,7 +124,7 @@ class TestMistakes:
     def test_path_to_something_else_is_told(self) -> None:
         with (
             override_settings(DREF_BACKEND=f"{__name__}.no_backend"),
-            pytest.raises(ImproperlyConfigured, match="is no subclass of"),
+            pytest.raises(ImproperlyConfigured, match="is not a subclass of"),
         ):
             Counter("n").get()
 

@@ -67,12 +67,12 @@ class TestCompositeKey:
 class TestNames:
     @pytest.mark.parametrize("pk", [("a",), ("a", 1, 2), ("a", None), ("a", "x"), "a,1", None])
     def test_what_is_no_composite_key_is_refused(self, pk: Any) -> None:
-        with pytest.raises(InvalidName, match=r"is no primary key of shop.Seat"):
+        with pytest.raises(InvalidName, match=r"is not a valid primary key of shop.Seat"):
             assert Seat.bookings.at(pk=pk).name
 
     @pytest.mark.parametrize("pk", [None, 1.5])
     def test_what_stands_for_no_row_is_refused(self, pk: Any) -> None:
-        with pytest.raises(InvalidName, match=r"is no primary key of shop.Article"):
+        with pytest.raises(InvalidName, match=r"is not a valid primary key of shop.Article"):
             assert Article.views.at(pk=pk).name
 
     def test_lead_back_to_the_key_whatever_text_it_is(self) -> None:
@@ -162,7 +162,8 @@ class TestChecks:
         (message,) = check_fields()
         assert (message.id, message.obj) == ("dref.E081", one)
         assert (
-            f"A ref of shop.One.views may have the name of one of shop.Other.views: {name} and {other}" in message.msg
+            f"A ref of shop.One.views may have the same name as a ref of shop.Other.views: {name} and {other}"
+            in message.msg
         )
 
     def test_text_keys_meet_where_numbers_do_not(self) -> None:

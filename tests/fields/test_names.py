@@ -57,7 +57,7 @@ class TestNames:
         assert Topic.hits.field.pattern.pk(name.replace("topic.a", "topic.c", 1), "default") is None
 
     def test_key_of_another_type_is_refused(self) -> None:
-        with pytest.raises(InvalidName, match=r"'seven' is no primary key of shop.Article"):
+        with pytest.raises(InvalidName, match=r"'seven' is not a valid primary key of shop.Article"):
             assert Article.views.at(pk="seven").name
 
     def test_that_get_too_long_are_refused(self) -> None:
@@ -86,5 +86,5 @@ class TestNamespaces:
 
     def test_namespace_that_could_run_into_the_name_is_refused(self) -> None:
         with override_settings(DREF_FIELD_NAMESPACE="tests.fields.test_names.bad_tenant"):
-            with pytest.raises(InvalidName, match="has no '/' in it"):
+            with pytest.raises(InvalidName, match="must not contain '/'"):
                 assert Article.views.at(pk=7).name

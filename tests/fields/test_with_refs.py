@@ -117,7 +117,7 @@ class TestMistakes:
 
     def test_values_are_refused(self, articles: Articles) -> None:
         articles.create(title="a")
-        with pytest.raises(TypeError, match="does not go together with values"):
+        with pytest.raises(TypeError, match="cannot be combined with values"):
             list(articles.with_refs().values("title"))
 
     @pytest.mark.parametrize("query", ["filter", "order_by", "annotate"])

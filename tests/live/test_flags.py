@@ -64,4 +64,4 @@ async def test_fault_of_the_project_is_logged(settings: Any, caplog: pytest.LogC
             assert await asyncio.to_thread(asked.wait, TIMEOUT)
             await Flag("test.checkout").aset(True)
             await client.until(NAME, True)
-    assert "a page is not sent 'dref.flag:test.checkout'" in caplog.text
+    assert "'dref.flag:test.checkout' could not be sent to a page" in caplog.text

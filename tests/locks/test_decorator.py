@@ -217,7 +217,7 @@ class TestRefused:
 
         job.delay = job  # type: ignore[attr-defined]
         for task in (Task(), job):
-            with pytest.raises(TypeError, match="put @lock below the decorator that makes it"):
+            with pytest.raises(TypeError, match="put @lock below the task decorator"):
                 lock("a")(task)
 
 
@@ -266,7 +266,7 @@ class TestNamesFromArguments:
 
     def test_argument_that_the_function_does_not_take(self) -> None:
         for name in ("order:{number}", lambda number: f"order:{number}"):
-            with pytest.raises(TypeError, match="depends on number: no argument of"):
+            with pytest.raises(TypeError, match="depends on number: not an argument of"):
                 Lock(name)(bare)
 
     def test_doubled_braces_are_braces(self) -> None:

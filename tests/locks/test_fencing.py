@@ -226,7 +226,7 @@ class TestFenceOfALock:
         assert {state for _, state, _ in contents(orders)} == {"new"}
 
     def test_several_locks_at_once_have_no_one_token(self) -> None:
-        with isolate(), lock("a", "b") as held, pytest.raises(TypeError, match="one lock"), fence(held):
+        with isolate(), lock("a", "b") as held, pytest.raises(TypeError, match="a single lock"), fence(held):
             pytest.fail("the block ran")
 
 

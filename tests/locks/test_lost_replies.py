@@ -56,7 +56,7 @@ class TestOutOfReach:
         assert isinstance(backend, ScriptedBackend)
         with lock("a", "b"):
             backend.lose_requests = lambda commands: True
-        assert "could not be released and will run out" in caplog.text
+        assert "could not be released and will expire" in caplog.text
         backend.lose_requests = lambda commands: False
 
     def test_release_of_a_handle_raises_and_can_be_repeated(self, settings: Settings) -> None:

@@ -116,7 +116,7 @@ class TestOnce:
                 assert once("report", key="k", timeout=0, using=peer).run(lambda: "ran") is None
             with pytest.raises(LockTimeout):
                 once("report", key="k", timeout=0, using=peer, otherwise="raise").run(lambda: "ran")
-        assert "left to the process that still runs it" in caplog.text
+        assert "skipped: another process is still running it" in caplog.text
 
     def test_a_failure_leaves_no_mark(self, any_backend: Backend) -> None:
         report = once("report", key="k")
@@ -156,7 +156,7 @@ class TestMemory:
 
     @pytest.mark.parametrize("keep", [timedelta(seconds=9), 9.9, 0, -1])
     def test_hosts_clocks_are_given_ten_seconds_at_least(self, keep: Any) -> None:
-        with pytest.raises(ValueError, match="keep is a timedelta or a number of seconds, 10 or more"):
+        with pytest.raises(ValueError, match="keep must be a timedelta or a number of seconds, 10 or more"):
             once("report", keep=keep)
 
 

@@ -232,7 +232,7 @@ class TestLoss:
 
     @pytest.mark.parametrize("count", [0, -1, 1001])
     def test_a_count_that_makes_no_sense_is_refused(self, count: int) -> None:
-        with pytest.raises(ValueError, match="count is a number from 1 to 1000"):
+        with pytest.raises(ValueError, match="count must be a number from 1 to 1000"):
             Partitions("orders", count)
 
     def test_starting_twice_is_a_mistake(self, any_backend: Backend) -> None:

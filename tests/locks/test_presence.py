@@ -115,7 +115,7 @@ class TestMembers:
             room = Presence("room")
             with pytest.raises(InvalidName):
                 room.join("")
-            with pytest.raises(InvalidValue, match="info is a dict that JSON can hold"):
+            with pytest.raises(InvalidValue, match="info must be a dict that JSON can hold"):
                 room.join("alice", {"at": object()})
             with pytest.raises(InvalidName):
                 Presence("")

@@ -219,7 +219,7 @@ class TestSemaphore:
 
     @pytest.mark.parametrize("permits", [0, -1, 1001, True, 2.0, "3"])
     def test_a_number_of_permits_that_makes_no_sense_is_refused(self, permits: Any) -> None:
-        with pytest.raises(ValueError, match="permits is a number from 1 to 1000"):
+        with pytest.raises(ValueError, match="permits must be a number from 1 to 1000"):
             Semaphore("pool", permits)
 
 

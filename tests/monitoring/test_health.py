@@ -144,5 +144,5 @@ class TestLate:
     def test_schedule_that_nobody_can_read_takes_no_process_out_of_service(self, any_backend: Backend) -> None:
         schedule("a b c d e", name="billing")(print)
         adopt_all([KnownState(Schedule("billing", print, every=1))], datetime.now(UTC))
-        assert "is no cron expression" in health.check().reasons[0]
+        assert "is not a valid cron expression" in health.check().reasons[0]
         assert asked().status_code == 200

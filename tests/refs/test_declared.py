@@ -116,9 +116,9 @@ class TestRecordsOfOurOwn:
         with acting("mallory"):
             paid.set(True)
         own = journal("paid")
-        with pytest.raises(InvalidName, match="own"):
+        with pytest.raises(InvalidName, match="internal record"):
             catalog.encoded(own, "1")
-        with pytest.raises(InvalidName, match="own"):
+        with pytest.raises(InvalidName, match="internal record"):
             catalog.put(own, 1, expect=None)
         assert [record.actor for record in paid.history()] == ["mallory"]
 

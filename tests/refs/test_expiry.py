@@ -54,5 +54,5 @@ class TestExpiry:
 
     @pytest.mark.parametrize("ttl", [0, -1, "10", True, float("nan"), float("inf"), 2**31])
     def test_ttl_is_a_positive_number_of_seconds(self, call: Caller, ttl: Any) -> None:
-        with pytest.raises(InvalidValue, match="ttl is a positive number of seconds"):
+        with pytest.raises(InvalidValue, match="ttl must be a positive number of seconds"):
             call(Counter("odd"), "set", 1, ttl=ttl)

@@ -159,7 +159,7 @@ class TestBounds:
 
     @pytest.mark.parametrize("wrong", [-1, True, "many"])
     def test_senseless_numbers_are_refused(self, wrong: Any) -> None:
-        with pytest.raises(ValueError, match="history is the number"):
+        with pytest.raises(ValueError, match="history must be the number"):
             DRef("a", None, history=wrong)
 
 

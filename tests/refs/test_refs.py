@@ -233,7 +233,7 @@ class TestNumbersAndFlags:
 
     @pytest.mark.parametrize(("kind", "default"), [(Flag, "False"), (Counter, "10"), (Counter, True)])
     def test_text_of_an_environment_variable_is_no_default(self, kind: Any, default: object) -> None:
-        with pytest.raises(ValueError, match=f"the default is of type .*, not {default!r}"):
+        with pytest.raises(ValueError, match=f"the default must be of type .*, not {default!r}"):
             kind("from-environment", default)
 
     def test_counter_starts_from_its_default(self, call: Caller) -> None:

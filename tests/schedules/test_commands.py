@@ -151,9 +151,9 @@ class TestChecks:
     def test_wrong_options_are_refused_at_once(self) -> None:
         with pytest.raises(ValueError, match="takes a cron expression"):
             schedule()
-        with pytest.raises(ValueError, match="overlap is one of"):
+        with pytest.raises(ValueError, match="overlap must be one of"):
             schedule(every=5, overlap="never")  # type: ignore[arg-type]
-        with pytest.raises(ValueError, match="every is"):
+        with pytest.raises(ValueError, match="every must be"):
             schedule(every=0.5)
 
     @pytest.mark.parametrize("first", [print, 300], ids=["no parentheses", "seconds"])

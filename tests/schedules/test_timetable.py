@@ -47,7 +47,7 @@ class TestCron:
 
     @pytest.mark.parametrize("wrong", ["", "* * *", "61 * * * *", "0 0 30 2 *", "hello"])
     def test_wrong_expressions(self, wrong: str) -> None:
-        with pytest.raises(ValueError, match="is no cron expression"):
+        with pytest.raises(ValueError, match="is not a valid cron expression"):
             Cron(wrong, ZoneInfo("UTC"))
 
 

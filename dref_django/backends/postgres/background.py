@@ -125,7 +125,7 @@ class Background:
                 self._backoff.reset()
                 continue
             except (psycopg.Error, NotSent, DRefError, ImproperlyConfigured) as error:
-                logger.info("dref: notifications wait, PostgreSQL cannot be reached: %s", error)
+                logger.info("dref: notifications are delayed, PostgreSQL cannot be reached: %s", error)
             except Exception:
                 logger.exception("dref: notifications could not be sent")
             time.sleep(self._backoff.next())

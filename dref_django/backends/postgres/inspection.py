@@ -75,16 +75,16 @@ def _findings(backend: PostgresBackend, row: tuple[Any, ...], is_own: bool) -> l
     where = f"{backend.params.setting}, DATABASES[{alias!r}]"
     found: list[CheckMessage] = []
     if forbidden:
-        hint = "GRANT SELECT, INSERT, UPDATE, DELETE ON dref_entry, dref_lease and SELECT ON dref_meta to it."
+        hint = "GRANT SELECT, INSERT, UPDATE, DELETE ON dref_entry, dref_lease and SELECT ON dref_meta to this user."
         found.append(Error(f"{where}: this user may not change dref_django's tables.", hint=hint, id="dref.E033"))
     if standby:
         hint = "Point the alias at the primary; LISTEN and every change need it."
         found.append(Error(f"{where}: the server is a standby.", hint=hint, id="dref.E034"))
     if not is_own and not backend.address.pooled:
-        hint = "Set OPTIONS['LISTEN_DSN'] to a connection string that goes past it: LISTEN needs a session."
-        found.append(Warning(f"{where}: a pooler stands between.", hint=hint, id="dref.W030"))
+        hint = "Set OPTIONS['LISTEN_DSN'] to a connection string that bypasses the pooler: LISTEN needs a session."
+        found.append(Warning(f"{where}: the connection goes through a pooler.", hint=hint, id="dref.W030"))
         if backend.has_sessions:
-            hint = "Set OPTIONS['LISTEN_DSN'] all the same, or say so with OPTIONS['LOCKS'] = 'lease'."
+            hint = "Set OPTIONS['LISTEN_DSN'] to bypass the pooler, or accept this with OPTIONS['LOCKS'] = 'lease'."
             message = f"{where}: behind the pooler a lock whose holder dies is free after its lease, not at once."
             found.append(Warning(message, hint=hint, id="dref.W035"))
     if "off" in (fsync, full_pages):

@@ -103,8 +103,8 @@ class Joining:
         """Raises TransactionManagementError outside `transaction.atomic()`."""
         if not connections[self._alias].in_atomic_block:
             raise TransactionManagementError(
-                f"join_transaction() stands inside transaction.atomic(using={self._alias!r}): there is no transaction "
-                "to join."
+                f"join_transaction() must be used inside transaction.atomic(using={self._alias!r}): there is no "
+                "transaction to join."
             )
         thread = threading.get_ident()
         self.holders[thread] = connections[self._alias]
@@ -163,7 +163,8 @@ class Joining:
         names = named(commands)
         if refused.sqlstate in SERIALIZATION:
             return Conflict(
-                f"{names}: another transaction was first ({refused}). Roll back and run the whole transaction again."
+                f"{names}: conflict with another transaction ({refused}). Roll back and run the whole transaction "
+                "again."
             )
         if refused.sqlstate in CANCELLED:
             return Unavailable(

@@ -231,8 +231,9 @@ class Listener:
         number = secrets.randbelow(2**62) + 1
         if not is_own and not self.is_pooled:
             logger.warning(
-                "dref: a pooler stands between this process and PostgreSQL, so the lock of a process that dies is free "
-                "after its lease, not at once. Set OPTIONS['LISTEN_DSN'] to a connection string that goes past it."
+                "dref: this process connects to PostgreSQL through a pooler, so the lock of a process that dies is "
+                "free after its lease, not at once. Set OPTIONS['LISTEN_DSN'] to a connection string that bypasses "
+                "the pooler."
             )
         self.is_pooled = not is_own
         row = await self._query(PROVE_LIFE.format(old=self._latest_number, new=number if is_own else 0))
@@ -268,13 +269,13 @@ class Listener:
 
     async def _ping(self) -> None:
         if self._pings - self._echoes >= 2:
-            self._end("two messages to itself did not come back")
+            self._end("two test notifications did not come back")
             return
         self._pings += 1
         channel, began = self._channels.of_node(self._backend.node_id()), time.monotonic()
         now, is_read_only = await self._query(f"NOTIFY {channel}, '{ping(self._pings)}'; {LOOK}")
         if is_read_only == "on":
-            self._end("the server only reads: there was a fail-over")
+            self._end("the server is read-only: there was a fail-over")
         self._backend.compare_clocks("the PostgreSQL server", now / 1e6, began)
 
     async def _query(self, script: str) -> tuple[Any, ...]:
@@ -322,7 +323,7 @@ class Listener:
         try:
             items = parse(payload)
         except ValueError:
-            logger.warning("dref: ignored a notification that no dref_django sent")
+            logger.warning("dref: ignored a notification that dref_django did not send")
             return
         notices = [item for item in items if isinstance(item, Notice)]
         for item in items:

@@ -280,12 +280,12 @@ def _arguments(command: Command) -> tuple[Any, ...]:
         case Find(name):
             return 7, name, None, None, None, None, None, None, None, False, b""
         case _:
-            raise TypeError(f"{command!r} is no command on an entry")
+            raise TypeError(f"{command!r} is not a command on an entry")
 
 
 def _checked(op: bytes) -> bytes:
     if op and len(op) != OP_ID_SIZE:
-        raise ValueError(f"an idempotency key has {OP_ID_SIZE} bytes, not {len(op)}")
+        raise ValueError(f"an idempotency key must have {OP_ID_SIZE} bytes, not {len(op)}")
     return op
 
 
@@ -355,7 +355,7 @@ def _lease_arguments(command: Command) -> tuple[int, str, str, int, int, int, st
         case Break(name, token):
             return 5, name, "", token, 0, 0, ""
         case _:
-            raise TypeError(f"{command!r} is no command on a lease")
+            raise TypeError(f"{command!r} is not a command on a lease")
 
 
 def _read_leases(rows: Rows, commands: Sequence[Command]) -> Answer:

@@ -63,7 +63,7 @@ class UnknownKind(WireError):
 def _only(type_: type[Any], what: str, is_allowed: Callable[[Any], bool] = lambda value: True) -> Check:
     def checked(value: Any) -> Any:
         if type(value) is not type_ or not is_allowed(value):
-            raise WireError(f"no {what}: {value!r:.50}")
+            raise WireError(f"invalid value, expected {what}: {value!r:.50}")
         return value
 
     return checked
@@ -100,7 +100,7 @@ _maybe_integer = _maybe(_integer)
 def _several(check: Check) -> Check:
     def checked(value: Any) -> tuple[Any, ...]:
         if type(value) is not tuple:
-            raise WireError(f"no list: {value!r:.50}")
+            raise WireError(f"not a list: {value!r:.50}")
         return tuple([check(item) for item in value])
 
     return checked
@@ -111,7 +111,7 @@ def _one_of(kind: type[Any]) -> Check:
 
     def checked(value: Any) -> Any:
         if type(value) is not int or value not in members:
-            raise WireError(f"no {kind.__name__}: {value!r:.50}")
+            raise WireError(f"invalid {kind.__name__}: {value!r:.50}")
         return members[value]
 
     return checked
@@ -123,7 +123,7 @@ def _record(kind: Callable[..., T], *shape: Check) -> Callable[[Any], T]:
 
 def _fields(value: Any, shape: Sequence[Check]) -> list[Any]:
     if type(value) is not tuple or len(value) != len(shape):
-        raise WireError(f"not the {len(shape)} fields that belong here: {value!r:.50}")
+        raise WireError(f"expected {len(shape)} fields: {value!r:.50}")
     return [check(item) for check, item in zip(shape, value, strict=True)]
 
 
@@ -270,7 +270,7 @@ def _short_reply(reply: Reply) -> tuple[Any, ...]:
 
 def _reply(value: Any) -> Reply:
     if type(value) is not tuple or not 0 < len(value) <= len(_REPLY):
-        raise WireError(f"no reply: {value!r:.50}")
+        raise WireError(f"invalid reply: {value!r:.50}")
     return Reply(*[check(item) for check, item in zip(_REPLY, value, strict=False)])
 
 
@@ -282,7 +282,7 @@ def _plain(value: object) -> object:
         return value.encode()
     if value is KEEP:
         return False
-    raise TypeError(f"{value!r:.50} has no place on the wire")
+    raise TypeError(f"{value!r:.50} cannot be encoded in a Raft message")
 
 
 def _command(item: Any) -> Command:
@@ -296,7 +296,7 @@ def _kind(item: Any, kinds: Sequence[tuple[type[T], tuple[Check, ...]]]) -> tupl
         raise WireError(f"not a kind and its fields: {item!r:.50}")
     number = item[0]
     if type(number) is not int or number < 0:
-        raise WireError(f"no number of a kind: {number!r:.50}")
+        raise WireError(f"invalid kind number: {number!r:.50}")
     if number >= len(kinds):
         raise UnknownKind(f"kind {number} of a later release")
     kind, shape = kinds[number]
@@ -306,7 +306,7 @@ def _kind(item: Any, kinds: Sequence[tuple[type[T], tuple[Check, ...]]]) -> tupl
 def _list(data: bytes) -> tuple[Any, ...]:
     items = _unpacked(data)
     if type(items) is not tuple:
-        raise WireError(f"no list: {items!r:.50}")
+        raise WireError(f"not a list: {items!r:.50}")
     return items
 
 
@@ -321,4 +321,4 @@ def _unpacked(data: bytes) -> Any:
     try:
         return msgpack.unpackb(data, use_list=False, max_map_len=0, max_ext_len=0)
     except (ValueError, TypeError, OverflowError, msgpack.UnpackException) as error:
-        raise WireError(f"no msgpack: {error}") from None
+        raise WireError(f"invalid msgpack: {error}") from None

@@ -165,7 +165,7 @@ class _Reader:
                 "them know",
             )
         if options.role is Role.CLIENT and options.is_alone:
-            raise self._wrong("ROLE", "is 'client', which needs NODES or SERVICES: somebody to ask")
+            raise self._wrong("ROLE", "is 'client', which needs NODES or SERVICES to find the cluster")
         return options
 
     def _wrong(self, name: str, what: str) -> ImproperlyConfigured:
@@ -176,20 +176,20 @@ class _Reader:
         if isinstance(value, str) and value.isdecimal():
             value = int(value)
         if not isinstance(value, int) or isinstance(value, bool) or not least <= value <= most:
-            raise self._wrong(name, f"is a whole number from {least} to {most}, not {value!r}")
+            raise self._wrong(name, f"must be a whole number from {least} to {most}, not {value!r}")
         return value
 
     def _text(self, name: str, default: str, longest: int = 255) -> str:
         value = self._given.get(name, default)
         if not isinstance(value, str) or not 0 < len(value) <= longest:
-            raise self._wrong(name, f"is a text of 1 to {longest} characters, not {value!r}")
+            raise self._wrong(name, f"must be a string of 1 to {longest} characters, not {value!r}")
         return value
 
     def _addresses(self, name: str, port: int) -> tuple[str, ...]:
         value = self._given.get(name, ())
         items = [part.strip() for part in value.split(",")] if isinstance(value, str) else value
         if not isinstance(items, (list, tuple)):
-            raise self._wrong(name, f"is a list of host or host:port, not {value!r}")
+            raise self._wrong(name, f"must be a list of host or host:port, not {value!r}")
         return tuple(dict.fromkeys(self._address(name, item, port) for item in items if item != ""))
 
     def _address(self, name: str, item: object, port: int) -> str:
@@ -198,7 +198,7 @@ class _Reader:
                 return join_address(*split_address(item, port))
             except ValueError as error:
                 raise self._wrong(name, f"holds {item!r}: {error}") from None
-        raise self._wrong(name, f"is made of host or host:port, not {item!r}")
+        raise self._wrong(name, f"must contain only host or host:port, not {item!r}")
 
     def _data_dir(self) -> Path:
         base = getattr(settings, "BASE_DIR", None)
@@ -208,7 +208,7 @@ class _Reader:
         if value is None:
             raise self._wrong("DATA_DIR", "is missing (and there is no BASE_DIR to put the data beside)")
         if not isinstance(value, (str, Path)) or not str(value):
-            raise self._wrong("DATA_DIR", f"is the path of a directory, not {value!r}")
+            raise self._wrong("DATA_DIR", f"must be the path of a directory, not {value!r}")
         return Path(base or "", Path(value).expanduser()).absolute()
 
     def _role(self) -> Role:
@@ -216,7 +216,7 @@ class _Reader:
         try:
             return Role(value)
         except ValueError:
-            raise self._wrong("ROLE", f"is 'auto', 'voter' or 'client', not {value!r}") from None
+            raise self._wrong("ROLE", f"must be 'auto', 'voter' or 'client', not {value!r}") from None
 
     def _secrets(self) -> tuple[str, ...]:
         if "SECRET" not in self._given:
@@ -228,9 +228,9 @@ class _Reader:
         value = self._given["SECRET"]
         secrets = (value,) if isinstance(value, str) else value
         if not isinstance(secrets, (list, tuple)) or not 1 <= len(secrets) <= MAX_SECRETS:
-            raise self._wrong("SECRET", f"is a text, or a list of 1 to {MAX_SECRETS}, the one in use first")
+            raise self._wrong("SECRET", f"must be a string, or a list of 1 to {MAX_SECRETS} with the current one first")
         if not all(isinstance(secret, str) and len(secret) >= SHORTEST_SECRET for secret in secrets):
-            raise self._wrong("SECRET", f"is shorter than {SHORTEST_SECRET} characters, or no text")
+            raise self._wrong("SECRET", f"is shorter than {SHORTEST_SECRET} characters, or not a string")
         return tuple(secrets)
 
     def _tls(self) -> Tls | None:
@@ -238,7 +238,7 @@ class _Reader:
         if value is None:
             return None
         if not isinstance(value, Mapping) or sorted(value) != sorted(TLS_KEYS):
-            raise self._wrong("TLS", f"is a dict of {', '.join(TLS_KEYS)}: paths of files in PEM")
+            raise self._wrong("TLS", f"must be a dict of {', '.join(TLS_KEYS)}: paths of files in PEM")
         for key in TLS_KEYS:
             if not Path(value[key]).is_file():
                 raise self._wrong("TLS", f"has no file {value[key]!s} ({key})")

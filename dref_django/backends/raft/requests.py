@@ -112,7 +112,7 @@ def unpack_question(data: bytes) -> tuple[int, Question]:
         elif not all(isinstance(part, int | str | tuple) for part in body):
             raise ValueError("numbers, texts and lists of texts only")
     except (TypeError, msgpack.UnpackException) as error:
-        raise ValueError(f"no question: {error}") from error
+        raise ValueError(f"invalid request: {error}") from error
     return number, question
 
 
@@ -122,4 +122,4 @@ _QUERY: Final = (str, int | None, bytes, int)
 
 def _check(body: Sequence[Any], kinds: tuple[Any, ...]) -> None:
     if len(body) != len(kinds) or not all(map(isinstance, body, kinds)):
-        raise ValueError("not the fields that belong to this question")
+        raise ValueError("wrong fields for this kind of request")

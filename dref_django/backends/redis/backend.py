@@ -99,7 +99,7 @@ class RedisBackend(Backend):
         names = named(commands)
         if isinstance(error, DRefError):
             return DRefError(f"{names}: {error}")
-        what = f"{self.server.where} gave an answer that is none of ours ({type(error).__name__}: {error})"
+        what = f"{self.server.where} sent an unexpected reply ({type(error).__name__}: {error})"
         changes = any(isinstance(command, MUTATIONS) for command in commands)
         return ReplyLost(what) if changes else DRefError(f"{names}: {what}")
 

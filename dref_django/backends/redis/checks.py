@@ -106,13 +106,13 @@ def _server(backend: RedisBackend) -> Iterator[CheckMessage]:
     if evicting and evicting != "noeviction":
         yield Warning(
             f"{where} evicts keys when memory is short (maxmemory-policy {evicting}): refs and locks may vanish.",
-            hint="Use a server with maxmemory-policy noeviction; a cache and refs want different servers.",
+            hint="Use a server with maxmemory-policy noeviction; a cache and refs need separate servers.",
             id="dref.W022",
         )
     if info.get("aof_enabled") == "0":
         yield Info(
             f"{where} keeps no append-only file: a crash takes refs back to the last snapshot, or loses all of them.",
-            hint="appendonly yes; with appendfsync always an acknowledged write survives a crash.",
+            hint="Set appendonly yes; with appendfsync always an acknowledged write survives a crash.",
             id="dref.I023",
         )
     yield from _clients(backend, int(info.get("maxclients", 0)))

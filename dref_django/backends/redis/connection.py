@@ -195,7 +195,7 @@ class LoopConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         try:
             if self._parsing is None:
-                raise InvalidResponse("more came than was asked for")
+                raise InvalidResponse("the server sent more data than expected")
             self._parsing.send(data)
         except StopIteration as stop:
             self._parsing = None

@@ -156,7 +156,7 @@ class Session:
                 before, state = state, await self._read_state()
                 if state.epoch != before.epoch or not state.is_primary:
                     self._backend.close()  # threads that only read would go on with the old server
-                    return "the server has another history: it was restarted, or a replica took over"
+                    return "the server changed its identity: it was restarted, or a replica took over"
             self._backend.close_unused()
             await asyncio.sleep(self._backend.params.heartbeat)
             missed = 0 if self._probes_received > received else missed + 1
@@ -225,7 +225,7 @@ class Session:
             case RedisError():
                 raise errors.refused(reply, self._backend.server.where, self._backend.keys.acl)
             case _:
-                raise InvalidResponse(f"{reply!r} is no message")
+                raise InvalidResponse(f"{reply!r} is not a valid message")
 
     def _on_message(self, channel: bytes, payload: bytes) -> None:
         if channel == self._probe:

@@ -193,7 +193,7 @@ def _server(url: str, arguments: Mapping[str, Any], given: Mapping[str, Any], wh
         addresses = tuple((str(host), int(port)) for host, port in given["SENTINELS"])
     except (TypeError, ValueError):
         raise ImproperlyConfigured(
-            f"{where}: SENTINELS is a list of (host, port), not {given['SENTINELS']!r}."
+            f"{where}: SENTINELS must be a list of (host, port), not {given['SENTINELS']!r}."
         ) from None
     service = unquote(urlsplit(url).netloc.rpartition("@")[2].partition(":")[0])  # `host` has lost its capitals
     merged.pop("host", None)

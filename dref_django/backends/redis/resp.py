@@ -58,7 +58,7 @@ class Parser:
         self._data, self._at = begin, 0
         found = yield from self._several(count)
         if self._at != len(self._data):
-            raise InvalidResponse("more came than was asked for")
+            raise InvalidResponse("the server sent more data than expected")
         return found
 
     def endless(self, receive: Callable[[Any], None]) -> Parsing[None]:
@@ -82,9 +82,9 @@ class Parser:
                 return None if number < 0 else (yield from self._exactly(number))
             if kind == b"*":
                 if depth == DEEPEST:
-                    raise InvalidResponse(f"no reply of Redis has arrays in {DEEPEST} others")
+                    raise InvalidResponse(f"invalid reply: arrays are nested deeper than {DEEPEST} levels")
                 return None if number < 0 else (yield from self._several(number, depth + 1))
-        raise InvalidResponse(f"no reply of RESP2 begins with {line[:20]!r}")
+        raise InvalidResponse(f"invalid RESP2 reply: it begins with {line[:20]!r}")
 
     def _several(self, count: int, depth: int = 0) -> Parsing[list[Any]]:
         found = []

@@ -72,7 +72,7 @@ class Topology:
             return owners, known
         if isinstance(trouble, DRefError):
             raise trouble
-        raise NotSent(f"{self._server.where}: no node tells who has which slots ({trouble})") from trouble
+        raise NotSent(f"{self._server.where}: no node returned the slot map ({trouble})") from trouble
 
     def _in_any_order(self) -> list[Node]:
         """Shuffles the nodes, so that not all processes query the same node first."""

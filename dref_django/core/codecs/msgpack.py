@@ -117,7 +117,7 @@ def _array(payload: bytes) -> list[Any]:
     unpacker.feed(payload)
     items = unpacker.unpack()
     if type(items) is not list or unpacker.tell() != len(payload):
-        raise ValueError("the payload of a tuple or set is no msgpack array")
+        raise ValueError("the payload of a tuple or set is not a msgpack array")
     return items
 
 

@@ -142,7 +142,7 @@ def _advice(kind: Any) -> str:
         return "; use dict"
     if getattr(kind, "_is_protocol", False):
         return ": a Protocol says nothing about how to store it"
-    return ": generic classes are not" if getattr(kind, "__parameters__", ()) else ""
+    return ": it is a generic class" if getattr(kind, "__parameters__", ()) else ""
 
 
 def _exact_float(value: int) -> float:

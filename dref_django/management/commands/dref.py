@@ -47,7 +47,7 @@ _USERS_MISTAKES: Final = (CounterOverflow, InvalidName, InvalidValue, ValueTooLa
 
 
 class Command(BaseCommand):
-    help = "Looks at refs, locks, elections and the cluster, and changes them."
+    help = "Shows refs, locks, elections and the cluster, and changes them."
 
     def add_arguments(self, parser: CommandParser) -> None:
         subparsers = parser.add_subparsers(dest="subcommand", required=True, metavar="SUBCOMMAND")

@@ -23,7 +23,7 @@ def add_using(parser: CommandParser) -> None:
 
 
 def add_json(parser: CommandParser) -> None:
-    parser.add_argument("--json", action="store_true", help="for programs: one JSON object a line")
+    parser.add_argument("--json", action="store_true", help="for programs: one JSON object per line")
 
 
 def add_ref(parser: CommandParser) -> None:
@@ -38,7 +38,7 @@ def ref_name(options: dict[str, Any]) -> str:
 
 
 def add_new(parser: CommandParser) -> None:
-    parser.add_argument("--new", action="store_true", help="also a name that is neither declared nor stored")
+    parser.add_argument("--new", action="store_true", help="allow a name that is neither declared nor stored")
 
 
 def known_name(options: dict[str, Any]) -> str:
@@ -58,7 +58,7 @@ def number(least: float, what: str) -> Callable[[str], float]:
     def parse(text: str) -> float:
         value = float(text)
         if not least <= value < 2**31:
-            raise argparse.ArgumentTypeError(f"{what} is a number from {least:g} on, not {text}")
+            raise argparse.ArgumentTypeError(f"{what} must be a number, {least:g} or more, not {text}")
         return value
 
     parse.__name__ = what

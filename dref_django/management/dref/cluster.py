@@ -26,7 +26,7 @@ WARNING: Final = """\
 This gives up everything that only the other members have. Do it when a majority of the voters is lost for good, with
 every node stopped, on the one node with the longest log (`last` in `manage.py dref cluster --json` of each). It becomes
 a cluster of one; writes that were acknowledged but never reached it are gone. Delete DATA_DIR of all other nodes before
-they start again: an old majority beside the new one is two clusters. Say --yes to go on."""
+they start again: otherwise they may form a second cluster. Add --yes to continue."""
 HEADS: Final = ("node", "address", "role", "term", "lag", "silent", "state", "version", "refused")
 
 
@@ -43,7 +43,7 @@ class Cluster(BaseCommand):
             "(to a node, or to the one with the longest log), recover from a lost majority (default: %(default)s)",
         )
         parser.add_argument("node", nargs="?", default="", help="the node's id, as the list of members shows it")
-        parser.add_argument("--yes", action="store_true", help="recover: do it")
+        parser.add_argument("--yes", action="store_true", help="confirm recover, which may lose data")
         add_using(parser)
         add_json(parser)
 
@@ -86,7 +86,7 @@ class Cluster(BaseCommand):
         )
         if outdated := [row["node"] for row in rows if (row["version"] or 0) < status["known_version"]]:
             self.stdout.write(
-                f"The cluster works by version {status['version']} until all nodes know a later one. To upgrade or to "
+                f"The cluster uses version {status['version']} until all nodes know a later one. To upgrade or to "
                 f"start: {', '.join(outdated)}"
             )
 
@@ -138,5 +138,5 @@ def _described(attachment: Attachment) -> str:
 def raft_backend(alias: str) -> RaftBackend:
     backend = backends.get_backend(alias)
     if not isinstance(backend, RaftBackend):
-        raise CommandError(f"The back end {alias!r} is {type(backend).__name__}; this is for raft.")
+        raise CommandError(f"The back end {alias!r} is {type(backend).__name__}; this command is only for raft.")
     return backend

@@ -29,8 +29,8 @@ class Copy(BaseCommand):
         parser.add_argument("--from", dest="source", required=True, metavar="BACKEND", help=where)
         parser.add_argument("--to", dest="target", required=True, metavar="BACKEND", help=where)
         parser.add_argument("--once", action="store_true", help="copy, and do not follow changes")
-        parser.add_argument("--interval", type=number(0.1, "seconds"), default=1.0, help="seconds between two looks")
-        parser.add_argument("--overwrite", action="store_true", help="also when the target has refs already")
+        parser.add_argument("--interval", type=number(0.1, "seconds"), default=1.0, help="polling interval in seconds")
+        parser.add_argument("--overwrite", action="store_true", help="copy even if the target has refs already")
 
     def handle(self, *args: Any, **options: Any) -> None:
         source, target = _backend(options["source"]), _backend(options["target"])

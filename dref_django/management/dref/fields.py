@@ -33,8 +33,10 @@ class Mirror(BaseCommand):
 
     def add_arguments(self, parser: CommandParser) -> None:
         do = parser.add_mutually_exclusive_group()
-        do.add_argument("--once", action="store_true", help="compare all rows with their refs, write what differs, end")
-        do.add_argument("--status", action="store_true", help="who flushes; exit code 1: nobody does")
+        do.add_argument(
+            "--once", action="store_true", help="compare all rows with their refs, write what differs, and exit"
+        )
+        do.add_argument("--status", action="store_true", help="show who flushes; exit code 1 if nobody does")
         parser.add_argument(
             "--count", action="store_true", help="with --status: read all rows, too, and count those that are behind"
         )
@@ -43,7 +45,7 @@ class Mirror(BaseCommand):
             type=number(0.1, "lag"),
             default=LAG,
             metavar="SECONDS",
-            help="within which a column follows its ref (default: %(default)g)",
+            help="how long a column may lag behind its ref (default: %(default)g)",
         )
         parser.add_argument("--using", action="append", help="only refs on this one of DREF_BACKENDS; may be repeated")
         _add_database(parser)
@@ -52,14 +54,14 @@ class Mirror(BaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         known = sorted({columns.field.ref_using for columns in mirrored_columns()})
         if unknown := set(options["using"] or ()) - set(known):
-            raise CommandError(f"--using {min(unknown)!r}: no mirrored field has its refs there, but on {known}")
+            raise CommandError(f"--using {min(unknown)!r}: no mirrored field has its refs there; choose from {known}")
         flushers = [
             Flusher(using, lag=options["lag"], databases=options["database"]) for using in options["using"] or known
         ]
         if options["status"]:
             return self._show_status(flushers, options)
         if options["count"] or options["json"]:
-            raise CommandError("--count and --json go with --status")
+            raise CommandError("--count and --json require --status")
         if options["once"]:
             for flusher in flushers:
                 flusher.compare()
@@ -103,7 +105,7 @@ class Prune(BaseCommand):
             type=number(0, "older_than"),
             default=OLDER_THAN,
             metavar="SECONDS",
-            help="leave refs alone that changed since, as their row may not be committed yet (default: %(default)g)",
+            help="skip refs changed within this time: their row may not be committed yet (default: %(default)g)",
         )
         _add_database(parser)
         add_json(parser)
@@ -112,7 +114,7 @@ class Prune(BaseCommand):
         if options["delete"] and options["dry_run"]:
             raise CommandError("--delete and --dry-run contradict each other")
         if unknown := set(options["database"] or ()) - set(connections):
-            raise CommandError(f"--database {min(unknown)!r} is no alias of DATABASES")
+            raise CommandError(f"--database {min(unknown)!r} is not an alias of DATABASES")
         try:
             fields = orphans.fields_with_tables(options["models"])
         except LookupError as error:

@@ -29,9 +29,7 @@ WORDS: Final = {checks.INFO: "note", checks.WARNING: "warning", checks.ERROR: "e
 
 
 class Status(BaseCommand):
-    help = (
-        "Says of every back end whether it is READY or DOWN, and what its server tells; exit code 69 when one is down."
-    )
+    help = "Shows whether each back end is READY or DOWN, with details of its server; exit code 69 when one is down."
 
     def add_arguments(self, parser: CommandParser) -> None:
         add_json(parser)
@@ -61,9 +59,7 @@ def _facts(each: health.Health) -> dict[str, Any]:
 
 
 class Doctor(BaseCommand):
-    help = (
-        "Examines settings and servers, takes a lock, listens for a change, and says what is wrong; exit code 1 then."
-    )
+    help = "Checks settings and servers, takes a lock, listens for a change, and reports problems (with exit code 1)."
 
     def add_arguments(self, parser: CommandParser) -> None:
         add_json(parser)

@@ -38,11 +38,11 @@ class Found(NamedTuple):
 
 
 class Import(BaseCommand):
-    help = "Takes over the flags, switches and samples of django-waffle, or the values of django-constance."
+    help = "Imports the flags, switches and samples of django-waffle, or the values of django-constance."
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("source", choices=sorted(SOURCES), help="the package; it must be installed")
-        parser.add_argument("--overwrite", action="store_true", help="also what has a value here already")
+        parser.add_argument("--overwrite", action="store_true", help="replace values that already exist here")
         add_using(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
@@ -56,7 +56,7 @@ class Import(BaseCommand):
             for one in found:
                 try:
                     if one.problem or one.name in names:
-                        raise InvalidValue(one.problem or "the name is taken by one above")
+                        raise InvalidValue(one.problem or "the name is taken by an earlier item")
                     names.add(one.name)
                     now = (_setting if one.kind == "setting" else _flag)(one, options["using"], options["overwrite"])
                 except (InvalidName, InvalidValue, ValueTooLarge, TypeError) as error:
@@ -71,7 +71,7 @@ def _flag(one: Found, using: str, overwrite: bool) -> str:
     flag = flag_for(one.name, using)
     _refuse(not overwrite and (flag.for_everybody.get() is not None or flag.rollout.get() is not None))
     if one.value is None and not flag.can_roll_out:
-        raise InvalidValue("it is on by default here, so it cannot be on for some")
+        raise InvalidValue("it is on by default here, so it cannot be on for some visitors only")
     rules = None if one.rules is None else changed(None, one.rules)
     if one.value is not None:
         flag.set(one.value)  # before the rules: a flag that is off for everybody must not be briefly on for some
@@ -111,7 +111,9 @@ def _waffle() -> Iterator[Found]:
         elif flag.everyone is not None:
             yield Found(flag.name, "flag", flag.everyone)
         else:
-            yield Found(flag.name, "flag", problem=f"a rollout has no '{' or '.join(several)}'; keep one of them")
+            yield Found(
+                flag.name, "flag", problem=f"a rollout cannot express '{' or '.join(several)}'; keep one of them"
+            )
     for switch in waffle.get_waffle_switch_model().objects.order_by("name"):
         yield Found(switch.name, "switch", switch.active)
     for sample in waffle.get_waffle_sample_model().objects.order_by("name"):

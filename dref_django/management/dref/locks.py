@@ -31,7 +31,7 @@ class Locks(BaseCommand):
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("prefix", nargs="?", default="", help="what the names begin with (default: all)")
         parser.add_argument("--kind", default="lock", help=KINDS)
-        parser.add_argument("--all", action="store_true", help="of every kind")
+        parser.add_argument("--all", action="store_true", help="list locks of every kind")
         add_using(parser)
         add_json(parser)
 
@@ -56,8 +56,7 @@ def _row(info: inspection.LockInfo) -> tuple[Any, ...]:
 
 class Break(BaseCommand):
     help = (
-        "Takes a lock from its holder, who learns of it; the next one in the queue gets it. "
-        "Exit code 1: nobody held it."
+        "Takes a lock from its holder, who is notified; the next one in the queue gets it. Exit code 1: nobody held it."
     )
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -80,13 +79,13 @@ class Break(BaseCommand):
         elif broken:
             self.stdout.write(f"{what} was taken from its holder.")
         else:
-            self.stderr.write(f"{what} is held {f'not under token {token}' if token else 'by nobody'}.")
+            self.stderr.write(f"{what} is not held {f'under token {token}' if token else 'by anybody'}.")
         if not broken:
             sys.exit(exits.NO)
 
 
 class Leader(BaseCommand):
-    help = "Says who leads an election; exit code 1 when nobody does."
+    help = "Shows who leads an election; exit code 1 when nobody does."
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("name", help="the election's name")

@@ -48,7 +48,7 @@ def examine(alias: str) -> Iterator[CheckMessage]:
         yield from _listener(alias, backend, where)
     except DRefError as error:
         message = str(error) if where in str(error) else f"{where}: {error}"
-        yield Error(message, hint="Does the user of the settings have all its rights?", id=FAILED)
+        yield Error(message, hint="Check the configured user's permissions.", id=FAILED)
 
 
 def _memory(where: str) -> Iterator[CheckMessage]:
@@ -83,7 +83,7 @@ def _clock(backend: Backend, where: str) -> Iterator[CheckMessage]:
         if abs(skew) > MOST_SKEW:
             yield Warning(
                 f"{where}: the server's clock is {abs(skew):.1f} s {'ahead of' if skew > 0 else 'behind'} this host's.",
-                hint="Let both keep time by NTP. Leases do not depend on it; times on pages and in logs do.",
+                hint="Synchronize both clocks with NTP. Leases do not depend on it; times on pages and in logs do.",
                 id=CLOCK_SKEW,
             )
     if took > SLOW_AFTER:
@@ -106,8 +106,10 @@ def _listener(alias: str, backend: Backend, where: str) -> Iterator[CheckMessage
         received, trouble = False, f" {error}"
     if not received:
         yield Error(
-            f"{where}: a change was not heard of within {PATIENCE:g} s.{trouble}",
-            hint="A pooler in transaction mode swallows LISTEN: set OPTIONS['LISTEN_DSN']. On Redis, may the user "
-            "SUBSCRIBE to these channels?",
+            f"{where}: no notification of a test change arrived within {PATIENCE:g} s.{trouble}",
+            hint=(
+                "A pooler in transaction mode does not support LISTEN: set OPTIONS['LISTEN_DSN']. "
+                "On Redis, check that the user may SUBSCRIBE to the channels."
+            ),
             id=NO_NOTIFICATION,
         )

@@ -46,7 +46,7 @@ class List(BaseCommand):
         parser.add_argument("prefix", nargs="?", default="", help="what the names begin with (default: all)")
         parser.add_argument("--values", action="store_true", help="also read the values")
         parser.add_argument("--all", action="store_true", help="also dref_django's own records")
-        parser.add_argument("--limit", type=int, help="stop after so many")
+        parser.add_argument("--limit", type=int, help="list at most this many refs")
         add_using(parser)
         add_json(parser)
 
@@ -98,13 +98,13 @@ class Get(BaseCommand):
 
 
 class Set(BaseCommand):
-    help = "Sets the value of a ref, from any version or from one only."
+    help = "Sets the value of a ref, optionally only if a given version is stored."
 
     def add_arguments(self, parser: CommandParser) -> None:
         add_ref(parser)
         add_new(parser)
         parser.add_argument("value", help='JSON: 5, true, "text", {"a": 1}')
-        parser.add_argument("--text", action="store_true", help="the value is text as it stands, without quotes")
+        parser.add_argument("--text", action="store_true", help="take the value as plain text, without quotes")
         parser.add_argument("--ttl", type=number(0.001, "seconds"), help="seconds until it is deleted (default: never)")
         condition = parser.add_mutually_exclusive_group()
         condition.add_argument("--if-version", type=int, metavar="N", help="only if the stored version is N")
@@ -151,15 +151,15 @@ class Add(BaseCommand):
 
 
 class Rollout(BaseCommand):
-    help = "Shows for whom a flag is on; with options it turns the flag on for these."
+    help = "Shows for whom a flag is on; with options it changes the rollout."
 
     def add_arguments(self, parser: CommandParser) -> None:
         add_ref(parser)
         add_new(parser)
-        parser.add_argument("--percent", type=float, help="of all visitors who are not named by another option")
-        parser.add_argument("--groups", nargs="*", metavar="GROUP", help="names of groups; none takes all away")
-        parser.add_argument("--users", nargs="*", metavar="KEY", help="primary keys of users; none takes all away")
-        parser.add_argument("--staff", action=BooleanOptionalAction, help="staff, or no longer")
+        parser.add_argument("--percent", type=float, help="percentage of the visitors that no other option names")
+        parser.add_argument("--groups", nargs="*", metavar="GROUP", help="names of groups; empty removes all")
+        parser.add_argument("--users", nargs="*", metavar="KEY", help="primary keys of users; empty removes all")
+        parser.add_argument("--staff", action=BooleanOptionalAction, help="add staff to the rollout, or remove them")
 
     def handle(self, *args: Any, **options: Any) -> None:
         flag = flag_for(ref_name(options), options["using"])
@@ -181,9 +181,11 @@ class Watch(BaseCommand):
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("pattern", help='a name, or a prefix with a star: "shop.*"')
-        parser.add_argument("--count", type=int, help="end after so many lines")
+        parser.add_argument("--count", type=int, help="exit after this many lines")
         parser.add_argument(
-            "--timeout", type=number(0, "seconds"), help="end after so many seconds without a change (default: never)"
+            "--timeout",
+            type=number(0, "seconds"),
+            help="exit after this many seconds without a change (default: never)",
         )
         add_using(parser)
         add_json(parser)

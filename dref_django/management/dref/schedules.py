@@ -50,7 +50,7 @@ class Schedule(BaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         if options["threads"] < 1:
-            raise CommandError("--threads is 1 or more", returncode=exits.USAGE)
+            raise CommandError("--threads must be 1 or more", returncode=exits.USAGE)
         used = sorted({schedule.using for schedule in schedules()})
         if not used:
             raise CommandError(

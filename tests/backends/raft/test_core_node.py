@@ -225,7 +225,7 @@ class TestRequests:
 
     def test_leadership_goes_only_to_living_voters(self) -> None:
         raft = leader(ALONE)
-        for to, why in ((None, "no other voter"), ("a", "leads already"), ("b", "no voter")):
+        for to, why in ((None, "no other voter"), ("a", "leads already"), ("b", "not a voter")):
             with pytest.raises(RaftError, match=why):
                 raft.transfer(to)
 
@@ -379,5 +379,5 @@ class TestMembers:
 
     @pytest.mark.parametrize("data", [b"", b"\x01", b"\x92\x01\x02", b"\x92\x91\xa1a\x91\xa1a", b"\x92\x91\xa0\x90"])
     def test_other_bytes_are_refused(self, data: bytes) -> None:
-        with pytest.raises(ValueError, match="no encoding of members"):
+        with pytest.raises(ValueError, match="invalid encoding of members"):
             Members.decode(data)

@@ -120,21 +120,21 @@ class TestOptions:
         ("given", "what"),
         [
             ({"NODE": []}, "no option 'NODE' on raft; there are NODES"),
-            ({"PORT": 0}, r"\['PORT'\] is a whole number from 1 to 65535, not 0"),
+            ({"PORT": 0}, r"\['PORT'\] must be a whole number from 1 to 65535, not 0"),
             ({"PORT": True}, "not True"),
-            ({"VOTERS": 10}, r"\['VOTERS'\] is a whole number from 1 to 9"),
-            ({"NODES": 5}, "is a list of host or host:port"),
-            ({"NODES": [("a", 1)]}, "is made of host or host:port"),
+            ({"VOTERS": 10}, r"\['VOTERS'\] must be a whole number from 1 to 9"),
+            ({"NODES": 5}, "must be a list of host or host:port"),
+            ({"NODES": [("a", 1)]}, "must contain only host or host:port"),
             ({"NODES": ["::1"]}, "IPv6 address in brackets"),
-            ({"NODES": ["a:http"]}, "no port from 1 to 65535"),
+            ({"NODES": ["a:http"]}, "port must be from 1 to 65535"),
             ({"ADVERTISE": "a b"}, r"\['ADVERTISE'\] holds 'a b'"),
-            ({"CLUSTER": ""}, "text of 1 to 100 characters"),
+            ({"CLUSTER": ""}, "string of 1 to 100 characters"),
             ({"DATA_DIR": 5}, "path of a directory"),
             ({"ROLE": "leader"}, "'auto', 'voter' or 'client'"),
             ({"ROLE": "client"}, "needs NODES or SERVICES"),
             ({"SECRET": "short"}, "shorter than 16 characters"),
             ({"SECRET": []}, "a list of 1 to 8"),
-            ({"SECRET": [SECRET, 5]}, "or no text"),
+            ({"SECRET": [SECRET, 5]}, "or not a string"),
             ({"TLS": {"KEY": "x"}}, "a dict of CERTIFICATE, KEY, CA"),
             ({"TLS": {**TLS, "CA": "/no/such/file"}}, r"has no file /no/such/file \(CA\)"),
             ({"SERVICES": ["a"], "BOOTSTRAP_EXPECT": 100}, "BOOTSTRAP_EXPECT"),
@@ -145,7 +145,7 @@ class TestOptions:
             read(**given)
 
     def test_mistakes_in_the_environment_name_the_variable(self) -> None:
-        with pytest.raises(ImproperlyConfigured, match="the environment's DREF_PORT is a whole number"):
+        with pytest.raises(ImproperlyConfigured, match="the environment's DREF_PORT must be a whole number"):
             read({"DREF_PORT": "http"})
 
     def test_client_needs_no_directory(self) -> None:
@@ -167,7 +167,7 @@ class TestAddresses:
 
     @pytest.mark.parametrize("text", ["", "a", ":1", "a:", "a:0", "a:65536", "a:b", "::1", "[::1", "[::1]x:1", "a b:1"])
     def test_nonsense_is_refused(self, text: str) -> None:
-        with pytest.raises(ValueError, match=r"it |brackets"):
+        with pytest.raises(ValueError, match=r"it must be host|port must be|brackets"):
             split_address(text)
 
     @pytest.mark.parametrize(
@@ -234,7 +234,7 @@ class TestLookingUp:
     async def test_lookup_that_gets_no_thread_leaves_room_for_others(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(socket, "getaddrinfo", answering({"app": ["10.0.0.1"]}))
         monkeypatch.setattr(resolver, "_lookups", threading.BoundedSemaphore(1))
-        with no_threads(), pytest.raises(OSError, match="'app' cannot be looked up: the system gives no thread"):
+        with no_threads(), pytest.raises(OSError, match="'app' cannot be looked up: no thread could be started"):
             await resolve("app")
         assert await resolve("app") == ["10.0.0.1"]
 

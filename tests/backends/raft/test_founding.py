@@ -22,7 +22,7 @@ class TestFounding:
 
     def test_too_few_nodes_wait_and_say_for_how_many(self) -> None:
         decision = decide("a", 3, 5, NOBODY, {"b": News(False, frozenset("ab"))})
-        assert (decision.step, decision.why) == (Step.WAIT, "for 1 more of the 3 nodes that found the cluster")
+        assert (decision.step, decision.why) == (Step.WAIT, "for 1 more of the 3 nodes needed to form the cluster")
 
     def test_nodes_that_do_not_see_each_other_promise_nothing(self) -> None:
         others = {"b": News(False, ABC), "c": News(False, frozenset("ac"))}
@@ -51,7 +51,7 @@ class TestFounding:
         decision = decide("a", 3, 2, ABC, others)
         assert (decision.step, decision.why) == (
             Step.WAIT,
-            "but VOTERS is 1 at b and 2 here: give all nodes the same",
+            "because VOTERS is 1 at b and 2 here: use one value on all nodes",
         )
         others["b"] = News(False, ABC, ABC, 2)
         assert decide("a", 3, 2, ABC, others).step is Step.FOUND

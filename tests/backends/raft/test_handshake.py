@@ -209,7 +209,7 @@ class TestFrames:
     def test_only_the_next_frame_counts(self, order: list[int]) -> None:
         sealer, opener = pair()
         sealed = [sealer.seal(b"%d" % number) for number in range(3)]
-        with pytest.raises(FrameError, match="not genuine"):
+        with pytest.raises(FrameError, match="failed authentication"):
             list(opener.open(b"".join(sealed[number] for number in order)))
 
     def test_frame_of_the_other_direction_is_refused(self) -> None:

@@ -384,7 +384,7 @@ class TestCommands:
     def test_another_back_end_is_refused(self, lone: Cluster) -> None:
         done = run(module("django", "dref", "cluster"), env={**os.environ, "DJANGO_SETTINGS_MODULE": "tests.settings"})
         assert done.returncode == 1
-        assert "this is for raft" in done.stderr
+        assert "this command is only for raft" in done.stderr
 
 
 def kill_all(processes: list[Process]) -> None:

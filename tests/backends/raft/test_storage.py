@@ -462,7 +462,7 @@ class TestDamage:
         store.close()
         with closing(sqlite3.connect(store.path)) as connection, connection:
             connection.execute(statement)
-        with pytest.raises(StorageError, match="damaged or not ours"):
+        with pytest.raises(StorageError, match="damaged or belongs to another program"):
             Storage.open(store.path, "shop")
 
     def test_copy_without_its_write_ahead_log_is_refused(self, store: Storage, tmp_path: Path) -> None:
@@ -512,14 +512,14 @@ class TestRefused:
         with closing(sqlite3.connect(path)) as connection, connection:
             connection.execute("CREATE TABLE polls (id INTEGER)")
         before = path.read_bytes()
-        with pytest.raises(StorageError, match="no file of dref_django"):
+        with pytest.raises(StorageError, match="not a dref_django file"):
             Storage.open(path, "shop")
         assert path.read_bytes() == before
 
     def test_file_that_is_no_database(self, tmp_path: Path) -> None:
         path = tmp_path / "notes.txt"
         path.write_text("remember the milk\n" * 100)
-        with pytest.raises(StorageError, match="damaged or not ours"):
+        with pytest.raises(StorageError, match="damaged or belongs to another program"):
             Storage.open(path, "shop")
 
     def test_directory_that_cannot_be_made(self, tmp_path: Path) -> None:

@@ -44,7 +44,7 @@ def set_caches(settings: Any, **caches: dict[str, Any]) -> None:
         ({"URL": "redis://x", "CLUSTER": True, "WAIT_REPLICAS": 1}, "not on a cluster"),
         ({"URL": "redis://x/2", "CLUSTER": True}, "only database 0"),
         ({"URL": "redis://x", "CLUSTER": True, "DB": 2}, "only database 0"),
-        ({"URL": "redis://x", "SENTINELS": "localhost"}, r"SENTINELS is a list of \(host, port\)"),
+        ({"URL": "redis://x", "SENTINELS": "localhost"}, r"SENTINELS must be a list of \(host, port\)"),
         ({"URL": "redis://x", "CLIENT_KWARGS": {"retry": 3}}, "may not set 'retry'"),
     ],
 )

@@ -88,13 +88,13 @@ def test_complaint_of_the_server_stands_among_the_replies() -> None:
     [b"HTTP/1.1 400 Bad Request\r\n", b"\r\n", b"*x\r\n", b"*3\r\n$x\r\n", b":\r\n", b":1.5\r\n", b"%1\r\n", b"$\r\n"],
 )
 def test_what_is_no_reply_is_refused(nonsense: bytes) -> None:
-    with pytest.raises(InvalidResponse, match="no reply of RESP2 begins with"):
+    with pytest.raises(InvalidResponse, match="invalid RESP2 reply: it begins with"):
         run(Parser().reply(), every_byte(nonsense).get)
     assert issubclass(InvalidResponse, RedisError), "such an error makes the listener connect anew"
 
 
 def test_arrays_without_end_are_refused_before_the_stack_is_exhausted() -> None:
-    with pytest.raises(InvalidResponse, match="has arrays in 16 others"):
+    with pytest.raises(InvalidResponse, match="nested deeper than 16 levels"):
         run(Parser().reply(), Pieces([b"*1\r\n" * 100_000]).get)
 
 
@@ -131,7 +131,7 @@ def test_one_answer_is_read_however_it_was_cut(said: Said, data: st.DataObject) 
 
 def test_more_than_was_asked_for_is_refused() -> None:
     for count, wire in ((1, b"$1\r\na\r\n:1\r\n"), (2, b":1\r\n:2\r\n:3\r\n")):
-        with pytest.raises(InvalidResponse, match="more came"):
+        with pytest.raises(InvalidResponse, match="more data than expected"):
             run(Parser().replies(wire, count), Pieces([]).get)
 
 

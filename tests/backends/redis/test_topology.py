@@ -127,7 +127,7 @@ def test_node_that_hangs_leaves_time_for_the_others(node: Callable[[bytes], Node
 def test_nobody_answers(node: Callable[[bytes], Node]) -> None:
     hanging = node(b"")
     topology = topology_of(hanging, timeout=0.4)
-    with pytest.raises(NotSent, match=f"127.0.0.1:{hanging.port}/0: no node tells"):
+    with pytest.raises(NotSent, match=f"127.0.0.1:{hanging.port}/0: no node returned the slot map"):
         topology.load()
     assert topology.is_stale
 

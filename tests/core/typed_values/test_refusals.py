@@ -173,7 +173,7 @@ UNSUPPORTED: list[tuple[Any, Codec, str]] = [
     (HasUnknown, MSGPACK, "HasUnknown.unknown: Unknown is not supported"),
     (Unresolved, MSGPACK, "the annotations of Unresolved cannot be resolved: name 'NoSuchName' is not defined"),
     (NeedsInitVar, MSGPACK, "NeedsInitVar.seed: an InitVar without default is not stored"),
-    (Box[int], MSGPACK, "not supported: generic classes are not"),
+    (Box[int], MSGPACK, "not supported: it is a generic class"),
     (Sequence[int], MSGPACK, "not supported; use list or tuple"),
     (Mapping[str, int], MSGPACK, "not supported; use dict"),
     (Item | Price, MSGPACK, "Item and Price cannot be told apart when stored"),

@@ -121,7 +121,7 @@ class Caller:
             call.is_over = True
             doubtful = call.is_doubtful
         if not doubtful or call.only_reads:
-            return NotSent("there is no leader to be reached, or a majority of the nodes is away")
+            return NotSent("no leader can be reached, or a majority of the nodes is down")
         return ReplyLost("the answer did not come in time")
 
     # --- on the loop --------------------------------------------------------------------------------------------

@@ -49,7 +49,7 @@ def ask(backend: RaftBackend, question: Question) -> Any:
         if answer is Answer.REFUSED:
             raise Refused(body.decode())
         if answer is Answer.LOST and question.ask is Ask.CHANGE:
-            raise Refused("the leader went away meanwhile: look whether the change was made")
+            raise Refused("the leader was lost before it answered: check whether the change was made")
         time.sleep(RETRY)
     raise Unavailable(attachment.trouble or "there is no leader, or it does not answer")
 
@@ -159,7 +159,7 @@ def check(backend: RaftBackend) -> list[CheckMessage]:
         )
         return [unreachable]
     even = Warning(
-        f"{where}: the Raft cluster has {voters} voters, which survive no more losses than {voters - 1}.",
+        f"{where}: the Raft cluster has {voters} voters; {voters - 1} would tolerate as many failures.",
         hint="Run an odd number of nodes: 3 or 5.",
         id=EVEN,
     )

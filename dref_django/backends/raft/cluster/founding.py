@@ -41,7 +41,7 @@ class News(NamedTuple):
             has_state, sees, promised, voters = msgpack.unpackb(data)
             return cls(bool(has_state), node_ids(sees), node_ids(promised), int(voters))
         except (TypeError, msgpack.UnpackException) as error:
-            raise ValueError(f"no news of a node: {error}") from error
+            raise ValueError(f"invalid node announcement: {error}") from error
 
 
 class Step(Enum):
@@ -78,28 +78,31 @@ def decide(me: str, expect: int, voters: int, promised: frozenset[str], others: 
     nodes = frozenset((me, *others))
     if len(nodes) < expect:
         return Decision(
-            Step.WAIT, nodes, f"for {expect - len(nodes)} more of the {expect} nodes that found the cluster"
+            Step.WAIT, nodes, f"for {expect - len(nodes)} more of the {expect} nodes needed to form the cluster"
         )
     if len(nodes) > expect:
         nodes = frozenset(sorted(nodes)[:expect])
         if me not in nodes:
-            return Decision(Step.WAIT, nodes, "for the cluster to be founded by others")
+            return Decision(Step.WAIT, nodes, "for the cluster to be formed by other nodes")
     if all(others[node].sees >= nodes for node in nodes - {me}):
         return Decision(Step.PROMISE, nodes)
-    return Decision(Step.WAIT, nodes, "for the nodes that found the cluster to see each other")
+    return Decision(Step.WAIT, nodes, "for the nodes of the new cluster to see each other")
 
 
 def _with_promise(me: str, voters: int, promised: frozenset[str], others: Mapping[str, News]) -> Decision:
     members = first_members(promised, voters)
     for node in sorted(promised - {me}):
         if node in others and first_members(promised, others[node].voters) != members:
-            why = f"but VOTERS is {others[node].voters} at {node} and {voters} here: give all nodes the same"
+            why = f"because VOTERS is {others[node].voters} at {node} and {voters} here: use one value on all nodes"
             return Decision(Step.WAIT, promised, why)
     missing = sorted(node for node in promised - {me} if node not in others or others[node].promised != promised)
     if not missing:
         return Decision(Step.FOUND, promised)
     torn = [node for node in missing if node in others and others[node].promised]
     if torn:
-        why = f"but {', '.join(torn)} founds with others: stop one of the two, delete its DATA_DIR, start it again"
+        why = (
+            f"because {', '.join(torn)} is forming a cluster with other nodes: "
+            "stop either that node or this one, delete its DATA_DIR and start it again"
+        )
         return Decision(Step.WAIT, promised, why)
-    return Decision(Step.WAIT, promised, f"for {', '.join(missing)}, with which it founds the cluster")
+    return Decision(Step.WAIT, promised, f"for {', '.join(missing)} to agree to form the cluster")

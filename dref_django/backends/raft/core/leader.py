@@ -120,7 +120,7 @@ class Leader:
                 raise RaftError("no other voter is alive")
             to = max(sorted(voters), key=lambda peer: self.progress[peer].match)
         elif to not in voters:
-            raise RaftError(f"{to} is no voter, or not alive")
+            raise RaftError(f"{to} is not a voter, or not alive")
         self.transfer_to = to
         self._transfer_until = self.now + self._replica.config.election_ticks
         self._hand_over()

@@ -66,16 +66,16 @@ class Members:
             voters, learners = msgpack.unpackb(data)
             members = cls(node_ids(voters), node_ids(learners))
         except (ValueError, TypeError, msgpack.UnpackException) as error:
-            raise ValueError(f"no encoding of members: {error}") from error
+            raise ValueError(f"invalid encoding of members: {error}") from error
         if members.voters & members.learners:
-            raise ValueError("no encoding of members: a node cannot be voter and learner")
+            raise ValueError("invalid encoding of members: a node cannot be voter and learner")
         return members
 
 
 def node_ids(names: object) -> frozenset[str]:
     """Validates a decoded list of node ids. Raises ValueError."""
     if not isinstance(names, list) or not all(isinstance(name, str) and name for name in names):
-        raise ValueError("node ids are non-empty strings")
+        raise ValueError("node ids must be non-empty strings")
     return frozenset(names)
 
 

@@ -66,7 +66,7 @@ def check_layout(connection: sqlite3.Connection) -> None:
     (layout,) = connection.execute("PRAGMA user_version").fetchone()
     (verdict,) = connection.execute("PRAGMA quick_check(1)").fetchone()
     if application != APPLICATION:
-        raise Damaged("it is no file of dref_django")
+        raise Damaged("it is not a dref_django file")
     if verdict != "ok":
         raise Damaged(verdict)
     if layout > LAYOUT:
@@ -75,7 +75,7 @@ def check_layout(connection: sqlite3.Connection) -> None:
             "Install that version again."
         )
     if layout < 1:
-        raise Damaged(f"layout {layout} never was")
+        raise Damaged(f"layout {layout} does not exist")
 
 
 # --- metadata ------------------------------------------------------------------------------------------------------

@@ -123,7 +123,7 @@ class Storage:
             if snapshot is not None:
                 last = self._put_snapshot(connection, snapshot)
             if truncate_from is not None and truncate_from <= place[0]:
-                raise ValueError(f"entry {truncate_from} is part of the snapshot at {place[0]} and cannot be void")
+                raise ValueError(f"entry {truncate_from} is part of the snapshot at {place[0]} and cannot be truncated")
             if truncate_from is not None and truncate_from <= last:
                 connection.execute("DELETE FROM log WHERE position >= ?", (truncate_from,))
                 last = truncate_from - 1
@@ -290,7 +290,7 @@ def _opened(kind: type[Storage], path: Path, cluster: str, node_id: str | None) 
     try:
         connection = _connect(path)
         if connection.execute("PRAGMA journal_mode").fetchone() != ("wal",):
-            raise rows.Damaged("it is no file of dref_django")
+            raise rows.Damaged("it is not a dref_django file")
         rows.check_layout(connection)
         _check_owner(connection, path, cluster, node_id)
         if rows.get_meta(connection, "open") != b"no" and not has_log:
@@ -325,12 +325,12 @@ def _refusal(path: Path, error: Exception) -> StorageError:
         return StorageError(f"{path}: {error}")
     code = _code(error) if isinstance(error, sqlite3.Error) else sqlite3.SQLITE_CORRUPT
     if code in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
-        return StorageError(f"{path} is in use by another process: one node runs on a DATA_DIR.")
+        return StorageError(f"{path} is in use by another process: each node needs its own DATA_DIR.")
     if code == sqlite3.SQLITE_FULL:
         return DiskFull(f"There is no room to open {path}: DATA_DIR is full.")
     if code in (sqlite3.SQLITE_READONLY, sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_PERM):
         return StorageError(f"{path} cannot be opened: {error}. Check DATA_DIR.")
-    return StorageError(f"{path} is damaged or not ours: {error}. {LOST_DISK}")
+    return StorageError(f"{path} is damaged or belongs to another program: {error}. {LOST_DISK}")
 
 
 def _code(error: sqlite3.Error) -> int:

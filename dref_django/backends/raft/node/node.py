@@ -80,7 +80,7 @@ class Node:
         if question.ask is Ask.STATUS and not question.body:
             answered(Answer.DONE, msgpack.packb(self.status()))
         elif question.ask is Ask.UNKNOWN:
-            answered(Answer.REFUSED, f"The node {self.node_id} of this host does not know this: upgrade it.".encode())
+            answered(Answer.REFUSED, f"The local node {self.node_id} does not know this request: upgrade it.".encode())
         elif self.driver.role is Role.LEADER:
             self._lead(question, answered)
         elif self.driver.leader:
@@ -179,7 +179,7 @@ class Node:
             if not News.decode(frame[1:]).has_state:  # two members would answer each other for ever
                 self._network.send(sender, bytes((NEWS,)) + News(True).encode())
         else:
-            raise ValueError(f"no frame of kind {kind}")
+            raise ValueError(f"unknown frame kind {kind}")
 
     def _send_messages(self, messages: Iterable[Message]) -> None:
         for message in messages:

@@ -56,7 +56,7 @@ class Relay:
             number, answer, body = msgpack.unpackb(frame)
             answer = Answer(answer)
         except (TypeError, msgpack.UnpackException) as error:
-            raise ValueError(f"no answer: {error}") from error
+            raise ValueError(f"invalid answer: {error}") from error
         if (asked := self._asked.pop(number, None)) is not None:
             asked[1](answer, body)
 

@@ -73,7 +73,7 @@ class UpgradeNeeded(CannotApply):
 
     def __init__(self, version: int, known: int) -> None:
         super().__init__(
-            f"The cluster works by version {version} of its rules, and this release of dref_django knows them up to "
+            f"The cluster uses version {version} of its rules, and this release of dref_django knows them up to "
             f"version {known} only. This process cannot host the node. Nothing is lost: install the later release "
             "(again) on this host, and the node goes on."
         )
@@ -163,7 +163,7 @@ class StateMachine:
             return [self._plain(Kind(kind), index, before, rest[0])]
         except (ValueError, TypeError, IndexError, msgpack.UnpackException) as error:
             raise CannotApply(
-                f"Entry {index} of the cluster's log means nothing to this release of dref_django ({error}). This "
+                f"Entry {index} of the cluster's log cannot be read by this release of dref_django ({error}). This "
                 "process cannot host the node. Nothing is lost: install the release that the other hosts run."
             ) from error
 

@@ -107,7 +107,7 @@ class Opener:
                 code.update(_number.pack(self._received))
                 code.update(body)
                 if not compare_digest(code.digest(), bytes(buffer[head : head + CODE_SIZE])):
-                    raise FrameError(f"frame {self._received} is not genuine")
+                    raise FrameError(f"frame {self._received} failed authentication")
                 self._received += 1
                 start = stop
                 yield body

@@ -179,7 +179,7 @@ def _session_keys(key: bytes, transcript: bytes) -> tuple[bytes, bytes]:
 def _packed(hello: Hello) -> bytes:
     packed: bytes = msgpack.packb(dict(hello))
     if len(packed) > MAX_HELLO:
-        raise ValueError(f"a node says at most {MAX_HELLO} bytes of itself, not {len(packed)}: {hello}")
+        raise ValueError(f"a node's handshake data must be at most {MAX_HELLO} bytes, not {len(packed)}: {hello}")
     return packed
 
 

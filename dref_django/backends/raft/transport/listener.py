@@ -70,7 +70,7 @@ class Acceptor:
             family, kind, protocol, _, address = found[0]
             listening = socket.socket(family, kind, protocol)
         except OSError as error:
-            raise TransportError(f"{bind!r} is no address to listen on ({error}); see BIND.") from error
+            raise TransportError(f"{bind!r} is not a valid address to listen on ({error}); see BIND.") from error
         try:
             listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             listening.bind(address)
@@ -122,13 +122,13 @@ class Acceptor:
             except ConnectionError:
                 continue  # gone before it was accepted
             except OSError as error:
-                self.refusals.note("files", "a connection", error)
+                self.refusals.note("files", "an unknown address", error)
                 await asyncio.sleep(OUT_OF_FILES_PAUSE)
                 continue
             if len(self._pending) >= MAX_PENDING:
                 longest = next(iter(self._pending))
                 longest.cancel()
-                self.refusals.note("crowded", self._pending.pop(longest), "too many others came after it")
+                self.refusals.note("crowded", self._pending.pop(longest), "too many handshakes are in progress")
             peer = join_address(*address[:2]) if isinstance(address, tuple) else "a process of this machine"
             task = self._loop.create_task(self._receive(accepted, peer))
             self._pending[task] = peer

@@ -34,9 +34,9 @@ def split_address(address: str, default_port: int | None = None) -> tuple[str, i
     if not colon and default_port is not None:
         port = str(default_port)
     if not host or any(character.isspace() for character in host) or colon not in ("", ":"):
-        raise ValueError("it is no host:port")
+        raise ValueError("it must be host or host:port")
     if not port.isdecimal() or not 0 < int(port) < 65536:
-        raise ValueError("it has no port from 1 to 65535")
+        raise ValueError("the port must be from 1 to 65535")
     return host, int(port)
 
 
@@ -66,7 +66,7 @@ async def _look_up(host: str) -> list[str]:
         except OSError as error:
             found.set_exception(error)
         except UnicodeError as error:
-            found.set_exception(OSError(f"{host!r} is no host name: {error}"))
+            found.set_exception(OSError(f"{host!r} is not a valid host name: {error}"))
         else:
             found.set_result(sorted({str(info[4][0]) for info in infos}))
 
@@ -74,5 +74,5 @@ async def _look_up(host: str) -> list[str]:
         raise OSError(f"{host!r} cannot be looked up: {MAX_LOOKUPS} lookups are under way, the name server is slow")
     if start_thread(look_up, "dref-raft-dns") is None:
         _lookups.release()
-        raise OSError(f"{host!r} cannot be looked up: the system gives no thread")
+        raise OSError(f"{host!r} cannot be looked up: no thread could be started")
     return await asyncio.wrap_future(found)

@@ -18,12 +18,12 @@ from dref_django.core.commands import LEASE_COMMANDS, Acquire, Command, Notice, 
 from dref_django.core.store import Event
 from dref_django.exceptions import DRefError, Unavailable
 
-from . import database_changes, inspection
+from . import create_and_drop, inspection
 from .address import Address
 from .background import Background
 from .channels import Channels
 from .connections import MISSING, Unusable, missing_tables
-from .join import Joining
+from .join_transaction import Joining
 from .listener import Listener, PostgresFeed
 from .pool import DEFAULT_SIZE
 from .statements import Session, requests
@@ -64,7 +64,7 @@ class PostgresBackend(Backend):
         """Whether locks end with their process."""
         self.listener = Listener(self)
         self._joining = Joining(self.address.alias, params, self.announce)
-        database_changes.close_before(self)
+        create_and_drop.close_before(self)
 
     def _checked(self, options: Mapping[str, Any]) -> Mapping[str, Any]:
         where = self.params.setting

@@ -25,7 +25,7 @@ from dref_django.core.commands import Notice, Patch
 from dref_django.core.threads import job_queue, start_thread
 from dref_django.exceptions import DRefError
 
-from . import database_changes
+from . import create_and_drop
 from .address import Address
 from .channels import RAW_LIMIT, Channels
 from .pool import Pool
@@ -118,8 +118,8 @@ class Background:
             with contextlib.suppress(queue.Empty):
                 self._signals.get(timeout=TICK)
             time.sleep(max(0.0, self._next - time.monotonic()))  # lets more notices accumulate
-            while database_changes.goes_on():
-                time.sleep(database_changes.CHECK)
+            while create_and_drop.goes_on():
+                time.sleep(create_and_drop.CHECK)
             try:
                 self._round()
                 self._backoff.reset()

@@ -39,7 +39,7 @@ from dref_django.core.backoff import Backoff
 from dref_django.core.commands import Notice, Wake
 from dref_django.exceptions import DRefError
 
-from . import database_changes
+from . import create_and_drop
 from .channels import parse, ping
 from .connections import AsyncConnection, aopen_connection
 from .statements import load
@@ -199,8 +199,8 @@ class Listener:
     async def _serve(self) -> str:
         """Listens until the connection has ended; returns why."""
         try:
-            while database_changes.goes_on():  # noqa: ASYNC110 - see CHECK
-                await asyncio.sleep(database_changes.CHECK)
+            while create_and_drop.goes_on():  # noqa: ASYNC110 - see CHECK
+                await asyncio.sleep(create_and_drop.CHECK)
             self._ended.clear()
             self._fatal_message = ""
             deadline = time.monotonic() + self._params.timeout
@@ -210,7 +210,7 @@ class Listener:
             self._connection, self._listening, self._echoes = connection, set(), self._pings
             connection.add_notify_handler(lambda notify: self._receive(notify.payload))
             connection.add_notice_handler(self._save_fatal_message)
-            if database_changes.goes_on():
+            if create_and_drop.goes_on():
                 return "the database is being created, cloned or dropped"
             if not self._ended.is_set():
                 await self._begin(is_own)

@@ -15,7 +15,7 @@ from django.db.transaction import TransactionManagementError
 
 from dref_django.backends.base import Params
 from dref_django.backends.postgres import PostgresBackend
-from dref_django.backends.postgres.join import OwnLock
+from dref_django.backends.postgres.join_transaction import OwnLock
 from dref_django.core.commands import INT_MAX, Acquire, Add, Check, Delete, Read, Scan, Splice, Status, Write
 from dref_django.core.store import Event
 from dref_django.exceptions import Conflict, DRefError, Unavailable

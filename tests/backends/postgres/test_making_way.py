@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from django.db import connections
 
-from dref_django.backends.postgres import PostgresBackend, database_changes, listener, pool
+from dref_django.backends.postgres import PostgresBackend, create_and_drop, listener, pool
 from dref_django.backends.postgres import connections as ours
 from dref_django.core import event_loop
 from dref_django.core.commands import Acquire, Add, Notice, Patch, Status
@@ -44,13 +44,13 @@ def database_change(database: Database) -> Iterator[None]:
 def looks(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
     """What the listener was answered whenever it looked whether a change goes on."""
     answers: list[bool] = []
-    goes_on = database_changes.goes_on
+    goes_on = create_and_drop.goes_on
 
     def look() -> bool:
         answers.append(goes_on())
         return answers[-1]
 
-    monkeypatch.setattr(database_changes, "goes_on", look)
+    monkeypatch.setattr(create_and_drop, "goes_on", look)
     return answers
 
 
@@ -115,7 +115,7 @@ def test_notifications_wait_for_as_long_as_the_change_goes_on(
 def test_change_that_was_forgotten_is_not_waited_for(
     backend: PostgresBackend, database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(database_changes, "LONGEST_CHANGE", 0)
+    monkeypatch.setattr(create_and_drop, "LONGEST_CHANGE", 0)
     with in_background(backend) as listening, database_change(database):
         event_loop.submit(listening.ups(2)).result()
 

@@ -49,4 +49,4 @@ def _close_backends(*, connection: BaseDatabaseWrapper, **_: object) -> None:
             backend.close()
 
 
-connection_created.connect(_close_backends, dispatch_uid="dref_django.postgres.database_changes")
+connection_created.connect(_close_backends, dispatch_uid="dref_django.postgres.create_and_drop")

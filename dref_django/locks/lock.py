@@ -218,8 +218,8 @@ class Lock(Generic[OtherwiseT]):
             self._release_soon(handles)
             raise
         lost = list(handles)
-        for place, handle in enumerate(releases):
-            if handle.finish_release(replies[place].existed):
+        for handle, reply in zip(releases, replies, strict=True):
+            if handle.finish_release(reply.existed):
                 lost.remove(handle)
         if lost:
             raise lost[0].error()

@@ -123,15 +123,20 @@ def visitor_of(who: Any) -> Visitor:
         return Visitor(user=who)
     if isinstance(who, Mapping):
         return Visitor(str(who.get("key", "")), who)
-    check_visitor(who)
-    return Visitor(str(who))
+    if isinstance(who, str | int | UUID):
+        return Visitor(str(who))
+    raise _wrong_visitor(who)
 
 
 def check_visitor(who: object) -> None:
-    """Raises TypeError. Flags without rules call it too, so that a wrong argument shows before a rollout starts."""
+    """Raises TypeError. Flags without rules call it, so that a wrong argument shows before a rollout starts."""
     kinds = (LazyObject, str, int, UUID, Visitor, Mapping)  # LazyObject first: the others would load `request.user`
     if not (isinstance(who, kinds) or hasattr(who, "META") or hasattr(who, "is_authenticated")):
-        raise TypeError(f"a flag needs a request, a user, a key or a mapping of attributes, not {who!r}")
+        raise _wrong_visitor(who)
+
+
+def _wrong_visitor(who: object) -> TypeError:
+    return TypeError(f"a flag needs a request, a user, a key or a mapping of attributes, not {who!r}")
 
 
 async def avisitor_of(who: Any) -> Visitor:

@@ -8,6 +8,7 @@ from typing import Any
 from uuid import UUID
 
 import pytest
+from django.utils.functional import SimpleLazyObject
 
 from dref_django import Flag
 from dref_django.testing import isolate
@@ -35,3 +36,9 @@ def test_uuid_is_a_key(flag: Flag) -> None:
 def test_wrong_argument_is_refused_before_there_are_rules(flag: Flag, call: Caller) -> None:
     with pytest.raises(TypeError, match="a request, a user, a key"):
         call(flag, "on", object())
+
+
+def test_lazy_object_of_a_wrong_type_is_not_taken_for_a_key(flag: Flag) -> None:
+    flag.roll_out(percent=50)
+    with pytest.raises(TypeError, match="a request, a user, a key"):
+        flag.on(SimpleLazyObject(object))

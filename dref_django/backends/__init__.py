@@ -30,8 +30,7 @@ _backends: dict[str, Backend] = {}
 
 def get_backend(alias: str = DEFAULT_ALIAS) -> Backend:
     """The back end of an alias. Raises ImproperlyConfigured when the settings are wrong; connects to nothing."""
-    if not lifecycle.same_process[0]:
-        lifecycle.current_pid()  # runs the fork hooks in a process forked by uWSGI
+    lifecycle.current_pid()  # runs the fork hooks in a process forked by uWSGI
     backend = _backends.get(alias)
     if backend is not None:
         return backend

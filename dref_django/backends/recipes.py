@@ -103,7 +103,7 @@ def drive(backend: Executor, flow: Flow[R], *, in_loop: bool = False) -> R:
 
     `in_loop` allows it there, for recipes that block for a moment at most.
     """
-    if not in_loop and is_in_loop():
+    if not in_loop:
         refuse_running_loop()
     return run(flow, partial(_perform, backend))
 

@@ -344,8 +344,6 @@ def notice_of(command: Write | Add | Delete | Expire, reply: Reply, base: int, n
     """The notice of a change. `base`: the version before it; `number`: the new value, if that is an integer."""
     name, version, left = command.name, reply.version, reply.left
     match command:
-        case Add():
-            return Notice(name, version, base, Patch.FULL, number, None, left)
         case Delete():
             return Notice(name, version, base, Patch.GONE)
         case Write(data=Splice() as splice):

@@ -67,7 +67,7 @@ def _key(field: DRefField[Any]) -> Iterator[checks.CheckMessage]:
 def _options(field: DRefField[Any]) -> Iterator[checks.CheckMessage]:
     if field.column_options:
         text = f"{field} has no column, so {', '.join(field.column_options)} would have no effect."
-        hint = "Remove the option. A value that may be None has a type that says so: type=str | None."
+        hint = "Remove the option. To allow None, include it in the type: type=str | None."
         yield _error(83, text, hint, field.owner)
 
 

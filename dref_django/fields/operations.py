@@ -74,9 +74,13 @@ class _CopyOperation(Operation):
             schema_editor.add_field(model, model._meta.get_field(self.copied))
         return cast("models.QuerySet[Any]", model._base_manager.using(connection.alias))
 
+    def _field(self, rows: models.QuerySet[Any]) -> Any:
+        """Returns the ref field of the project's current model."""
+        return ref_field(apps.get_model(rows.model._meta.app_label, self.model_name), self.ref)
+
     def _write(self, rows: models.QuerySet[Any], values: Iterable[tuple[Any, Any]]) -> None:
         """Sets the refs of these rows; takes (pk, value) per row."""
-        field: Any = ref_field(apps.get_model(rows.model._meta.app_label, self.model_name), self.ref)
+        field = self._field(rows)
         default = field.decode(None)
         tasks = []
         for pk, value in values:
@@ -94,7 +98,7 @@ class _CopyOperation(Operation):
         if rows is None:
             return
         for page in pages(rows, self.column):
-            field: Any = ref_field(apps.get_model(app_label, self.model_name), self.ref)
+            field = self._field(rows)
             replies = backends.get_backend(field.ref_using).execute(
                 [Read(field.pattern.name(pk, rows.db)) for pk, _ in page]
             )
@@ -155,7 +159,7 @@ class FinishCopyToRefs(_CopyOperation):
         Back end and database have no common transaction. So a marker is written in one step with the addition, and
         stays until the row has recorded it.
         """
-        field: Any = ref_field(apps.get_model(rows.model._meta.app_label, self.model_name), self.ref)
+        field = self._field(rows)
         if copied is None or value is None or not isinstance(field, DRefCounterField):
             self._write(rows, [(pk, value)])
             rows.filter(pk=pk).update(**{self.copied: value})

@@ -199,7 +199,7 @@ class Pool:
     def _find(self, kind: Kind, waiter: _Waiter | None, reserve: int) -> Place | None:
         """Returns an idle or new place of this kind. If the caller must wait, queues `waiter` and returns None."""
         with self._mutex:
-            first = self._first() if self._queue else None
+            first = self._first()
             if (
                 first is None
                 or first is waiter

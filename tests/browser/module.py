@@ -44,6 +44,7 @@ class Module:
         for name, value in tag.items():
             self.run(f"{SCRIPT_TAG}.dataset[{json.dumps(name)}] = {json.dumps(value)}")
         self.run("import('/static/dref_django/dref.js').then((module) => { window.dref = module; })")
+        self.run("customElements.whenDefined('dref-value').then(() => {})")  # its other modules are loaded
 
     def watch(self, name: str, key: str = "") -> None:
         """Notes what the callback is told in `said`."""

@@ -1,14 +1,18 @@
 """`{% load dref %}`: values on pages that the server renders."""
 
 import asyncio
+import re
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from html import unescape
+from pathlib import Path
 from typing import Any
 
 import pytest
 from django.contrib.auth.models import AnonymousUser, User
+from django.contrib.staticfiles.management.commands import collectstatic
+from django.core.management import call_command
 from django.template import Context, RequestContext, Template, TemplateSyntaxError
 from django.test import RequestFactory
 from django.urls import set_script_prefix
@@ -22,6 +26,7 @@ from tests.settings import NOWHERE_REDIS
 from tests.support.patience import PATIENCE
 
 EMPTY = "\N{EN DASH}"
+STATIC = Path(__file__).parents[2] / "dref_django" / "static"
 
 
 @dataclass(frozen=True)
@@ -256,10 +261,20 @@ class TestBackEndDown:
 
 class TestScript:
     def test_script_is_a_module_that_knows_the_websocket(self) -> None:
-        assert rendered("dref_script") == (
-            '<script type="module" src="/static/dref_django/dref.js" data-dref-url="/dref/ws/" '
-            'data-dref-chart="/static/dref_django/dref-chart.js"></script>'
-        )
+        start = '<script type="module" src="/static/dref_django/dref.js" data-dref-url="/dref/ws/" '
+        assert rendered("dref_script").startswith(start)
+
+    def test_page_names_the_hashed_file_of_every_module(self, settings: Any, tmp_path: Path) -> None:
+        manifest = {"BACKEND": "django.contrib.staticfiles.storage.ManifestStaticFilesStorage"}
+        settings.STATIC_ROOT, settings.STORAGES = tmp_path, {"staticfiles": manifest}
+        settings.STATICFILES_DIRS = [STATIC]
+        settings.STATICFILES_FINDERS = ["django.contrib.staticfiles.finders.FileSystemFinder"]
+        call_command(collectstatic.Command(), interactive=False, verbosity=0)
+        html = rendered('dref_script nonce="a"')
+        for module in STATIC.glob("dref_django/dref-*.js"):
+            assert re.search(rf'data-{module.stem}="/static/dref_django/{module.stem}\.\w{{12}}\.js"', html)
+            assert not re.search(r"""(from|import)[ (]+["']\./dref""", module.read_text())
+        assert html.count("<link") == html.count('.js" nonce="a">') - 1 == 3
 
     def test_url_is_the_settings_below_the_script_prefix(self, settings: Any) -> None:
         settings.DREF_LIVE = {"URL": "/live/"}
@@ -273,7 +288,8 @@ class TestScript:
         settings.DREF_LIVE = {"URL": "", "EVENTS_URL": "/events/"}
         tag = rendered("dref_script")
         assert 'data-dref-url=""' in tag
-        assert 'data-dref-events-url="/events/" data-dref-events="/static/dref_django/dref-events.js"' in tag
+        assert 'data-dref-events-url="/events/"' in tag
+        assert 'data-dref-events="/static/dref_django/dref-events.js"' in tag
 
     def test_nonce_comes_from_the_argument_django_or_django_csp(self) -> None:
         request = RequestFactory().get("/")

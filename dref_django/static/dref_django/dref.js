@@ -1,33 +1,30 @@
-/* dref.js: keeps refs on a page current. Apache-2.0. See docs/live.md. */
+/* dref.js: keeps refs on a page current. Apache-2.0. See docs/live.md.
+ *
+ * This file has what scripts import, and holds what the page watches. It loads the modules beside it:
+ *   dref-connection.js   the websocket and its messages
+ *   dref-elements.js     <dref-value> and the other elements
+ *   dref-format.js       values as text
+ *   dref-events.js, dref-chart.js ...   only on pages that need them
+ * They import nothing of ours, since only the page knows the addresses of today's files. They are given `core`.
+ * No top-level await: a script that imports this one would then run after DOMContentLoaded.
+ */
 
-const SUBPROTOCOL = "dref.v1";
-const STEPS = [0.2, 0.5, 1, 2, 5, 10, 20, 30]; // seconds before each try; each is shortened by up to a half
-const STABLE = 10000; // milliseconds until a connection counts as stable
-const PATIENCE = 20; // seconds until the server says hello
-const PROBE = 2.5; // seconds for an answer after sleep or a new network
 const WAIT = 10; // seconds for which a change waits for a connection
-const REJOIN = 5000; // milliseconds, or up to twice as many, until a room is tried again
-const BATCH = 30000; // characters of one message, about
+const RELOAD = 30; // seconds between tries to load a module, at most
 
-const script = document.querySelector("script[data-dref-url]");
-let { drefUrl: url = "/dref/ws/", drefEventsUrl: eventsUrl, drefEvents, drefChart } = script?.dataset ?? {};
-let Events; // of dref-events.js, once it is needed
+const settings = { drefUrl: "/dref/ws/", ...document.querySelector("script[data-dref-url]")?.dataset };
 
 const items = new Map(); // by name what we hold: { name, text, value, epoch, version, deleted }
 const watchers = new Map(); // by name or "prefix*" the set of callbacks
-const asked = new Set(); // what this connection watches
 const rooms = new Set(); // that the page is in or joins
 const calls = new Map(); // by id what waits for its answer: { text, room, sent, timer, resolve, reject }
 let lastId = 0;
-let socket = null;
-let ready = false; // the server has said hello
-let readyAt = Infinity; // as performance.now()
-let fails = 0;
-let retry = 0;
-let rejoining = 0;
-let watchdog = 0;
-let silence = PATIENCE;
+const doubted = new Map(); // by element why what it shows is not current
+const modules = new Map(); // by name the promise of the module
+let isServerStale = false;
 let flushing = false;
+let connection; // of dref-connection.js, once it is loaded
+let formats; // dref-format.js, likewise
 
 /**
  * Where the connection stands: { state: "idle" | "connecting" | "connected" | "reconnecting", stale, since }.
@@ -37,7 +34,9 @@ export const status = { state: "idle", stale: false, since: Date.now() };
 
 const isCurrent = () => status.state === "connected" && !status.stale;
 
-function setStatus(state, stale = status.stale) {
+function setStatus(state, serverStale = isServerStale) {
+  isServerStale = serverStale;
+  const stale = isServerStale || doubted.size > 0;
   if (state === status.state && stale === status.stale) return;
   const wasCurrent = isCurrent();
   Object.assign(status, { state, stale });
@@ -46,9 +45,31 @@ function setStatus(state, stale = status.stale) {
   document.dispatchEvent(new CustomEvent("dref:status", { detail: { ...status } }));
 }
 
+/** Says why what the element shows is not current, or without a reason that it is. The page's status follows. */
+function markStale(element, reason) {
+  if (reason) doubted.set(element, (element.dataset.drefStale = reason));
+  else if (doubted.delete(element)) delete element.dataset.drefStale;
+  setStatus(status.state);
+}
+
+/** The module dref-<name>.js. Tries until it has it. */
+function load(name) {
+  const given = settings[`dref${name[0].toUpperCase()}${name.slice(1)}`];
+  const address = given || new URL(`dref-${name}.js`, import.meta.url);
+  // A browser remembers that an address has failed; with another fragment it asks again.
+  const attempt = (fails) =>
+    import(fails ? `${address}#${fails}` : address).catch(async (error) => {
+      console.error(error);
+      await new Promise((again) => setTimeout(again, 1000 * Math.min(2 ** fails / 2, RELOAD)));
+      return attempt(fails + 1);
+    });
+  if (!modules.has(name)) modules.set(name, attempt(0));
+  return modules.get(name);
+}
+
 /** Sets another address of the websocket. Call it before the first watch. */
 export function configure(options) {
-  if (options.url) url = options.url;
+  if (options.url) settings.drefUrl = options.url;
 }
 
 /**
@@ -70,6 +91,9 @@ export function watch(name, callback) {
     schedule();
   };
 }
+
+/** `watch` for an element. `carried` is what its tag has written about the ref. */
+const follow = (element, carried, callback) => watch(carried.name, callback);
 
 export class DRefError extends Error {
   name = "DRefError";
@@ -136,173 +160,15 @@ function schedule() {
   flushing = true;
   queueMicrotask(() => {
     flushing = false;
-    if (ready) ask();
-    else if (!retry) connect();
+    connection?.flush();
   });
 }
 
-/** Asks the server for what is newly watched, and ends the rest. */
-function ask() {
-  const added = [...watchers.keys()].filter((name) => !asked.has(name));
-  const gone = [...asked].filter((name) => !watchers.has(name));
-  added.forEach(asked.add, asked);
-  gone.forEach(asked.delete, asked);
-  for (const name of items.keys()) if (!isWatched(name)) items.delete(name);
-  for (const batch of batches(gone)) send({ type: "unwatch", ...split(batch) });
-  for (const batch of batches(added)) send({ type: "watch", ...split(batch), resume: positions(batch) });
-  // What we hold under a prefix may have been deleted since.
-  const held = [...items.keys()].filter((name) => !asked.has(name) && added.some((watched) => matches(watched, name)));
-  for (const batch of batches(held)) send({ type: "watch", resume: positions(batch) });
-  for (const call of calls.values()) {
-    if (!call.sent) socket.send(call.text);
-    clearTimeout(call.timer);
-    call.sent = true;
-  }
-}
-
-/** Portions of names for one message each. */
-function* batches(names) {
-  let batch = [];
-  let size = 0;
-  for (const name of names) {
-    size += 2 * JSON.stringify(name).length + 80;
-    if (size > BATCH && batch.length) {
-      yield batch;
-      batch = [];
-      size = 0;
-    }
-    batch.push(name);
-  }
-  if (batch.length) yield batch;
-}
-
-const isWatched = (name) => watchers.has(name) || [...watchers.keys()].some((watched) => matches(watched, name));
-
-const split = (batch) => ({
-  names: batch.filter((name) => !name.endsWith("*")),
-  prefixes: batch.filter((name) => name.endsWith("*")).map((name) => name.slice(0, -1)),
-});
-
-function positions(batch) {
-  const held = batch.filter((name) => items.has(name));
-  return Object.fromEntries(held.map((name) => [name, [items.get(name).epoch, items.get(name).version]]));
-}
-
-const send = (message) => socket.send(JSON.stringify(message));
-
-const isWanted = () => watchers.size || rooms.size || calls.size;
-
-function connect() {
-  clearTimeout(retry);
-  retry = 0;
-  if (socket || !isWanted()) return;
-  setStatus(fails || status.state === "reconnecting" ? "reconnecting" : "connecting");
-  const isStream = eventsUrl && (!url || fails % 2);
-  if (isStream && !Events) return import(drefEvents).then((module) => connect(({ Events } = module)));
-  const address = new URL(url, location.href);
-  address.protocol = address.protocol.replace("http", "ws");
-  const opened = isStream ? new Events(eventsUrl, wanted) : new WebSocket(address, SUBPROTOCOL);
-  socket = opened;
-  silence = PATIENCE;
-  opened.onmessage = (event) => {
-    if (opened !== socket) return;
-    receive(JSON.parse(event.data));
-    listen();
-  };
-  opened.onclose = (event) => opened === socket && lost(event.code);
-  listen();
-}
-
-const wanted = () => ({ ...split([...watchers.keys()]), resume: positions([...items.keys()]) });
-
-/** Gives up a silent connection. */
-function listen(seconds = silence) {
-  clearTimeout(watchdog);
-  watchdog = setTimeout(() => {
-    const old = socket;
-    lost(0);
-    old?.close();
-  }, seconds * 1000);
-}
-
-function lost(code) {
-  socket = null;
-  ready = false;
-  asked.clear();
-  clearTimeout(watchdog);
-  setStatus("reconnecting");
-  for (const [id, call] of calls) {
-    if (call.room) call.sent = false;
-    else if (call.sent) settle({ type: "error", id, code: "outcome-unknown", message: "the connection broke" });
-  }
-  // Not after each success: a server that accepts and then closes would be tried five times a second.
-  if (performance.now() - readyAt > STABLE) fails = 0;
-  readyAt = Infinity;
-  if (code === 4429) fails = Math.max(fails, 5);
-  const step = STEPS[Math.min(fails++, STEPS.length - 1)];
-  clearTimeout(retry);
-  retry = setTimeout(connect, step * 1000 * (1 - Math.random() / 2));
-}
-
-function receive(message) {
-  if (settle(message)) return;
-  const item = items.get(message.name);
-  switch (message.type) {
-    case "hello":
-      silence = 2.5 * message.heartbeat;
-      ready = true;
-      readyAt = performance.now();
-      if (socket instanceof WebSocket) eventsUrl = ""; // websockets work here
-      setStatus("connected", false);
-      rejoin();
-      return ask();
-    case "snapshot":
-      return isWatched(message.name) && hold(message, message.text, message.epoch);
-    case "current":
-      return document.getElementsByName(message.name).forEach((element) => element.restore?.());
-    case "splice": {
-      if (!item) return;
-      const fits = item.version === message.base && message.end <= item.text.length;
-      const text = fits && item.text.slice(0, message.start) + message.insert + item.text.slice(message.end);
-      if (fits && text.length === message.size) return hold(message, text, item.epoch);
-      return send({ type: "resync", names: [message.name] });
-    }
-    case "ping":
-      send({ type: "pong", ping: message.ping });
-      return setStatus("connected", Boolean(message.stale));
-    case "error":
-      if (message.rooms) lostRooms(message);
-      console.warn(`dref: ${message.message}`, message);
-      document.dispatchEvent(new CustomEvent("dref:error", { detail: message }));
-  }
-}
-
-/** A page whose connection broke has left its rooms. */
-function rejoin() {
-  if (!ready) return;
-  const called = [...calls.values()].map(({ room }) => room); // these ask for themselves
-  for (const batch of batches([...rooms].filter((room) => !called.includes(room)))) send({ type: "join", rooms: batch });
-}
-
-/** The page has lost these rooms: for good, or until the server can write again. */
-function lostRooms({ code, rooms: lost }) {
-  if (code === "forbidden" || code === "too-many") return lost.forEach((room) => rooms.delete(room));
-  clearTimeout(rejoining);
-  rejoining = setTimeout(rejoin, REJOIN * (1 + Math.random()));
-}
-
-function hold(message, text, epoch) {
-  const { name, version, deleted = false } = message;
-  let value;
-  try {
-    value = JSON.parse(text);
-  } catch {
-    return send({ type: "resync", names: [name] }); // the splice met another text of the same length
-  }
-  const item = { name, text, value, epoch, version, deleted };
-  items.set(name, item);
+/** Holds a new value, and tells those who watch it. */
+function hold(item) {
+  items.set(item.name, item);
   for (const [watched, callbacks] of [...watchers]) {
-    if (matches(watched, name)) for (const entry of [...callbacks]) call(entry, item);
+    if (matches(watched, item.name)) for (const entry of [...callbacks]) call(entry, item);
   }
 }
 
@@ -314,23 +180,13 @@ function call(entry, { name, value, version, epoch, deleted }) {
   }
 }
 
-/** Connects at once, or expects an answer soon. */
-function check() {
-  if (document.visibilityState === "hidden") return;
-  if (!ready) return connect();
-  send({ type: "unwatch" }); // answered at once
-  listen(PROBE);
-}
-
-addEventListener("online", check);
-addEventListener("pageshow", check);
-document.addEventListener("visibilitychange", check);
-
-const EMPTY = "\u2013";
 const language = () => document.documentElement.lang || undefined;
 
 /** A value as <dref-value> shows it; the server's template tag writes the same. */
-export function display(value, { format = "", on = "on", off = "off", empty = EMPTY } = {}) {
+export const display = (value, options = {}) => formats?.display(value, options, core) ?? plain(value, options);
+
+/** The text of a value for which dref-format.js has none, and of any value until that is loaded. */
+function plain(value, { format = "", on = "on", off = "off", empty = "\u2013" }) {
   if (value === null || value === undefined || value === "") return empty;
   if (typeof value === "boolean") return value ? on : off;
   if (format === "number" && (typeof value === "number" || /^-?\d+$/.test(value))) {
@@ -338,8 +194,6 @@ export function display(value, { format = "", on = "on", off = "off", empty = EM
   }
   return typeof value === "object" ? JSON.stringify(value) : String(value);
 }
-
-const TEXT = { childList: true, characterData: true, subtree: true };
 
 /** htmx, Turbo and Unpoly put the server's HTML over what an element shows: it shows it again. */
 function guard(element, parts) {
@@ -357,13 +211,13 @@ export class DRefElement extends HTMLElement {
   connectedCallback() {
     const name = this.getAttribute("name");
     this.last = null;
-    this.unwatch = name ? watch(name, (...told) => this.restore((this.last = told))) : () => {};
+    this.unwatch = name ? follow(this, { name }, (...told) => this.restore((this.last = told))) : () => {};
     guard(this, this.constructor.guarded);
   }
 
   /** Not without a connection: the server's HTML may be newer than what we hold. */
   restore(told = this.last) {
-    if (told && ready) this.show(this.pick(told[0]), told[1]);
+    if (told && connection?.isReady()) this.show(this.pick(told[0]), told[1]);
   }
 
   disconnectedCallback() {
@@ -383,104 +237,12 @@ export class DRefElement extends HTMLElement {
   }
 }
 
-/** <dref-value name="visits" format="number" field="a.b" on="open" off="closed" empty="none">42</dref-value> */
-class DRefValue extends DRefElement {
-  static observedAttributes = ["name", "field", "format", "on", "off", "empty"];
-  static guarded = TEXT;
+/** What the other modules are given. */
+const core = { status, watch, follow, markStale, load, display, language, guard, DRefElement };
 
-  show(value) {
-    const options = {};
-    for (const key of ["format", "on", "off", "empty"]) {
-      if (this.hasAttribute(key)) options[key] = this.getAttribute(key);
-    }
-    const text = display(value, options);
-    if (this.textContent === text) return;
-    this.textContent = text;
-    this.dispatchEvent(new CustomEvent("dref:change", { detail: value, bubbles: true }));
-  }
-}
-
-/** <dref-flag name="maintenance" [when="off"] [hidden]>shown while it is on (off)</dref-flag> */
-class DRefFlag extends DRefElement {
-  static observedAttributes = ["name", "field", "when"];
-  static guarded = { attributeFilter: ["hidden"] };
-
-  show(value) {
-    // As in Python: what is empty is off.
-    const isOn = Boolean(value && typeof value === "object" ? Object.keys(value).length : value);
-    const hidden = isOn === (this.getAttribute("when") === "off");
-    if (this.hidden === hidden) return;
-    this.hidden = hidden;
-    this.dispatchEvent(new CustomEvent("dref:change", { detail: value, bubbles: true }));
-  }
-}
-
-const WORDS = {
-  idle: "",
-  connecting: "connecting",
-  connected: "live",
-  reconnecting: "reconnecting, values as of {since}",
-  stale: "values may be old since {since}",
-};
-
-/** <dref-status connected="live" reconnecting="values as of {since}">needs JavaScript</dref-status> */
-class DRefStatus extends HTMLElement {
-  connectedCallback() {
-    if (!this.hasAttribute("role")) this.setAttribute("role", "status");
-    document.addEventListener("dref:status", this);
-    guard(this, { ...TEXT, attributeFilter: ["data-state"] });
-    this.restore();
-  }
-
-  disconnectedCallback() {
-    document.removeEventListener("dref:status", this);
-  }
-
-  handleEvent() {
-    this.restore();
-  }
-
-  restore() {
-    const state = status.state === "connected" && status.stale ? "stale" : status.state;
-    const since = new Intl.DateTimeFormat(language(), { timeStyle: "medium" }).format(status.since);
-    const text = (this.getAttribute(state) ?? WORDS[state]).replace("{since}", since);
-    if (this.textContent === text && this.dataset.state === state) return;
-    this.dataset.state = state;
-    this.textContent = text;
-  }
-}
-
-/**
- * <dref-chart name="visits" window="60s" label="Visits">42</dref-chart>
- * What draws is in a module of its own, which only a page with a chart loads. Until then, and without it, the text
- * inside is kept current.
- */
-class DRefChart extends DRefValue {
-  connectedCallback() {
-    super.connectedCallback();
-    this.chart?.start();
-    this.loading ??= import(drefChart || new URL("dref-chart.js", import.meta.url))
-      .then(({ Chart }) => {
-        this.chart = new Chart(this, status);
-        this.restore();
-        if (this.isConnected) this.chart.start();
-      })
-      .catch(console.error);
-  }
-
-  disconnectedCallback() {
-    super.disconnectedCallback();
-    this.chart?.stop();
-  }
-
-  show(value, change) {
-    super.show(value);
-    if (this.drawn !== change) this.chart?.add(value);
-    this.drawn = this.chart && change;
-  }
-}
-
-const elements = { value: DRefValue, flag: DRefFlag, status: DRefStatus, chart: DRefChart };
-for (const [name, element] of Object.entries(elements)) {
-  if (!customElements.get(`dref-${name}`)) customElements.define(`dref-${name}`, element);
-}
+Promise.all(["format", "elements", "connection"].map(load)).then(([format, elements, { open }]) => {
+  formats = format;
+  connection = open({ settings, items, watchers, rooms, calls, status, setStatus, matches, hold, settle, load });
+  elements.define(core, format.OPTIONS);
+  schedule();
+});

@@ -1,0 +1,65 @@
+"""The tag `if_flag`: one of two contents, chosen on the server for the visitor."""
+
+from __future__ import annotations
+
+import logging
+
+from django import template
+from django.template import Context
+from django.template.base import Parser, Token
+from django.utils.safestring import SafeString
+
+from dref_django.exceptions import DRefError
+from dref_django.refs.in_templates import value_of
+from dref_django.rollouts.flag import Flag, flag_for
+from dref_django.rollouts.visitor import Visitor
+
+from .elements import RefArgument
+
+logger = logging.getLogger("dref_django")
+
+
+class _IfFlag(template.Node):
+    child_nodelists = ("if_on", "if_off")
+
+    def __init__(self, flag: RefArgument, if_on: template.NodeList, if_off: template.NodeList) -> None:
+        self._flag = flag
+        self.if_on, self.if_off = if_on, if_off
+
+    def render(self, context: Context) -> SafeString:
+        flag = self._flag.resolve(context)
+        if isinstance(flag, str) and flag:
+            flag = flag_for(flag)
+        if not isinstance(flag, Flag):
+            raise template.TemplateSyntaxError(f"if_flag takes a flag or its name, not {flag!r}.")
+        return (self.if_on if is_on_for_visitor(flag, context) else self.if_off).render(context)
+
+
+def if_flag(parser: Parser, token: Token) -> _IfFlag:
+    """Shows one of two contents, by whether the flag is on for the visitor. The other one is not sent.
+
+    Without a request in the context the visitor is unknown, and only rules for all visitors apply.
+    """
+    name, *arguments = token.split_contents()
+    if len(arguments) != 1:
+        raise template.TemplateSyntaxError(f"{name} takes one argument: a flag or its name.")
+    if_on, if_off = parser.parse(("else", "endif_flag")), template.NodeList()
+    if parser.next_token().contents == "else":
+        if_off = parser.parse(("endif_flag",))
+        parser.delete_first_token()
+    return _IfFlag(RefArgument(parser.compile_filter(arguments[0])), if_on, if_off)
+
+
+def is_on_for_visitor(flag: Flag, context: Context) -> bool:
+    """Whether the flag is on for the request's visitor. As with `value_of`, a page neither fails nor waits for long
+    while the back end is down."""
+    if not flag.can_roll_out:
+        return bool(value_of(flag))
+    request = getattr(context, "request", None) or context.get("request")
+    for ref in (flag.rollout, flag):
+        value_of(ref)  # fills the near cache, so that `on` need not wait
+    try:
+        return flag.on(Visitor() if request is None else request)
+    except DRefError as error:
+        logger.warning("dref: a page shows %r as off: %s", flag, error)
+        return False

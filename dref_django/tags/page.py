@@ -1,0 +1,48 @@
+"""The tags that concern the whole page: `dref_status` and `dref_script`."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from django.template import Context
+from django.templatetags.static import static
+from django.urls import get_script_prefix
+from django.utils.html import format_html, format_html_join
+from django.utils.safestring import SafeString
+
+from dref_django.live import limits
+
+from .elements import attributes_of
+
+STATES: Final = ("idle", "connecting", "connected", "reconnecting", "stale")
+
+# The files dref-<name>.js. The page names their addresses, because a storage that puts hashes into file names does not
+# rewrite imports: a browser would take an old module from its cache.
+MODULES: Final = ("connection", "elements", "format")
+MODULES_ON_DEMAND: Final = ("chart", "events")
+
+
+def dref_status(text: str = "", **options: Any) -> SafeString:
+    """Whether what the page shows is current: a live region whose text follows the connection.
+
+    `connected`, `connecting`, `reconnecting`, `stale` and `idle` set the text of each state; "{since}" in them is the
+    time since which values may be stale. `text` is shown without JavaScript. Other arguments become attributes.
+    """
+    words = {state: str(options.pop(state)) for state in STATES if state in options}
+    return format_html("<dref-status{}>{}</dref-status>", attributes_of({"role": "status"} | words, options), text)
+
+
+def dref_script(context: Context, nonce: str = "") -> SafeString:
+    """The script element of dref.js. The nonce of a Content-Security-Policy is taken from the argument, or is found
+    where Django (`csp_nonce` in the context) or django-csp (`request.csp_nonce`) leave it."""
+    places = nonce, context.get("csp_nonce"), getattr(context.get("request"), "csp_nonce", None)
+    found = next((each for each in places if each is not None and str(each)), None)  # an unused lazy nonce is false
+    bounds, root = limits.configured(), get_script_prefix().removesuffix("/")
+    own = {"type": "module", "src": static("dref_django/dref.js"), "data-dref-url": bounds.url and root + bounds.url}
+    if bounds.events_url:
+        own["data-dref-events-url"] = root + bounds.events_url
+    modules = {name: static(f"dref_django/dref-{name}.js") for name in (*MODULES, *MODULES_ON_DEMAND)}
+    own |= {f"data-dref-{name}": address for name, address in modules.items()}
+    allowed = {} if found is None else {"nonce": found}
+    preloads = ([attributes_of({"rel": "modulepreload", "href": modules[name]}, allowed)] for name in MODULES)
+    return format_html("<script{}></script>{}", attributes_of(own, allowed), format_html_join("", "<link{}>", preloads))

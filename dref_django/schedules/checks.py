@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
+import inspect
 from collections import Counter
+from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
 from typing import Any
 
 from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+
+from dref_django.backends import settings as conf
 
 from .declared import Schedule, schedules
+from .tasks import enqueuer
+from .timetable import Cron
 
 
 def check_schedules(**_: Any) -> list[checks.CheckMessage]:
-    """dref.E090: a timetable is invalid. dref.E091: a schedule is never due. dref.E092: schedules share a name."""
+    """Errors for schedules that cannot start; warnings for those that start, but not as they were meant to."""
     declared = schedules()
-    found = [message for schedule in declared if (message := _check_timetable(schedule)) is not None]
+    each_check = (_check_timetable, _check_job, _check_using)
+    found = [message for schedule in declared for check in each_check for message in check(schedule)]
     for name, count in Counter(schedule.name for schedule in declared).items():
         if count > 1:
             hint = "Give one of them a name of its own: schedule(..., name=...)."
@@ -22,12 +30,64 @@ def check_schedules(**_: Any) -> list[checks.CheckMessage]:
     return found
 
 
-def _check_timetable(schedule: Schedule) -> checks.CheckMessage | None:
+def _check_timetable(schedule: Schedule) -> Iterator[checks.CheckMessage]:
     try:
-        due = schedule.timetable.next(datetime.now(UTC))
+        timetable = schedule.timetable
     except ImportError:
         hint = 'pip install "dref-django[schedules]", or use schedule(every=seconds).'
-        return checks.Error(f"{schedule!r} has a cron expression, and cronsim is missing.", hint=hint, id="dref.E090")
+        yield checks.Error(f"{schedule!r} has a cron expression, and cronsim is missing.", hint=hint, id="dref.E090")
+        return
     except ValueError as error:
-        return checks.Error(f"{schedule!r}: {error}.", id="dref.E090")
-    return None if due else checks.Error(f"{schedule!r} is never due.", id="dref.E091")
+        yield checks.Error(f"{schedule!r}: {error}.", id="dref.E090")
+        return
+    if timetable.next(datetime.now(UTC)) is None:
+        yield checks.Error(f"{schedule!r} is never due.", id="dref.E091")
+    if isinstance(timetable, Cron):
+        for doubt in timetable.doubts:
+            yield checks.Warning(f"{schedule!r} is due: {timetable.words}.", hint=f"Note that {doubt}.", id="dref.W096")
+    elif schedule.timezone:
+        hint = 'Periods are counted from 1970 in UTC. For a local time, write a cron expression: "0 0 * * *".'
+        yield checks.Warning(f"{schedule!r} has a period, so its timezone= is ignored.", hint=hint, id="dref.W093")
+    if getattr(schedule.expression, "nowfun", None):
+        hint = "Schedules follow the clock of the back end. For a time zone, use schedule(..., timezone=...)."
+        yield checks.Warning(f"{schedule!r}: nowfun= of its crontab() is ignored.", hint=hint, id="dref.W093")
+
+
+def _check_job(schedule: Schedule) -> Iterator[checks.CheckMessage]:
+    job = schedule.job
+    if enqueuer(job) is None and not callable(job):
+        hint = "Import the function or task, and pass it instead of its name or its result."
+        yield checks.Warning(f"{schedule!r} fails at each run: {job!r} cannot be called.", hint=hint, id="dref.W094")
+        return
+    try:
+        function, args, kwargs = _call_of(job)
+        signature = inspect.signature(function, follow_wrapped=False)  # a decorator may supply arguments
+    except (KeyError, TypeError, ValueError):  # a task that only workers know, or a function without a signature
+        return
+    try:
+        signature.bind(*args, **kwargs)
+    except TypeError as error:
+        hint = "A schedule passes no arguments. Use functools.partial(), Celery's task.s(), or a function of your own."
+        yield checks.Warning(f"{schedule!r} fails at each run: {error}.", hint=hint, id="dref.W094")
+
+
+def _call_of(job: Any) -> tuple[Any, tuple[Any, ...], Mapping[str, Any]]:
+    """The function that runs in the end, here or in a worker, and its arguments."""
+    if enqueuer(job) is None:
+        return job, (), {}
+    if hasattr(job, "subtask_type"):  # a signature of Celery; the tasks of a chain or group are not looked at
+        return None if job.subtask_type else job.type.run, tuple(job.args), job.kwargs
+    # django.tasks and Procrastinate; Dramatiq; Celery. A task of RQ is the function itself.
+    function = next((getattr(job, name) for name in ("func", "fn", "run") if hasattr(job, name)), None)
+    has_context = getattr(job, "takes_context", False) or getattr(job, "pass_context", False)
+    return job if inspect.isfunction(job) else function, (None,) if has_context else (), {}
+
+
+def _check_using(schedule: Schedule) -> Iterator[checks.CheckMessage]:
+    try:
+        known = conf.aliases()
+    except ImproperlyConfigured:  # the check of the settings reports it
+        return
+    if schedule.using not in known:
+        message = f"{schedule!r} never runs: there is no back end {schedule.using!r}."
+        yield checks.Warning(message, hint=f"using= takes one of: {', '.join(known)}.", id="dref.W095")

@@ -4,24 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from datetime import tzinfo
 from functools import cached_property
 from typing import Any, Final, Literal, TypeVar, get_args
-from zoneinfo import ZoneInfo
-
-from django.conf import settings
 
 from dref_django.backends import settings as conf
 from dref_django.core.clock import Duration, seconds
 from dref_django.core.commands import check_name
 from dref_django.core.user_functions import refuse_generator
 
-from .timetable import Cron, Every, Timetable
+from .crontab import Crontab, is_crontab, pin_app
+from .timetable import SHORTEST, Timetable, read_timetable
 
 F = TypeVar("F")
 Missed = Literal["once", "skip", "all"]
 Overlap = Literal["skip", "wait", "allow"]
 
-SHORTEST: Final = 1.0
 GRACE: Final = 60.0
 """Seconds after which an occurrence that was not started counts as late."""
 
@@ -32,9 +30,9 @@ class Schedule:
 
     name: str
     job: Any
-    expression: str | None = None
+    expression: str | Crontab | None = None
     every: float | None = None
-    timezone: str | None = None
+    timezone: str | tzinfo | None = None
     missed: Missed = "once"
     overlap: Overlap = "skip"
     retry: bool = False
@@ -47,14 +45,7 @@ class Schedule:
     @cached_property
     def timetable(self) -> Timetable:
         """Raises ValueError for a wrong expression or time zone, ImportError without cronsim."""
-        if self.expression is None:
-            return Every(self.every or SHORTEST)
-        name = self.timezone or settings.TIME_ZONE or "UTC"
-        try:
-            zone = ZoneInfo(name)
-        except (KeyError, ValueError, OSError) as error:
-            raise ValueError(f"{name!r} is not a known time zone") from error
-        return Cron(self.expression, zone)
+        return read_timetable(self.expression, every=self.every, timezone=self.timezone)
 
 
 DECLARED: Final[list[Schedule]] = []
@@ -71,10 +62,10 @@ def find_schedule(name: str) -> Schedule | None:
 
 
 def schedule(
-    expression: str | None = None,
+    expression: str | Crontab | None = None,
     *,
     every: Duration | None = None,
-    timezone: str | None = None,
+    timezone: str | tzinfo | None = None,
     name: str | None = None,
     missed: Missed = "once",
     overlap: Overlap = "skip",
@@ -89,9 +80,9 @@ def schedule(
 
         schedule(every=300)(refresh_prices)
 
-    - `expression`: minute, hour, day of month, month, day of week, as in a crontab; needs `dref-django[schedules]`.
-      `timezone`: an IANA name, by default the setting TIME_ZONE. Or `every`: a timedelta or seconds, 1 or more, counted
-      from 1970 in UTC.
+    - `expression`: minute, hour, day of month, month, day of week, as in a crontab; "@daily"; or Celery's `crontab()`.
+      It needs `dref-django[schedules]`. `timezone`: an IANA name or a ZoneInfo, by default the setting TIME_ZONE. Or
+      `every`: a timedelta or seconds, 1 or more, counted from 1970 in UTC.
     - `name`: the schedule's state is stored under this name. The default is the function's module and name.
     - `missed`: what happens to occurrences that no host started in time. "once" runs the newest; "skip" runs the newest
       only within `grace`; "all" runs up to 100, the oldest first.
@@ -102,8 +93,10 @@ def schedule(
 
     A task of django.tasks, Celery, Dramatiq, RQ or Procrastinate is enqueued. Returns the function or task unchanged.
     """
-    if (expression is None) == (every is None) or not isinstance(expression, str | None):
+    if (expression is None) == (every is None) or not (isinstance(expression, str | None) or is_crontab(expression)):
         raise ValueError('schedule() takes a cron expression, schedule("0 3 * * *"), or schedule(every=seconds)')
+    if is_crontab(expression):
+        pin_app(expression)
     for option, value, known in (("missed", missed, Missed), ("overlap", overlap, Overlap)):
         if value not in get_args(known):
             raise ValueError(f"{option} must be one of {', '.join(map(repr, get_args(known)))}, not {value!r}")

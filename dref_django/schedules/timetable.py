@@ -9,14 +9,25 @@ An occurrence is a moment in UTC, so it is unique. When local time changes (dayl
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from typing import TYPE_CHECKING, Final, TypeAlias
-from zoneinfo import ZoneInfo
+from zoneinfo import ZoneInfo, available_timezones
+
+from django.conf import settings
+
+from dref_django.core import clock
+from dref_django.core.arguments import bare
+
+from .cron_line import doubts, read_line
+from .crontab import Crontab, fields_of
 
 if TYPE_CHECKING:
     from cronsim import CronSim
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+SHORTEST: Final = 1.0
+"""The shortest period, in seconds."""
 LONGEST_FOLD: Final = timedelta(hours=3)
 """An upper bound on how far a time zone sets its clocks back."""
 
@@ -40,20 +51,29 @@ class Every:
 
 
 class Cron:
-    """A cron expression, read by cronsim. Raises ImportError without it, ValueError for a wrong expression.
+    """Five or six fields, read by cronsim. Raises ImportError without it, ValueError for wrong fields.
+
+    `both_days`: the day of the month and the day of the week must both match, as in Celery. In cron one is enough.
 
     cronsim gets only naive local times: it may loop for ever in time zones whose clocks change by half an hour.
     """
 
-    def __init__(self, expression: str, zone: ZoneInfo) -> None:
+    def __init__(self, expression: str, zone: tzinfo, *, both_days: bool = False) -> None:
         from cronsim import CronSim, CronSimError
+        from cronsim.explain import Expression
 
         try:
             read = CronSim(expression, EPOCH.replace(tzinfo=None))
-            self.words = f"{read.explain()} ({zone.key})"
         except CronSimError as error:
-            raise ValueError(f"{expression!r} is not a valid cron expression: {error}") from error
-        self.key = f"{expression} {zone.key}"
+            order = " (the first of six fields is the second)" if len(expression.split()) == 6 else ""
+            raise ValueError(f"{expression!r} is not a valid cron expression: {error}{order}") from error
+        self._both_days = both_days and not read.day_and
+        explanation = Expression(read.parts)
+        explanation.day_and |= self._both_days
+        self.words = f"{explanation.explain()} ({zone})"
+        self.key = f"{expression} {zone}" + (" both days" if self._both_days else "")
+        self.doubts = doubts(expression)
+        """Where the fields probably do not mean what their author thinks."""
         self._expression = expression
         self._zone = zone
         self._every_hour = len(read.hours) == 24
@@ -89,6 +109,7 @@ class Cron:
         from cronsim import CronSim
 
         times: CronSim = CronSim(self._expression, start, reverse=reverse)
+        times.day_and |= self._both_days
         return times
 
     def _local(self, moment: datetime) -> datetime:
@@ -120,3 +141,40 @@ class Cron:
 
 
 Timetable: TypeAlias = Every | Cron
+
+
+def read_timetable(
+    expression: str | Crontab | None, *, every: float | None = None, timezone: str | tzinfo | None = None
+) -> Timetable:
+    """The timetable for these arguments of `schedule()`. Raises ValueError, or ImportError without cronsim."""
+    if expression is None:
+        return Every(every or SHORTEST)
+    if not isinstance(expression, str):
+        return Cron(fields_of(expression), _zone(timezone or expression.tz), both_days=True)
+    try:
+        line = read_line(expression)
+        if line.every is not None:
+            if line.zone:
+                raise ValueError("@every counts in UTC, and takes no time zone")
+            return Every(clock.seconds("@every", line.every, SHORTEST))
+    except ValueError as error:
+        raise ValueError(f"{expression!r} is not a valid cron expression: {error}") from error
+    zone = _zone(line.zone or timezone or settings.TIME_ZONE or "UTC")
+    if timezone and str(other := _zone(timezone)) != str(zone):
+        raise ValueError(f"the expression names the time zone {zone}, and timezone= names {other}; give only one")
+    return Cron(line.fields, zone)
+
+
+def _zone(given: str | tzinfo) -> tzinfo:
+    """A time zone whose `str()` is the same on every host."""
+    if isinstance(given, timezone):
+        return timezone(given.utcoffset(None))  # without a name of its own
+    name = getattr(given, "key", None) or getattr(given, "zone", given)  # zoneinfo, pytz
+    if not isinstance(name, str):
+        raise ValueError(f'the time zone {given!r} has no name; give one, such as timezone="Europe/Berlin"')
+    with suppress(KeyError, ValueError, OSError):
+        return ZoneInfo(name)
+    for known in available_timezones():
+        if known.lower() == bare(name).lower():
+            return ZoneInfo(known)
+    raise ValueError(f"{name!r} is not a known time zone")

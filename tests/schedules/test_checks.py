@@ -1,0 +1,78 @@
+"""Warnings about schedules that start, but not as they were meant to."""
+
+from functools import partial, wraps
+
+import pytest
+from celery import Celery
+from celery.schedules import crontab
+from django.utils import timezone
+
+from dref_django import schedule
+from dref_django.schedules.checks import check_schedules
+
+
+def bill(customer): ...
+
+
+def with_customer(function):
+    return wraps(function)(lambda: function("ann"))
+
+
+def warnings():
+    found = check_schedules()
+    assert not any(message.is_serious() for message in found)
+    return [message.id for message in found]
+
+
+@pytest.mark.parametrize(
+    ("options", "found"),
+    [
+        ({"every": 86400, "timezone": "Europe/Berlin"}, ["dref.W093"]),
+        ({"expression": "@every 1d", "timezone": "Europe/Berlin"}, ["dref.W093"]),
+        ({"expression": crontab(nowfun=timezone.now)}, ["dref.W093"]),
+        ({"every": 5, "using": "fats"}, ["dref.W095"]),
+        ({"expression": "30 2 * * * 0"}, ["dref.W096"]),
+        ({"expression": "*/90 * * * *"}, ["dref.W096"]),
+        ({"expression": "30 2 * * * sun"}, []),
+        ({"expression": "*/60 */24 * * *"}, []),
+    ],
+)
+def test_options(options, found):
+    schedule(**options)(print)
+    assert warnings() == found
+
+
+@pytest.mark.parametrize(
+    ("job", "fails"),
+    [
+        ("shop.tasks.bill", True),
+        (None, True),
+        (bill, True),
+        (partial(bill, "ann"), False),
+        (with_customer(bill), False),
+        (dict, False),
+    ],
+)
+def test_function_that_cannot_be_called(job, fails):
+    schedule(every=5, name="job")(job)
+    assert warnings() == ["dref.W094"] * fails
+
+
+def test_task_that_lacks_arguments():
+    with Celery(set_as_current=False) as app:
+        task = app.task(bill, shared=False)
+        bound = app.task(bill, bind=True, name="bound", shared=False)
+        jobs = {
+            "bare": task,
+            "empty": task.s(),
+            "given": task.s("ann"),
+            "bound": bound,
+            "chain": task.s("ann") | task.s(),
+            "remote": app.signature("elsewhere.bill"),
+        }
+        for name, job in jobs.items():
+            schedule(every=5, name=name)(job)
+        assert [message.msg for message in check_schedules()] == [
+            f"<schedule {name!r}> fails at each run: missing a required argument: 'customer'."
+            for name in ("bare", "empty")
+        ]

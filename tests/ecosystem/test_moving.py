@@ -20,6 +20,7 @@ from waffle.models import Sample, Switch
 
 from dref_django import DRef, Flag
 from dref_django.testing import isolate
+from tests.ecosystem.library.models import Company, CompanyFlag
 from tests.management.conftest import dref
 from tests.support.examples import ROOT
 
@@ -177,6 +178,65 @@ def test_constance() -> None:
     config.SEATS = 10
     assert dref("import", "constance", "--overwrite").code == 0
     assert DRef("SEATS", 11).get() == 11
+
+
+def test_constance_follows_the_declared_refs() -> None:
+    config.SEATS, config.RATE = 0.5, 0.19  # as with (10, "help", float)
+    online, rate, name = Flag("ONLINE"), DRef("RATE", Decimal(0)), DRef("SITE_NAME", 0)
+    outcome = dref("import", "constance")
+    assert (online.get(), rate.get(), DRef("SEATS", 0.0).get(), name.version()) == (True, Decimal("0.19"), 0.5, 0)
+    assert (outcome.code, outcome.out.count("LEFT OUT")) == (1, 1)
+    assert "IS_OPEN: false; not stored, as it is the default" in outcome.out
+
+
+def test_value_goes_to_the_back_end_of_the_declared_ref() -> None:
+    config.SEATS = 12
+    Switch.objects.create(name="shop", active=True)
+    with override_settings(DREF_BACKENDS={"fast": "memory"}), isolate():
+        seats, shop = DRef("SEATS", 10, using="fast"), Flag("shop", using="fast")
+        assert (dref("import", "constance").code, dref("import", "waffle").code) == (0, 0)
+        assert (seats.get(), shop.get()) == (12, True)
+
+
+def test_flag_is_not_written_into_a_ref_that_cannot_hold_it() -> None:
+    Switch.objects.create(name="title", active=True)
+    Switch.objects.create(name="open", active=True)
+    WaffleFlag.objects.create(name="search", percent=5)
+    title, is_open, search = DRef("title", "Shop"), DRef("open", False), DRef("search", False)
+    assert dref("import", "waffle").out.count("declare it as a Flag") == 2
+    assert (title.get(), is_open.get(), search.get()) == ("Shop", True, False)
+
+
+def test_parts_that_are_left_out_are_named() -> None:
+    WaffleFlag.objects.create(name="a", everyone=False, authenticated=True, percent=5)
+    WaffleFlag.objects.create(name="b", testing=True)
+    WaffleFlag.objects.create(name="c", languages="de")
+    suspended, testing, languages = dref("import", "waffle").out.splitlines()
+    assert "off; its suspended rules are left out" in suspended
+    assert "testing mode is left out" in testing
+    assert "DREF_VISITOR_ATTRIBUTES must supply language" in languages
+
+
+@override_settings(WAFFLE_FLAG_MODEL="library.CompanyFlag")
+def test_flag_for_companies_is_left_out() -> None:
+    CompanyFlag.objects.create(name="export").companies.add(Company.objects.create())
+    CompanyFlag.objects.create(name="search", percent=5)
+    outcome = dref("import", "waffle")
+    assert outcome.code == 1
+    assert "export: LEFT OUT, it has companies" in outcome.out
+    assert "CompanyFlag.is_active_for_user() is not imported" in outcome.out
+    assert (Flag("export").rollout.get(), Flag("search").rollout.get().percent) == (None, 5)
+
+
+@pytest.mark.parametrize("has_property", [False, True])
+def test_user_model_without_the_field_is_superuser(has_property: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    boss, _ = Company.objects.create(), Company.objects.create()
+    if has_property:
+        monkeypatch.setattr(Company, "is_superuser", property(lambda user: user == boss), raising=False)
+    WaffleFlag.objects.create(name="search", percent=5)
+    monkeypatch.setattr("dref_django.management.dref.import_.get_user_model", lambda: Company)
+    assert dref("import", "waffle").code == 0
+    assert Flag("search").rollout.get().users == ({str(boss.pk)} if has_property else set())
 
 
 def test_package_that_is_not_installed() -> None:

@@ -7,10 +7,13 @@ from collections.abc import Callable, Iterable, Iterator
 from importlib import import_module
 from typing import Any, Final, NamedTuple
 
+from django.conf import settings
 from django.contrib.auth import get_user_model
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import BaseCommand, CommandError, CommandParser
+from django.db import DatabaseError
 
+from dref_django.backends import settings as conf
 from dref_django.exceptions import InvalidName, InvalidValue, ValueTooLarge
 from dref_django.inputs.reader import read_text
 from dref_django.refs import catalog
@@ -18,7 +21,7 @@ from dref_django.refs.base import UNSET, undeclared
 from dref_django.refs.declared import known_ref
 from dref_django.refs.history import acting
 from dref_django.refs.ref import DRef
-from dref_django.rollouts.flag import flag_for
+from dref_django.rollouts.flag import Flag, flag_for
 from dref_django.rollouts.rollout import Rules, changed
 
 from . import exits
@@ -39,6 +42,8 @@ class Found(NamedTuple):
     """The default value; only settings have one."""
     problem: str = ""
     """The reason why the item cannot be imported, if any."""
+    notes: tuple[str, ...] = ()
+    """What is different after the import."""
 
 
 class Import(BaseCommand):
@@ -52,7 +57,7 @@ class Import(BaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         try:
             found = list(SOURCES[options["source"]]())
-        except (ImportError, ImproperlyConfigured, RuntimeError) as error:  # RuntimeError: not in INSTALLED_APPS
+        except (ImportError, ImproperlyConfigured, DatabaseError, RuntimeError) as error:  # the last: not installed
             raise CommandError(f"{options['source']} cannot be read: {error}", returncode=exits.USAGE) from error
         names: set[str] = set()
         code = exits.OK
@@ -62,7 +67,9 @@ class Import(BaseCommand):
                     if one.problem or one.name in names:
                         raise InvalidValue(one.problem or "the name is taken by an earlier item")
                     names.add(one.name)
-                    now = (_setting if one.kind == "setting" else _flag)(one, options["using"], options["overwrite"])
+                    write = _setting if one.kind == "setting" else _flag
+                    now = write(one, _alias(one.name, options["using"]), options["overwrite"])
+                    now = "; ".join([now, *one.notes])
                 except (InvalidName, InvalidValue, ValueTooLarge, TypeError) as error:
                     code, now = exits.NO, f"LEFT OUT, {error}"
                 self.stdout.write(one_line(f"{one.kind} {one.name}: {now}"))
@@ -70,9 +77,18 @@ class Import(BaseCommand):
             sys.exit(code)
 
 
+def _alias(name: str, using: str) -> str:
+    """The back end of the declared ref, unless `--using` names another one than the default."""
+    candidates = [using, *conf.aliases()] if using == conf.DEFAULT_ALIAS else []
+    return next((alias for alias in candidates if known_ref(name, alias) is not None), using)
+
+
 def _flag(one: Found, using: str, overwrite: bool) -> str:
     """Writes the flag and returns a description of its new state."""
-    flag = flag_for(one.name, using)
+    flag, declared = flag_for(one.name, using), known_ref(one.name, using)
+    holds_a_bool = declared is not None and declared._value_type() in (bool, bool | None, None)
+    if not isinstance(declared, Flag | None) and (one.value is None or not holds_a_bool):
+        raise InvalidValue(f"it is declared here as {declared!r}; declare it as a Flag")
     _refuse(not overwrite and (flag.for_everybody.get() is not None or flag.rollout.get() is not None))
     if one.value is None and not flag.can_roll_out:
         raise InvalidValue("it is on by default here, so it cannot be on for some visitors only")
@@ -92,7 +108,8 @@ def _flag(one: Found, using: str, overwrite: bool) -> str:
 def _setting(one: Found, using: str, overwrite: bool) -> str:
     """A declared ref decides the type and the default."""
     declared = known_ref(one.name, using)
-    ref = declared if isinstance(declared, DRef) else undeclared(DRef(None, one.default, using=using), one.name)
+    default = one.default if type(one.default) is type(one.value) else UNSET  # such as (0, "help", float)
+    ref = declared if isinstance(declared, DRef) else undeclared(DRef(None, default, using=using), one.name)
     _refuse(not overwrite and ref.version() > 0)
     schema = ref._bind().schema
     try:
@@ -104,6 +121,8 @@ def _setting(one: Found, using: str, overwrite: bool) -> str:
     catalog.validated(one.name, value, using=using)
     if ref._default is not UNSET and value == ref._decode_or_fail(None):
         ref.delete()
+        if declared is None:
+            return f"{to_json_or_repr(value)}; not stored, as it is the default: declare the ref with this default"
     else:
         ref.set(value)
     return to_json_or_repr(value)
@@ -117,29 +136,62 @@ def _refuse(has_value: bool) -> None:
 def _waffle() -> Iterator[Found]:
     waffle = import_module("waffle")
     cookie = import_module("waffle.utils").get_setting("COOKIE")
+    models = import_module("waffle.models")
     for flag in waffle.get_waffle_flag_model().objects.order_by("name"):
+        problem, notes = _customised(flag, models.AbstractUserFlag)
         # waffle combines these with OR, while a rollout applies the percentage only to visitors who match.
         several = [name for name in ("percent", "authenticated", "languages") if getattr(flag, name)]
-        if len(several) < 2:
-            yield Found(flag.name, "flag", flag.everyone, _rules(flag, cookie % flag.name))
+        if len(several) > 1:
+            problem = f"a rollout cannot express '{' or '.join(several)}'; keep one of them"
+        if flag.testing:
+            notes += ("its testing mode is left out",)
+        if not problem:
+            rules = _rules(flag, cookie % flag.name)
+            if "where" in rules and getattr(settings, "DREF_VISITOR_ATTRIBUTES", None) is None:
+                notes += (f"DREF_VISITOR_ATTRIBUTES must supply {', '.join(rules['where'])}, and is not set",)
+            yield Found(flag.name, "flag", flag.everyone, rules, notes=notes)
         elif flag.everyone is not None:
-            yield Found(flag.name, "flag", flag.everyone)
+            yield Found(flag.name, "flag", flag.everyone, notes=(f"its suspended rules are left out: {problem}",))
         else:
-            yield Found(
-                flag.name, "flag", problem=f"a rollout cannot express '{' or '.join(several)}'; keep one of them"
-            )
+            yield Found(flag.name, "flag", problem=problem)
     for switch in waffle.get_waffle_switch_model().objects.order_by("name"):
-        yield Found(switch.name, "switch", switch.active)
+        problem, notes = _customised(switch, models.AbstractBaseSwitch)
+        yield Found(switch.name, "switch", switch.active, problem=problem, notes=notes)
     for sample in waffle.get_waffle_sample_model().objects.order_by("name"):
-        yield Found(sample.name, "sample", rules={"percent": float(sample.percent)})
+        problem, notes = _customised(sample, models.AbstractBaseSample)
+        yield Found(sample.name, "sample", rules={"percent": float(sample.percent)}, problem=problem, notes=notes)
+
+
+def _customised(row: Any, standard: Any) -> tuple[str, tuple[str, ...]]:
+    """The problem and the notes for a row of the project's own model, which may decide in its own way."""
+    model, known = type(row), {field.name for field in (*standard._meta.fields, *standard._meta.many_to_many)}
+    methods = [
+        f"{model.__name__}.{name}()"
+        for name in dir(model)
+        if "is_active" in name and not getattr(getattr(model, name), "__module__", "waffle.").startswith("waffle.")
+    ]
+    own = [
+        field
+        for field in model._meta.get_fields()
+        if field.name not in known and not getattr(field, "primary_key", False) and (methods or field.many_to_many)
+    ]
+    if used := [field.name for field in own if _is_used(row, field)]:
+        return f"it has {', '.join(used)}, which the import cannot turn into rules; write them with roll_out()", ()
+    if methods and not own:
+        return f"{', '.join(methods)} decides, which the import cannot turn into rules; write them with roll_out()", ()
+    return "", tuple(f"{method} is not imported" for method in methods)
+
+
+def _is_used(row: Any, field: Any) -> bool:
+    if field.is_relation:
+        return bool(type(row)._base_manager.filter(pk=row.pk, **{f"{field.name}__isnull": False}).exists())
+    return bool(getattr(row, field.name))
 
 
 def _rules(flag: Any, cookie: str) -> Rules:
     rules: Rules = {"staff": flag.staff}
     users = set(flag.users.values_list("pk", flat=True)) if hasattr(flag, "users") else set()
-    if flag.superusers:
-        users |= set(get_user_model()._default_manager.filter(is_superuser=True).values_list("pk", flat=True))
-    rules["users"] = users
+    rules["users"] = users | _superusers() if flag.superusers else users
     if hasattr(flag, "groups"):
         rules["groups"] = flag.groups.values_list("name", flat=True)
     if flag.percent:
@@ -149,6 +201,15 @@ def _rules(flag: Any, cookie: str) -> Rules:
     elif flag.languages:
         rules["where"] = {"language": [language.strip() for language in flag.languages.split(",")]}
     return rules
+
+
+def _superusers() -> set[Any]:
+    """Their primary keys. Like waffle, this accepts a user model where `is_superuser` is a property, or missing."""
+    model = get_user_model()
+    if any(field.name == "is_superuser" for field in model._meta.fields):
+        return set(model._default_manager.filter(is_superuser=True).values_list("pk", flat=True))
+    users = model._default_manager.iterator() if hasattr(model, "is_superuser") else ()
+    return {user.pk for user in users if user.is_superuser}
 
 
 def _constance() -> Iterator[Found]:

@@ -7,6 +7,7 @@ from django.db import models
 from model_utils import FieldTracker
 from polymorphic.models import PolymorphicModel
 from simple_history.models import HistoricalRecords
+from waffle.models import AbstractUserFlag
 
 from dref_django.fields import DRefCounterField, DRefField, DRefFlagField, DRefManager
 
@@ -77,3 +78,17 @@ class Project(PolymorphicModel):
 class ArtProject(Project):
     artist = models.CharField(max_length=30)
     is_shown = DRefFlagField()
+
+
+class Company(models.Model):
+    def __str__(self):
+        return f"company {self.pk}"
+
+
+class CompanyFlag(AbstractUserFlag):
+    """A project's own flag model for django-waffle."""
+
+    companies = models.ManyToManyField(Company)
+
+    def is_active_for_user(self, user):
+        return super().is_active_for_user(user) or self.companies.filter(pk=user.company_id).exists()

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from .compat import modules as _old_modules
 
 if TYPE_CHECKING:
+    from .core.requests import is_refresh
     from .exceptions import (
         Conflict,
         CounterOverflow,
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
     from .schedules.scheduler import current_run
     from .streams.callbacks import start
     from .streams.change import Change
+    from .tracking.statements import track
 
 __version__ = "0.2.0"
 
@@ -52,6 +54,8 @@ _old_modules.install()
 
 _HOMES = {
     "refs.counter": ("BufferedCounter", "Counter"),
+    "core.requests": ("is_refresh",),
+    "tracking.statements": ("track",),
     "locks.election": ("Election",),
     "exceptions": (
         "Conflict",
@@ -113,12 +117,14 @@ __all__ = [
     "WrongKind",
     "current_run",
     "fence",
+    "is_refresh",
     "join_transaction",
     "lock",
     "once",
     "schedule",
     "start",
     "start_schedules",
+    "track",
     "transaction",
     "watch",
 ]

@@ -13,7 +13,7 @@ from django.apps import AppConfig, apps
 from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
-from django.core.signals import request_started
+from django.core.signals import request_finished, request_started
 from django.db import connections
 from django.db.models.signals import post_migrate, pre_migrate
 from django.utils.module_loading import autodiscover_modules
@@ -31,7 +31,7 @@ class DrefDjangoConfig(AppConfig):
 
     def ready(self) -> None:
         from .compat import serializers, templates
-        from .core import bridges
+        from .core import bridges, requests
         from .core.arguments import is_on
 
         bridges.install()
@@ -40,6 +40,8 @@ class DrefDjangoConfig(AppConfig):
             serializers.install()
         autodiscover_modules("refs", "schedules")  # as the admin finds admin.py: declared, not connected
         request_started.connect(_start_registered, dispatch_uid="dref_django.start_registered")
+        request_started.connect(requests.begin, dispatch_uid="dref_django.requests")
+        request_finished.connect(requests.end, dispatch_uid="dref_django.requests")
         post_migrate.connect(_complete_tables, sender=self, dispatch_uid="dref_django.complete_tables")
         for signal in (pre_migrate, post_migrate):
             signal.connect(_follow_renames, sender=self, dispatch_uid="dref_django.follow_renames")

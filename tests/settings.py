@@ -46,6 +46,7 @@ INSTALLED_APPS = [
     "dref_django",
     "tests.app",
     "tests.fields.shop",
+    "tests.tracking.orders",
 ]
 
 MIDDLEWARE = [

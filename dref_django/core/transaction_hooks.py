@@ -86,6 +86,13 @@ def before_commit(transactions: Sequence[BaseDatabaseWrapper], check: Callable[[
         connection.run_on_commit.append((set(connection.savepoint_ids), _Check(check), True))
 
 
+def after_manual_commit(connection: BaseDatabaseWrapper, callback: Callable[[], None]) -> None:
+    """`on_commit` for a connection whose autocommit is off, where Django has none. Equal callbacks are called once."""
+    _install()
+    if not is_due([connection], callback):
+        connection.run_on_commit.insert(0, (_Manual(connection.savepoint_ids), callback, True))
+
+
 def is_due(transactions: Sequence[BaseDatabaseWrapper], callback: Callable[[], None]) -> bool:
     """Whether a callback of `first_at_commit` would be called if the transactions committed now."""
     return all(any(hook[1] == callback for hook in connection.run_on_commit) for connection in transactions)
@@ -114,6 +121,9 @@ def _checking(commit: Callable[[Any], None]) -> Callable[[Any], None]:
                     self.close()
                 raise
         commit(self)
+        for hook in [hook for hook in self.run_on_commit if isinstance(hook[0], _Manual)]:
+            self.run_on_commit.remove(hook)
+            hook[1]()
 
     return wrapper
 
@@ -161,6 +171,10 @@ def _is_change(callback: object) -> bool:
 
 class _First(set[str]):
     """The savepoints of a hook of `first_at_commit`."""
+
+
+class _Manual(set[str]):
+    """The savepoints of a hook of `after_manual_commit`."""
 
 
 class _Check:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack, cast, overload
 
@@ -11,13 +12,16 @@ from dref_django.backends.recipes import Flow, new_idempotency_key, refuse_runni
 from dref_django.core.clock import Duration, any_seconds
 from dref_django.core.commands import Add, Status
 from dref_django.core.deprecation import compat
-from dref_django.exceptions import CounterOverflow, DRefError, WrongKind
+from dref_django.core.requests import is_refresh
+from dref_django.exceptions import CounterOverflow, DRefError, OutcomeUnknown, Unavailable, WrongKind
 
 from .base import FormOptions, checked_amount, checked_default, form_options, undeclared
 from .declared import known_ref
 from .on_commit import CounterOnCommit
 from .ref import DRef
 from .write_behind import write_behind
+
+logger = logging.getLogger("dref_django")
 
 N = TypeVar("N")
 
@@ -174,5 +178,15 @@ class BufferedCounter(_Integer[None]):
                 f"{self.name!r} is written after its flush_interval, apart from any transaction. Use on_commit(), or a "
                 "counter without flush_interval."
             )
-        write_behind.add(bound.backend, self.name, amount, cast("int", self._default), self._interval)
-        yield from ()  # a flow without a step
+        default = cast("int", self._default)
+        if is_refresh():  # written later, it would not be known as an echo, and pages that watch it would loop
+            try:
+                reply = yield from self._change(Add(self.name, amount, default, new_idempotency_key()))
+                if reply.status is Status.APPLIED:
+                    return
+            except OutcomeUnknown as error:
+                logger.warning("dref: it is unknown whether %r was incremented: %s", self.name, error)
+                return
+            except Unavailable:
+                pass
+        write_behind.add(bound.backend, self.name, amount, default, self._interval)

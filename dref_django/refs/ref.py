@@ -22,6 +22,7 @@ from dref_django.core.clock import MAX_SECONDS, UNDER_MAX, Duration, any_seconds
 from dref_django.core.commands import ABSENT, KEEP, Add, Data, Delete, Expire, Read, Release, Reply, Status, Ttl, Write
 from dref_django.core.deprecation import OldMember
 from dref_django.core.lifecycle import same_process
+from dref_django.core.requests import is_refresh
 from dref_django.core.splices import make_splice
 from dref_django.exceptions import Conflict, DRefError, InvalidValue, Unavailable
 from dref_django.locks.lease import Grant, acquire_lease
@@ -31,7 +32,7 @@ from dref_django.streams.change import Change
 from dref_django.streams.hub import FeedStatus
 from dref_django.streams.stream import Stream
 
-from . import unit_of_work
+from . import echoes, unit_of_work
 from .base import UNSET, BaseRef, undeclared
 from .declared import known_ref
 from .editing import Draft, Edit
@@ -380,9 +381,9 @@ class DRef(BaseRef[T]):
 
     def _change(self, command: Write | Add | Delete) -> Flow[Reply]:
         """Every change of the value passes here; the record of it, if any, is written in the same step."""
-        if self._history:
-            return (yield from recorded(self.name, command, self._history))
-        reply: Reply = yield command
+        reply: Reply = (yield from recorded(self.name, command, self._history)) if self._history else (yield command)
+        if is_refresh() and reply.status is Status.APPLIED and unit_of_work.current.get() is None:
+            yield from echoes.note(self.name, reply.version)
         return reply
 
     def _delete(self) -> Flow[bool]:

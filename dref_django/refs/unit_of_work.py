@@ -31,10 +31,12 @@ from dref_django.core.commands import (
     Status,
     Write,
 )
+from dref_django.core.requests import is_refresh
 from dref_django.exceptions import Conflict, DRefError
 from dref_django.locks.scope import Scope as LockScope
 from dref_django.streams.hub import get_hub
 
+from . import echoes
 from .blocks import Journal, Scope
 from .tracked_value import UNREAD, TrackedValue
 
@@ -246,6 +248,10 @@ class UnitOfWork:
             for tracked, reply in zip(values, replies, strict=True):
                 if tracked.changed:
                     hub.note(tracked.name, reply.version, tracked.data, reply.left)
+        if is_refresh():
+            for tracked, reply in zip(values, replies, strict=True):
+                if tracked.changed:
+                    yield from echoes.note(tracked.name, reply.version)
 
     def conflict_error(self) -> Conflict:
         return Conflict(

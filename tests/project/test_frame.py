@@ -32,7 +32,7 @@ LAYERS = [
     {"streams", "testing"},
     {"locks"},
     {"refs"},
-    {"rollouts", "schedules"},
+    {"rollouts", "schedules", "tracking"},
     {"backups", "fields", "live", "signals"},
     {"monitoring"},
     {"compat"},

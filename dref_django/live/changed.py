@@ -1,0 +1,87 @@
+"""Tells the blocks of pages that a ref has changed, and nothing of its value.
+
+Pages watch the name "dref.changed:<name>", like a ref with the value `{"version": 7, "cause": 5, "pages": 3}`:
+
+- `version` is the ref's;
+- `cause` is its newest version that is no echo, that is, was not written by a page's refresh (`refs/echoes.py`);
+- `pages` watch it in this process. The more there are, the more they spread their requests.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from concurrent.futures import Future
+from typing import Any, Final
+
+from dref_django.backends.base import Backend
+from dref_django.core.codecs import get_codec
+from dref_django.locks.lease import new_owner
+from dref_django.refs import echoes
+from dref_django.streams.change import RawChange
+from dref_django.streams.hub import get_hub
+
+logger = logging.getLogger("dref_django")
+
+PREFIX: Final = "dref.changed:"
+
+
+def changed_of(name: str) -> str | None:
+    """Returns the ref's name in "dref.changed:<name>"; None for any other name."""
+    return name[len(PREFIX) :] if name.startswith(PREFIX) and len(name) > len(PREFIX) else None
+
+
+class ChangeSource:
+    """A reader of the hub from `open` to `close`. `push` and `end` are called on the background loop."""
+
+    every = True
+
+    def __init__(self, name: str, backend: Backend) -> None:
+        self._name, self._ref = name, name.removeprefix(PREFIX)
+        self._hub = get_hub(backend)
+        self._codec = get_codec(backend.params.codec)
+        # Each process counts its own versions, so versions from another process are not comparable with them.
+        self._epoch, self._serial = new_owner(backend), 0
+        self._cause: int | None = None
+        """The newest version that is certainly no echo, or of which that cannot be known."""
+        self._later: dict[int, bool] = {}
+        """The versions after it, in order, and whether each is known to be an echo. The note of that comes later."""
+        self._echoes: frozenset[int] = frozenset()
+        self._sent: tuple[int, int] | None = None
+
+    def open(self, receiver: Any) -> None:
+        """Calls the receiver's `push` with each version, and `end` when the back end is out of use."""
+        self._receiver = receiver
+        for name in (self._ref, echoes.record_of(self._ref)):
+            self._hub.add(self, name=name).add_done_callback(self._opened)
+
+    def _opened(self, future: Future[None]) -> None:
+        if not future.cancelled() and (error := future.exception()) is not None:
+            logger.error("dref: %r cannot be watched for pages", self._ref, exc_info=error)
+
+    def close(self) -> None:
+        self._hub.remove(self)
+
+    def end(self) -> None:
+        self._receiver.end()
+
+    def push(self, raw: RawChange) -> None:
+        if raw.name != self._ref:
+            self._echoes = frozenset(echoes.versions_in(raw.data))
+            self._later.update(dict.fromkeys(self._echoes & self._later.keys(), True))
+        elif raw.first or raw.gap or self._cause is None:
+            self._cause, self._later = raw.version, {}
+        else:
+            self._later[raw.version] = raw.version in self._echoes
+            if len(self._later) > echoes.KEPT and not self._later.pop(oldest := next(iter(self._later))):
+                self._cause = oldest
+        if self._cause is not None:
+            causes = (version for version, is_echo in reversed(self._later.items()) if not is_echo)
+            self._send(next(reversed(self._later), self._cause), next(causes, self._cause))
+
+    def _send(self, version: int, cause: int) -> None:
+        if self._sent != (version, cause):
+            self._sent = version, cause
+            base, self._serial = self._serial, max(self._serial + 1, time.time_ns() // 1000)
+            data = self._codec.encode({"version": version, "cause": cause, "pages": len(self._receiver.outboxes)})
+            self._receiver.push(RawChange(self._name, self._serial, base, data, False, base == 0, self._epoch))

@@ -1,0 +1,4 @@
+"""`track(Model)`: a counter that rises after each commit that changed the model's rows.
+
+`statements.py` sees the changes, `commits.py` waits for their commit, and `announcer.py` raises the counter.
+"""

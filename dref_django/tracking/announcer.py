@@ -1,0 +1,107 @@
+"""Raises the counters of tracked models, without failing or delaying the caller while the back end is away.
+
+The caller raises the counter itself, so it has risen when `save()` returns. After one failure, callers only leave a
+note, and a thread tries until the back end answers. A change whose outcome is unknown is sent again: a counter that
+rises twice costs one needless refresh, and one that does not rise leaves pages wrong.
+"""
+
+from __future__ import annotations
+
+import collections
+import logging
+import threading
+from collections.abc import Sequence
+from typing import Final
+
+from dref_django import backends
+from dref_django.backends.base import Backend
+from dref_django.backends.recipes import drive, new_idempotency_key
+from dref_django.core import lifecycle
+from dref_django.core.commands import Add, Command, Reply, Status
+from dref_django.core.supervisor import Supervisor
+from dref_django.core.threads import start_thread
+from dref_django.core.waker import Waker
+from dref_django.exceptions import CounterOverflow, DRefError, WrongKind
+from dref_django.refs import unit_of_work
+from dref_django.refs.counter import Counter
+
+logger = logging.getLogger("dref_django")
+
+LONGEST_WAIT = 1.0
+"""Seconds for which a caller waits for an answer of the back end."""
+
+
+def announce(counter: Counter, *, may_block: bool = True) -> None:
+    """Raises the counter now or later. Never raises an error: the caller's rows are committed."""
+    try:
+        lifecycle.current_pid()  # in a process that was forked by C code, this drops the parent's announcers
+        _announcer_of(backends.get_backend(counter.using)).announce(counter, may_block)
+    except Exception:
+        logger.exception("dref: rows were changed, but %r could not be raised, so pages do not show that", counter)
+
+
+class _Hurried:
+    """The back end, with `LONGEST_WAIT` as its time limit."""
+
+    def __init__(self, backend: Backend) -> None:
+        self.params, self.aexecute = backend.params, backend.aexecute
+        self._backend = backend
+
+    def execute(self, commands: Sequence[Command]) -> list[Reply]:
+        return self._backend.execute(commands, timeout=min(LONGEST_WAIT, self.params.timeout))
+
+
+class Announcer:
+    """Raises the counters of one back end."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._mutex = threading.Lock()
+        self._owed: collections.Counter[str] = collections.Counter()
+        """By name, the commits that are not announced yet. There are no more names than tracked models."""
+        self._is_retrying = False
+        self._stopping = Waker()
+
+    def announce(self, counter: Counter, may_block: bool) -> None:
+        if may_block and not self._owed:
+            try:
+                with unit_of_work.outside():  # the database has committed, even if a transaction() of refs fails
+                    drive(_Hurried(self._backend), counter._add(1))
+            except (WrongKind, CounterOverflow):
+                raise
+            except DRefError as error:
+                logger.warning("dref: rows were changed; %r is raised when the back end answers: %s", counter, error)
+            else:
+                return
+        with self._mutex:
+            self._owed[counter.name] += 1
+            if not self._is_retrying:
+                supervisor = Supervisor("announcing changed rows", self._backend.params.alias, expected=(DRefError,))
+                self._is_retrying = bool(start_thread(supervisor.run, "dref-track", self._catch_up, self._stopping))
+
+    def _catch_up(self) -> None:
+        while True:
+            with self._mutex:
+                if not self._owed:
+                    self._is_retrying = False
+                    return
+                name, commits = next(iter(self._owed.items()))
+            (reply,) = self._backend.execute([Add(name, commits, 0, new_idempotency_key())])
+            if reply.status is not Status.APPLIED:
+                logger.error("dref: rows were changed, but %r holds no integer that can be raised", name)
+            with self._mutex:
+                self._owed -= collections.Counter({name: commits})
+
+    def close(self) -> None:
+        """Tries a last time."""
+        self._stopping.set()
+        try:
+            self._catch_up()
+        except DRefError as error:
+            text = "dref: rows were changed, but %s could not be raised; pages show that after the next change: %s"
+            logger.warning(text, ", ".join(map(repr, self._owed)), error)
+
+
+_announcer_of: Final = lifecycle.PerBackend(
+    lifecycle.Stage.REFS, Announcer, at_exit=Announcer.close, on_discard=Announcer.close
+)

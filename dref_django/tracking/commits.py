@@ -1,0 +1,52 @@
+"""Announces a change when its transaction has committed: once, however many rows the transaction changed.
+
+The first change leaves a hook. Later ones need none while it is there: a rollback that removes it undoes them as well.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from dref_django.core import transaction_hooks
+from dref_django.refs.counter import Counter
+
+from .announcer import announce
+
+
+@dataclass
+class _Change:
+    """A commit hook. Two hooks of one counter are equal."""
+
+    counter: Counter
+    is_committed: bool = field(default=False, compare=False)
+
+    def __call__(self) -> None:
+        self.is_committed = True
+
+    def ended(self, may_block: bool) -> None:
+        if self.is_committed:
+            announce(self.counter, may_block=may_block)
+
+
+@dataclass
+class _Announcement:
+    counter: Counter
+
+    def __call__(self) -> None:
+        announce(self.counter)
+
+
+def announce_at_commit(counter: Counter, connection: BaseDatabaseWrapper) -> None:
+    if not connection.in_atomic_block and connection.get_autocommit():
+        announce(counter)
+    elif not connection.in_atomic_block or not connection.commit_on_exit:  # the project calls commit() itself
+        transaction_hooks.after_manual_commit(connection, _Announcement(counter))
+    elif connection not in transaction_hooks.open_transactions():  # in a TestCase, for `captureOnCommitCallbacks`
+        if _Announcement(counter) not in transaction_hooks.newest_first(connection):
+            connection.on_commit(_Announcement(counter))
+    elif not transaction_hooks.is_due([connection], change := _Change(counter)):
+        # Not `on_commit`: a hook of the project that raises would drop ours, and the rows' own refs must come first.
+        transaction_hooks.first_at_commit([connection], change)
+        transaction_hooks.after_all([connection], change.ended)

@@ -28,7 +28,8 @@ from dref_django.rollouts.rollout import Reason
 from dref_django.rollouts.visitor import COOKIE, Visitor, avisitor_of
 
 from . import policy
-from .sse import event_stream
+from .event_stream import event_stream
+from .sse import policy_endpoint
 
 MAX_BODY: Final = 16 * 1024
 """Maximum bytes of a request body."""
@@ -47,6 +48,7 @@ class _Refused(Exception):
 # No view here needs a CSRF token: they change nothing, and browsers do not show the answers to pages of other sites.
 
 
+@policy_endpoint
 @csrf_exempt
 @require_POST
 async def evaluate(request: HttpRequest, key: str, using: str = conf.DEFAULT_ALIAS) -> HttpResponse:
@@ -61,6 +63,7 @@ async def evaluate(request: HttpRequest, key: str, using: str = conf.DEFAULT_ALI
     return JsonResponse({"key": key, "errorCode": "FLAG_NOT_FOUND"}, status=404)
 
 
+@policy_endpoint
 @csrf_exempt
 @require_http_methods(["GET", "POST"])
 async def evaluate_all(request: HttpRequest, using: str = conf.DEFAULT_ALIAS) -> HttpResponseBase:
@@ -77,7 +80,7 @@ async def evaluate_all(request: HttpRequest, using: str = conf.DEFAULT_ALIAS) ->
         answer["eventStreams"] = [{"type": "sse", "endpoint": {"requestUri": request.path}}]
     response: HttpResponse = JsonResponse(answer)
     etag = f'"{sha256(response.content).hexdigest()[:32]}"'
-    if etag in parse_etags(request.headers.get("If-None-Match", "")):
+    if {etag, f"W/{etag}"} & {*parse_etags(request.headers.get("If-None-Match", ""))}:  # gzip makes an ETag weak
         response = HttpResponse(status=304)
     response["ETag"] = etag
     return response

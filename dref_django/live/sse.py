@@ -14,12 +14,15 @@ from collections.abc import AsyncIterator
 from typing import Any, Final
 
 from django.core.handlers.asgi import ASGIRequest
-from django.http import HttpRequest, HttpResponse, HttpResponseBase, HttpResponseForbidden, StreamingHttpResponse
+from django.http import HttpRequest, HttpResponse, HttpResponseBase, HttpResponseForbidden
+from django.utils.functional import lazy
 
 from dref_django.backends import settings as conf
+from dref_django.core.views import V, endpoint
 
 from . import limits, origin, policy
 from .connection import Connection
+from .event_stream import event_stream
 from .sessions import Session, session_key, user_of
 from .view import to_json
 
@@ -31,6 +34,21 @@ RETRY: Final = 1000
 """Milliseconds after which the browser connects again."""
 
 
+def policy_endpoint(view: V) -> V:
+    """An `endpoint` that asks the policy, which also says whether `LoginRequiredMiddleware` applies to it."""
+    view = endpoint(view)
+    view.login_required = lazy(_is_login_required, bool)()  # type: ignore[attr-defined]
+    return view
+
+
+def _is_login_required() -> bool:
+    """A project's policy that does not say may rely on the middleware. Ours denies anonymous visitors by itself."""
+    configured = policy.configured()
+    said = getattr(configured, "login_required", None)
+    return type(configured) not in (policy.Policy, policy.AsyncPolicy) if said is None else bool(said)
+
+
+@policy_endpoint
 async def events(request: HttpRequest, using: str = conf.DEFAULT_ALIAS) -> HttpResponseBase:
     """Streams the messages of docs/protocol.md about what `name` and `prefix` in the query ask for.
 
@@ -46,15 +64,6 @@ async def events(request: HttpRequest, using: str = conf.DEFAULT_ALIAS) -> HttpR
         logger.warning("dref: refused a stream of Server-Sent Events: %s", reason)
         return HttpResponseForbidden("Pages of this origin may not connect.\n", content_type="text/plain")
     return event_stream(_Stream(request, using, bounds).run())
-
-
-def event_stream(texts: AsyncIterator[str]) -> StreamingHttpResponse:
-    """The response that sends each event at once, through proxies and middleware."""
-    response = StreamingHttpResponse(texts, content_type="text/event-stream")
-    response["Cache-Control"] = "no-store"
-    response["X-Accel-Buffering"] = "no"  # nginx
-    response["Content-Encoding"] = "identity"  # GZipMiddleware would gzip each event alone; browsers read only one
-    return response
 
 
 class _Stream:

@@ -13,6 +13,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum
 from http import HTTPStatus
@@ -20,7 +21,7 @@ from itertools import chain
 from typing import Any, Final
 
 from django.core.exceptions import ImproperlyConfigured
-from django.http import HttpRequest, JsonResponse
+from django.http import HttpRequest, HttpResponseBase, JsonResponse
 from django.views import View
 
 from dref_django import backends
@@ -32,6 +33,7 @@ from dref_django.core.clock import Duration, any_seconds
 from dref_django.core.commands import Read
 from dref_django.core.names import grouped
 from dref_django.core.supervisor import failures
+from dref_django.core.views import endpoint
 from dref_django.exceptions import DRefError
 from dref_django.fields.mirror_flusher import reported_trouble
 from dref_django.schedules import records
@@ -168,7 +170,7 @@ class HealthView(View):
     Reasons may name hosts, so only users with `dref_django.view_ref` see them, or everybody with `details=True`.
     `stale_status`: the status code for STALE (200: old values are better than none). `late_status`: for LATE (200: this
     process is not the cause). `degraded_status`: for DEGRADED (200: the site keeps serving).
-    `timeout`: seconds per back end.
+    `timeout`: seconds per back end. `LoginRequiredMiddleware` lets probes through, unless `details` is set.
     """
 
     details = False
@@ -176,6 +178,13 @@ class HealthView(View):
     late_status = HTTPStatus.OK
     degraded_status = HTTPStatus.OK
     timeout = TIMEOUT
+
+    @classmethod
+    def as_view(cls, **initkwargs: Any) -> Callable[..., HttpResponseBase]:
+        view = endpoint(super().as_view(**initkwargs))
+        if not initkwargs.get("details", cls.details):
+            vars(view).setdefault("login_required", False)
+        return view
 
     def get(self, request: HttpRequest) -> JsonResponse:
         found = check_all(timeout=self.timeout)

@@ -11,10 +11,12 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
+from django.core.exceptions import ImproperlyConfigured
 from django.http import HttpRequest, HttpResponse
+from django.utils.crypto import constant_time_compare
 from prometheus_client import CONTENT_TYPE_LATEST, REGISTRY, CollectorRegistry, Counter, Histogram, generate_latest
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
 
@@ -22,6 +24,7 @@ from dref_django import backends
 from dref_django.backends import observing
 from dref_django.backends.base import Executed
 from dref_django.core.commands import Acquire, Break, Release, Renew, Reply, Status
+from dref_django.core.views import endpoint
 from dref_django.exceptions import DRefError, OutcomeUnknown, Unavailable
 from dref_django.live.page_counts import counts
 from dref_django.locks import renewal
@@ -227,7 +230,28 @@ def disable() -> None:
         _enabled = None
 
 
+@endpoint
 def scrape(request: HttpRequest) -> HttpResponse:
-    """A view for Prometheus. It checks no permission: route it where only the scraper can reach it."""
+    """A view for Prometheus. It checks no permission: route it where only the scraper can reach it.
+
+    For that reason it stays behind `LoginRequiredMiddleware`; `scrape_with_token` does not.
+    """
     registry = REGISTRY if _enabled is None else _enabled.registry
     return HttpResponse(generate_latest(registry), content_type=CONTENT_TYPE_LATEST)
+
+
+def scrape_with_token(token: str) -> Callable[[HttpRequest], HttpResponse]:
+    """Returns a view like `scrape` that answers 401 without the header `Authorization: Bearer <token>`."""
+    if not isinstance(token, str) or not token.strip():
+        raise ImproperlyConfigured("scrape_with_token() needs a token: a text that is not empty.")
+
+    @endpoint
+    def view(request: HttpRequest) -> HttpResponse:
+        scheme, _, given = request.headers.get("Authorization", "").partition(" ")
+        if scheme.lower() == "bearer" and constant_time_compare(given.strip(), token.strip()):
+            return scrape(request)
+        text = "The metrics need the header 'Authorization: Bearer <token>'.\n"
+        return HttpResponse(text, status=401, content_type="text/plain", headers={"WWW-Authenticate": "Bearer"})
+
+    view.login_required = False  # type: ignore[attr-defined]
+    return view

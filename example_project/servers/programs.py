@@ -41,6 +41,7 @@ class Program:
     debian: str = ""
     """Its name at Debian, if that differs."""
     is_at_conda_forge: bool = True
+    version_option: str = "--version"
 
     @property
     def advice(self) -> str:
@@ -58,7 +59,7 @@ class Program:
         off_path = [folder for pattern in OFF_PATH for folder in sorted(Path("/").glob(pattern), reverse=True)]
         folders = [*map(Path, os.get_exec_path()), *off_path, OWN / self.package / "bin"]
         candidates = (folder.absolute() / file for folder in folders for file in self.files)
-        return next((each for each in candidates if _version(each) >= self.oldest), None)
+        return next((each for each in candidates if _version(each, self.version_option) >= self.oldest), None)
 
     def require(self) -> Path:
         if found := self.find():
@@ -81,6 +82,9 @@ PROGRAMS: Final = {
         "pgbouncer",
         "pgbouncer",
         is_at_conda_forge=False,
+    ),
+    "nginx": Program(  # for the tests only
+        "nginx", ("nginx",), (1, 20), "DREF_TEST_NGINX_PROGRAM", "nginx", "nginx", version_option="-v"
     ),
 }
 
@@ -139,15 +143,15 @@ def _is_allowed(program: Program, command: list[str]) -> bool:
     return sys.stdin.readline().strip().lower() in {"y", "yes"}
 
 
-def _version(program: Path) -> tuple[int, ...]:
+def _version(program: Path, option: str) -> tuple[int, ...]:
     """Empty if the program is not there or does not run."""
     if not os.access(program, os.X_OK):
         return ()
     try:
-        printed = subprocess.run([program, "--version"], capture_output=True, text=True, check=True).stdout
+        printed = subprocess.run([program, option], capture_output=True, text=True, check=True)
     except (OSError, subprocess.CalledProcessError):
         return ()
-    found = re.search(r"\d+(\.\d+)*", printed)
+    found = re.search(r"\d+(\.\d+)*", printed.stdout or printed.stderr)
     return tuple(map(int, found[0].split("."))) if found else ()
 
 

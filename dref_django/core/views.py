@@ -1,0 +1,44 @@
+"""Keeps a project's site-wide settings, which are meant for its pages, from breaking the views that programs call."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import wraps
+from typing import Any, TypeVar, cast
+
+from asgiref.sync import iscoroutinefunction
+from django.http import HttpResponseBase
+
+V = TypeVar("V", bound=Callable[..., Any])
+
+
+class _EveryAlias(frozenset[str]):
+    """`non_atomic_requests` takes one alias, and a project may add aliases after this module is imported."""
+
+    def __contains__(self, alias: object) -> bool:
+        return True
+
+    def __or__(self, others: object) -> _EveryAlias:  # the project applies `non_atomic_requests` as well
+        return self
+
+
+def endpoint(view: V) -> V:
+    """Runs a view outside `ATOMIC_REQUESTS` on every database, and keeps its answers out of every cache.
+
+    Django refuses an async view in a transaction, and a probe must answer while a database is away.
+    """
+
+    def sync_view(*args: Any, **kwargs: Any) -> HttpResponseBase:
+        return _uncached(view(*args, **kwargs))
+
+    async def async_view(*args: Any, **kwargs: Any) -> HttpResponseBase:
+        return _uncached(await view(*args, **kwargs))
+
+    wrapper: Any = wraps(view)(async_view if iscoroutinefunction(view) else sync_view)
+    wrapper._non_atomic_requests = _EveryAlias()
+    return cast(V, wrapper)
+
+
+def _uncached(response: HttpResponseBase) -> HttpResponseBase:
+    response.setdefault("Cache-Control", "no-store")
+    return response

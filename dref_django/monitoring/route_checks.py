@@ -1,0 +1,61 @@
+"""A system check for our views that `LoginRequiredMiddleware` closes, perhaps without the project's knowledge."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable, Iterator
+from inspect import unwrap
+from typing import Any, Final
+
+from django.conf import settings
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.urls import URLPattern, URLResolver, get_resolver
+from django.utils.module_loading import import_string
+
+from dref_django.live import policy
+
+MIDDLEWARE: Final = "django.contrib.auth.middleware.LoginRequiredMiddleware"
+FOR_METRICS: Final = "Route scrape_with_token(...), or login_not_required(scrape) where only Prometheus can reach it."
+FOR_HEALTH: Final = "Leave out details=True, or wrap the view in login_not_required() where only probes can reach it."
+FOR_POLICY: Final = (
+    "Set `login_required = False` on your DREF_POLICY to let it decide about anonymous visitors too, or "
+    "`login_required = True` to keep them out."
+)
+
+
+def check_routes(**_: Any) -> list[checks.CheckMessage]:
+    """dref.W045: a view that programs call redirects them to the sign-in page."""
+    if not getattr(settings, "ROOT_URLCONF", None) or not any(map(_requires_login, settings.MIDDLEWARE)):
+        return []
+    try:
+        hints = [(route, _hint(view)) for route, view in _routes(get_resolver().url_patterns)]
+    except ImproperlyConfigured:  # other checks report it
+        return []
+    text = "LoginRequiredMiddleware redirects anonymous clients of {!r} to the sign-in page."
+    return [checks.Warning(text.format(route), hint=hint, id="dref.W045") for route, hint in hints if hint]
+
+
+def _requires_login(path: str) -> bool:
+    with contextlib.suppress(ImportError):
+        bases = getattr(import_string(path), "__mro__", ())
+        return any(f"{base.__module__}.{base.__name__}" == MIDDLEWARE for base in bases)
+    return False
+
+
+def _routes(patterns: Iterable[URLPattern | URLResolver], prefix: str = "") -> Iterator[tuple[str, Any]]:
+    for each in patterns:
+        if isinstance(each, URLResolver):
+            yield from _routes(each.url_patterns, prefix + str(each.pattern))
+        else:
+            yield prefix + str(each.pattern), each.callback
+
+
+def _hint(view: Any) -> str:
+    """Empty if the view is open, is not ours, or is closed by the project's own choice."""
+    module = getattr(unwrap(view), "__module__", None) or ""
+    if not module.startswith("dref_django.") or not getattr(view, "login_required", True):
+        return ""
+    if module.startswith("dref_django.live."):
+        return FOR_POLICY if getattr(policy.configured(), "login_required", None) is None else ""
+    return {"dref_django.monitoring.metrics": FOR_METRICS, "dref_django.monitoring.health": FOR_HEALTH}.get(module, "")

@@ -43,7 +43,7 @@ class _Content:
         _soon(self._loop, lambda: self._loop.create_task(self._end()))
 
     async def _end(self) -> None:
-        if not self._events.ag_running:
+        with contextlib.suppress(RuntimeError):  # it is running, and whoever runs it ends it
             await self._events.aclose()
 
     async def _run(self) -> AsyncGenerator[str]:

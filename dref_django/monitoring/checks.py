@@ -17,6 +17,8 @@ from dref_django.exceptions import DRefError
 from dref_django.live import limits, policy
 from dref_django.refs.declared import clashes
 
+from .route_checks import check_routes
+
 PROBE_TIMEOUT: Final = 1.0
 """Seconds to wait for a server that may not be there."""
 PROBE_ROWS: Final = 200
@@ -49,14 +51,14 @@ def check_settings(**_: Any) -> list[checks.CheckMessage]:
 
 
 def check_live_settings(**_: Any) -> list[checks.CheckMessage]:
-    """dref.E040: DREF_LIVE is wrong. dref.E041: DREF_POLICY names no policy."""
+    """dref.E040: DREF_LIVE is wrong. dref.E041: DREF_POLICY names no policy. Then the routes are checked."""
     messages: list[checks.CheckMessage] = []
     for configured, check in ((limits.configured, "dref.E040"), (policy.configured, "dref.E041")):
         try:
             configured()
         except ImproperlyConfigured as error:
             messages.append(checks.Error(str(error), id=check))
-    return messages
+    return messages or check_routes()
 
 
 def check_refs(**_: Any) -> list[checks.CheckMessage]:

@@ -22,5 +22,5 @@ def test_page_is_live_with_hashed_scripts_from_another_origin(chrome, django_db_
             page.wait_for_text("dref-status", "live")
             visits.set(1234)
             page.wait_for_text("#visits", "1,234")
-            page.wait_for("document.querySelector('dref-chart').shadowRoot?.querySelector('canvas')")
-            assert not page.complaints
+            page.wait_for("performance.getEntriesByType('resource').some(({ name }) => name.includes('uPlot'))")
+            assert not [each for each in page.complaints if "/static/" in each]

@@ -229,7 +229,7 @@ def views_in_the_package():
                 is_view = bool(re.search(r"^request: [^>]*-> \w*Response|-> Callable\[\[\w*Request\]", signature))
             else:
                 continue
-            if is_view and not node.name.startswith("_"):
+            if is_view and not re.search("^_|middleware$", node.name):
                 yield f"{module}.{node.name}"
 
 
@@ -339,8 +339,10 @@ def test_database_that_is_added_later_is_left_out_too(monkeypatch):
 
 def open_connections():
     with closing(connections["pg"]) as own, own.cursor() as cursor:
-        others = "datname = current_database() AND backend_type = 'client backend' AND pid <> pg_backend_pid()"
-        cursor.execute(f"SELECT pid FROM pg_stat_activity WHERE {others}")
+        cursor.execute(
+            "SELECT pid FROM pg_stat_activity"
+            " WHERE datname = current_database() AND backend_type = 'client backend' AND pid <> pg_backend_pid()"
+        )
         return {pid for (pid,) in cursor.fetchall()}
 
 

@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from .schedules.background import start_schedules
     from .schedules.declared import schedule
     from .schedules.scheduler import current_run
+    from .series.series import Series
     from .streams.callbacks import start
     from .streams.change import Change
     from .tracking.statements import track
@@ -81,6 +82,7 @@ _HOMES = {
     "locks.once": ("once",),
     "locks.read_write": ("ReadWriteLock",),
     "locks.semaphore": ("Semaphore",),
+    "series.series": ("Series",),
     "streams.callbacks": ("start",),
     "streams.change": ("Change",),
     "refs.transactions": ("join_transaction", "transaction"),
@@ -112,6 +114,7 @@ __all__ = [
     "Presence",
     "ReadWriteLock",
     "Semaphore",
+    "Series",
     "Unavailable",
     "ValueTooLarge",
     "WrongKind",

@@ -12,7 +12,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
 
 from django.db import transaction
 
@@ -32,11 +32,22 @@ logger = logging.getLogger("dref_django")
 T = TypeVar("T")
 
 
+class Runs(Protocol):
+    """A ref or a series."""
+
+    @property
+    def name(self) -> str: ...
+
+    def _run(self, flow: Flow[T]) -> T: ...
+
+    async def _arun(self, flow: Flow[T]) -> T: ...
+
+
 class Deferred(NamedTuple):
     """A change that waits for the end of a `transaction()` of refs."""
 
     scope: Scope
-    ref: DRef[Any]
+    ref: Runs
     flow: Flow[Any]
     robust: bool
 
@@ -64,6 +75,22 @@ async def aapply_deferred(unit: unit_of_work.UnitOfWork) -> None:
                 await change.ref._arun(change.flow)
 
 
+def after_commit(ref: Runs, flow: Flow[Any], using: str | None, robust: bool) -> None:
+    scope = unit_of_work.current.get()
+    if scope is not None and not scope.unit.ended and not transaction.get_connection(using).in_atomic_block:
+        scope.unit.deferred.append(Deferred(scope, ref, flow, robust))
+        return
+
+    def apply() -> None:
+        if scope is not None and scope.is_undone:
+            return
+        with unit_of_work.outside():  # the database has committed, even if a transaction() of refs fails
+            ref._run(flow)
+
+    apply.__qualname__ = f"{ref!r}.on_commit"  # Django logs this name if the hook raises
+    transaction.on_commit(apply, using=using, robust=robust)
+
+
 class OnCommit(Generic[T]):
     """The changing methods of a ref, each applied when the transaction commits. They return None.
 
@@ -77,19 +104,7 @@ class OnCommit(Generic[T]):
         self._robust = robust
 
     def _later(self, flow: Flow[Any]) -> None:
-        scope = unit_of_work.current.get()
-        if scope is not None and not scope.unit.ended and not transaction.get_connection(self._using).in_atomic_block:
-            scope.unit.deferred.append(Deferred(scope, self._ref, flow, self._robust))
-            return
-
-        def apply() -> None:
-            if scope is not None and scope.is_undone:
-                return
-            with unit_of_work.outside():  # the database has committed, even if a transaction() of refs fails
-                self._ref._run(flow)
-
-        apply.__qualname__ = f"{self._ref!r}.on_commit"  # Django logs this name if the hook raises
-        transaction.on_commit(apply, using=self._using, robust=self._robust)
+        after_commit(self._ref, flow, self._using, self._robust)
 
     def set(self, value: T, *, ttl: Duration | None = None) -> None:
         self._later(self._ref._set(value, ttl))

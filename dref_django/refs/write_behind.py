@@ -4,6 +4,8 @@ One thread per process writes them, all counters of one back end together, no la
 increment that is not written. So a process that is killed loses what it counted in the last interval, and what it was
 just writing (TIMEOUT bounds that). When the interpreter exits, or a back end is discarded, everything is written first.
 A forked child starts with nothing pending: the parent writes its own increments.
+
+Series are written in the same way, by a thread of their own (`series/pending.py`).
 """
 
 from __future__ import annotations
@@ -12,8 +14,10 @@ import logging
 import math
 import threading
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import ClassVar, Generic, Protocol, TypeVar
 
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import new_idempotency_key
@@ -37,45 +41,57 @@ class Pending:
     amount: int = 0
 
 
-class WriteBehind:
+class Timed(Protocol):
+    due: float
+
+
+P = TypeVar("P", bound=Timed)
+
+
+class WriteBehind(ABC, Generic[P]):
+    """Holds one `P` for each name with unwritten changes, and a thread that writes it when it is due."""
+
+    what: ClassVar[str]
+    writes_together: ClassVar[bool] = True
+    """Whether a name that is due takes all others of its back end along."""
+
     def __init__(self) -> None:
         self.forget()
+        lifecycle.register(
+            lifecycle.Stage.REFS, after_fork=self.forget, at_exit=self.flush_and_log, on_discard=self.flush_and_log
+        )
 
     def forget(self) -> None:
-        """Resets all state. Called in a forked child, because the parent writes the pending increments."""
+        """Resets all state. Called in a forked child, because the parent writes what is pending."""
         self._mutex = threading.Lock()
         self._changed = threading.Condition(self._mutex)  # `with` takes the mutex itself: see `core/futures.py`
-        self._wakes_at = math.inf  # only an earlier counter wakes the thread, which then looks at all of them
-        self._pending: dict[tuple[Backend, str], Pending] = {}
+        self._wakes_at = math.inf  # only an earlier name wakes the thread, which then looks at all of them
+        self._pending: dict[tuple[Backend, str], P] = {}
         self._thread: threading.Thread | None = None
         self._writing = threading.Lock()
-        self._supervisor = Supervisor("writing buffered counters")
+        self._supervisor = Supervisor(f"writing buffered {self.what}")
 
-    def add(self, backend: Backend, name: str, amount: int, default: int, interval: float) -> None:
-        key = backend, name
+    def _keep(self, key: tuple[Backend, str], pending: P) -> None:
+        """Has `pending` written when it is due. The caller holds the mutex."""
         if key not in self._pending:
-            backend.warm_up()  # the first write may be at exit, when Python 3.12.0 and 3.12.1 start no thread
-        with self._mutex:
-            pending = self._pending.get(key) or Pending(default, interval, time.monotonic() + interval)
-            total = pending.amount + amount
-            if not INT_MIN <= total <= INT_MAX:
-                raise CounterOverflow(f"{name!r}: {amount} more is beyond what one flush can add; it was not counted")
-            pending.amount = total
-            if key not in self._pending:
-                self._pending[key] = pending
-                if pending.due < self._wakes_at:
-                    self._changed.notify()
-            if self._thread is None:
-                self._thread = start_thread(self._supervisor.run, "dref-flush", self._run)
+            self._pending[key] = pending
+            if pending.due < self._wakes_at:
+                self._changed.notify()
+        if self._thread is None:
+            self._thread = start_thread(self._supervisor.run, "dref-flush", self._run)
 
-    def flush(self, backend: Backend | None = None, name: str | None = None) -> list[DRefError]:
-        """Writes what is pending (of one back end, one name) in the caller's thread; returns what went wrong."""
+    def flush(self, backend: Backend | None = None, name: str | None = None, due: float = math.inf) -> list[DRefError]:
+        """Writes what is pending (of one back end, one name, up to a time) in the caller's thread.
+
+        Returns what went wrong.
+        """
         with self._writing:  # also waits for what another thread is writing
-            batches: dict[tuple[Backend, object], dict[str, Pending]] = {}
+            batches: dict[tuple[Backend, object], dict[str, P]] = {}
             with self._mutex:
                 for key in self._keys_of(backend, name):
-                    batch = batches.setdefault((key[0], key[0].slot(key[1])), {})
-                    batch[key[1]] = self._pending.pop(key)
+                    if self._pending[key].due <= due:
+                        batch = batches.setdefault((key[0], self._batch_of(*key)), {})
+                        batch[key[1]] = self._pending.pop(key)
             return [error for (owner, _), batch in batches.items() for error in self._write(owner, batch)]
 
     def _keys_of(self, backend: Backend | None, name: str | None) -> list[tuple[Backend, str]]:
@@ -89,7 +105,7 @@ class WriteBehind:
             for error in self.flush(backend):
                 logger.warning("dref: %s", error)
         except Exception:
-            logger.exception("dref: counters could not be written")
+            logger.exception("dref: %s could not be written", self.what)
 
     def _run(self) -> None:
         while True:
@@ -100,9 +116,33 @@ class WriteBehind:
                     self._wakes_at = min((pending.due for pending in self._pending.values()), default=math.inf)
                     self._changed.wait(self._wakes_at - now if self._pending else None)
             for backend in due:
-                for error in self.flush(backend):
+                for error in self.flush(backend, due=math.inf if self.writes_together else now):
                     logger.warning("dref: %s", error)
                 self._supervisor.recovered()
+
+    def _batch_of(self, backend: Backend, name: str) -> object:
+        """Names with equal results are given to `_write` together."""
+        return backend.slot(name)
+
+    @abstractmethod
+    def _write(self, backend: Backend, batch: Mapping[str, P]) -> list[DRefError]:
+        """Writes the batch, keeps what is to be tried again, and returns what went wrong."""
+
+
+class PendingCounters(WriteBehind[Pending]):
+    what = "counters"
+
+    def add(self, backend: Backend, name: str, amount: int, default: int, interval: float) -> None:
+        key = backend, name
+        if key not in self._pending:
+            backend.warm_up()  # the first write may be at exit, when Python 3.12.0 and 3.12.1 start no thread
+        with self._mutex:
+            pending = self._pending.get(key) or Pending(default, interval, time.monotonic() + interval)
+            total = pending.amount + amount
+            if not INT_MIN <= total <= INT_MAX:
+                raise CounterOverflow(f"{name!r}: {amount} more is beyond what one flush can add; it was not counted")
+            pending.amount = total
+            self._keep(key, pending)
 
     def _write(self, backend: Backend, batch: Mapping[str, Pending]) -> list[DRefError]:
         """Writes one atomic batch. If one counter makes it fail, writes each counter separately."""
@@ -136,10 +176,4 @@ class WriteBehind:
         return [error for name, pending in batch.items() for error in self._write(backend, {name: pending})]
 
 
-write_behind = WriteBehind()
-lifecycle.register(
-    lifecycle.Stage.REFS,
-    after_fork=write_behind.forget,
-    at_exit=write_behind.flush_and_log,
-    on_discard=write_behind.flush_and_log,
-)
+write_behind = PendingCounters()

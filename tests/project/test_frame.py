@@ -32,7 +32,7 @@ LAYERS = [
     {"streams", "testing"},
     {"locks"},
     {"refs"},
-    {"rollouts", "schedules", "tracking"},
+    {"rollouts", "schedules", "series", "tracking"},
     {"backups", "fields", "live", "signals"},
     {"monitoring"},
     {"compat"},

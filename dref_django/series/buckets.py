@@ -1,0 +1,109 @@
+"""The arithmetic of series: a bucket sums up the values of one step of time."""
+
+from __future__ import annotations
+
+import decimal
+from collections.abc import Iterable, Sequence
+from decimal import Decimal
+from functools import reduce
+from numbers import Integral
+from typing import Any, Final, Literal, TypeAlias, get_args
+
+from dref_django.exceptions import InvalidValue
+
+Number: TypeAlias = int | float | Decimal
+Bucket: TypeAlias = tuple[int, Any, Any, Any]
+"""Count, sum, minimum and maximum. If the sum is a `Decimal`, so are the other two."""
+Statistic: TypeAlias = Literal["sum", "count", "mean", "min", "max"]
+STATISTICS: Final = get_args(Statistic)
+
+LARGEST: Final = 10**38
+MOST_PLACES: Final = 100
+"""With `LARGEST`, this bounds the size of an exact sum."""
+EXACT: Final = decimal.Context(prec=decimal.MAX_PREC)
+"""Never rounds. The thread's own context has 28 digits, or whatever the project has set."""
+_MEANS: Final = decimal.Context(prec=28)
+
+
+def checked_number(name: str, value: object) -> Number:
+    """Returns the value as a plain int, float or Decimal, or raises `InvalidValue`."""
+    if isinstance(value, Decimal):
+        if value.is_finite() and value.copy_abs() < LARGEST and places_of(value) <= MOST_PLACES:
+            return Decimal(value)
+    elif isinstance(value, float):
+        if abs(value) < LARGEST:  # false for NaN, too
+            return float(value)
+    elif not isinstance(value, bool) and isinstance(value, Integral):
+        if abs(int(value)) < LARGEST:
+            return int(value)
+        raise InvalidValue(f"the series {name!r} takes integers of up to 38 digits; this one was not added")
+    else:
+        raise InvalidValue(
+            f"the series {name!r} takes an int, a float or a Decimal, not the {type(value).__name__} {value!r:.60}"
+        )
+    raise InvalidValue(
+        f"the series {name!r} takes finite numbers with up to 38 digits before the point and {MOST_PLACES} after it, "
+        f"not {value!r:.60}"
+    )
+
+
+def checked_statistic(of: Any) -> Statistic:
+    if of not in STATISTICS:
+        raise ValueError(f"of must be one of {', '.join(map(repr, STATISTICS))}, not {of!r}")
+    statistic: Statistic = of
+    return statistic
+
+
+def places_of(number: Decimal) -> int:
+    return max(0, -int(number.as_tuple().exponent))
+
+
+def merged(one: Bucket | None, other: Bucket) -> Bucket:
+    if one is None:
+        return other
+    if type(one[1]) is Decimal or type(other[1]) is Decimal:
+        one, other = _in_decimals(one), _in_decimals(other)
+        total = EXACT.add(one[1], other[1])
+    else:
+        total = one[1] + other[1]
+    return one[0] + other[0], total, min(one[2], other[2]), max(one[3], other[3])
+
+
+def all_merged(buckets: Iterable[Bucket | None]) -> Bucket | None:
+    found = [bucket for bucket in buckets if bucket is not None]
+    return reduce(merged, found) if found else None
+
+
+def growth(before: Bucket | None, after: Bucket) -> Bucket | None:
+    """What was added to `before` to make `after`; None if nothing was. The extremes are those of `after`."""
+    if before is None:
+        return after
+    if after[0] <= before[0]:
+        return None
+    negated = before[1].copy_negate() if type(before[1]) is Decimal else -before[1]
+    return merged(after, (-before[0], negated, before[2], before[3]))
+
+
+def values_of(buckets: Sequence[Bucket | None], of: Statistic) -> list[Any]:
+    """One statistic of each bucket, all of one type. An empty bucket is 0 for sums and counts, else None."""
+    if of == "count":
+        return [bucket[0] if bucket else 0 for bucket in buckets]
+    kinds = {type(bucket[1]) for bucket in buckets if bucket}
+    zero: Number = 0
+    if Decimal in kinds:
+        buckets, zero = [bucket and _in_decimals(bucket) for bucket in buckets], Decimal(0)
+    elif float in kinds:
+        buckets, zero = [b and (b[0], float(b[1]), float(b[2]), float(b[3])) for b in buckets], 0.0
+    if of == "sum":
+        return [bucket[1] if bucket else zero for bucket in buckets]
+    if of == "mean":
+        return [b and (_MEANS.divide(b[1], b[0]) if Decimal in kinds else b[1] / b[0]) for b in buckets]
+    return [bucket and bucket[2 if of == "min" else 3] for bucket in buckets]
+
+
+def _in_decimals(bucket: Bucket) -> Bucket:
+    """A float counts as the number that it prints as."""
+    count, total, least, most = bucket
+    if type(total) is Decimal:
+        return bucket
+    return count, Decimal(repr(total)), Decimal(repr(least)), Decimal(repr(most))

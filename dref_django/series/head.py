@@ -1,0 +1,123 @@
+"""The entry that every write of a series changes: it lists the resolutions, and the last write of each process.
+
+Processes of two releases may declare different resolutions. Each writes all that the head lists, so that every
+resolution has every value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+
+from dref_django.core.commands import Data
+
+from .pages import SIZE, damaged, decoded, entry_name
+from .spans import DAY, Resolution
+
+FORMAT: Final = 1
+GRACE: Final = 7 * DAY
+"""Seconds for which a resolution is still written after the last process has declared it: a deploy may be undone."""
+MOST_RECEIPTS: Final = 512
+
+
+class Kept(NamedTuple):
+    """A resolution as the head lists it. Times are seconds since 1970."""
+
+    step: int
+    keep: int
+    declared: int
+    """The day on which a process that declares it has last said so."""
+    since: int
+    """It lacks values before this time, because it was added later. 0: it lacks none."""
+    is_filled: bool
+    """False until `writing.fill` has given it the past that other resolutions have."""
+
+    def complete_from(self, now: int) -> int:
+        return max(self.since, now - self.keep)
+
+
+class Receipt(NamedTuple):
+    """Proves a write after its reply was lost, however many writes of others have followed."""
+
+    writer: bytes
+    parcel: int
+    serial: int
+
+
+def head_name(series: str) -> str:
+    return entry_name(series, "head")
+
+
+@dataclass(slots=True)
+class Head:
+    serial: int = 0
+    """The number of writes so far."""
+    forgotten: int = 0
+    """The serial of the newest receipt that was dropped to make room."""
+    first: int | None = None
+    """The time of the oldest value that was ever added."""
+    kept: list[Kept] = field(default_factory=list)
+    receipts: list[Any] = field(default_factory=list)
+    """The fields of one `Receipt` per writer, the newest first."""
+
+    @classmethod
+    def of(cls, series: str, data: Data | None) -> Head:
+        match None if data is None else decoded(head_name(series), data):
+            case None:
+                return cls()
+            case [number, int(serial), int(forgotten), first, list(kept), list(receipts)] if number == FORMAT:
+                return cls(serial, forgotten, first, [Kept(*each) for each in kept], receipts)
+        raise damaged(head_name(series))
+
+    def stored(self) -> list[Any]:
+        return [FORMAT, self.serial, self.forgotten, self.first, [[*each] for each in self.kept], self.receipts]
+
+    @property
+    def ttl(self) -> int:
+        """Seconds within which all pages that are written now have expired."""
+        return max(each.keep + SIZE * each.step for each in self.kept) + GRACE
+
+    def steps(self) -> dict[int, int]:
+        """Each step that is written, and for how long it is kept."""
+        return {each.step: each.keep for each in sorted(self.kept)}
+
+    def is_ready_for(self, resolutions: Iterable[Resolution], now: int) -> bool:
+        """Whether it has these resolutions, and will not drop them soon."""
+        ready = {(each.step, each.keep) for each in self.kept if each.is_filled and each.declared + GRACE // 2 > now}
+        return ready.issuperset(resolutions)
+
+    def sources_of(self, step: int) -> list[Kept]:
+        """The resolutions whose buckets add up to those of `step`."""
+        return [each for each in self.kept if each.is_filled and step % each.step == 0]
+
+    def declare(self, resolutions: Iterable[Resolution], now: int) -> None:
+        """Adds the resolutions that are new, and drops those that nobody needs any more."""
+        today = now - now % DAY
+        kept = {(each.step, each.keep): each for each in self.kept}
+        for resolution in resolutions:
+            if (known := kept.get(resolution)) is None:
+                kept[resolution] = Kept(*resolution, today, self._since(resolution.step, now), self.first is None)
+            elif known.declared < today:
+                kept[resolution] = known._replace(declared=today)
+        wanted = [each for each in kept.values() if each.declared + GRACE >= today]
+        self.kept = sorted(each for each in kept.values() if each in wanted or _has_more(each, wanted, now))
+
+    def _since(self, step: int, now: int) -> int:
+        since = min((each.complete_from(now) for each in self.sources_of(step)), default=now + 1)
+        return 0 if self.first is None or since <= self.first else since + -since % step
+
+    def receipt_of(self, writer: bytes) -> Receipt | None:
+        return next((Receipt(*each) for each in self.receipts if each[0] == writer), None)
+
+    def sign(self, writer: bytes, parcel: int) -> None:
+        self.serial += 1
+        self.receipts = [[writer, parcel, self.serial], *(each for each in self.receipts if each[0] != writer)]
+        if len(self.receipts) > MOST_RECEIPTS:
+            self.forgotten = Receipt(*self.receipts.pop()).serial
+
+
+def _has_more(old: Kept, wanted: list[Kept], now: int) -> bool:
+    """Whether `old` has a part of the past that is still wanted, and that no wanted resolution has."""
+    needed = max(old.complete_from(now), now - max((each.keep for each in wanted), default=old.keep))
+    return not any(each.is_filled and each.complete_from(now) <= needed for each in wanted)

@@ -1,0 +1,112 @@
+"""The stored form of buckets: pages of 60, under names that follow from the time. See docs/format.md."""
+
+from __future__ import annotations
+
+import re
+from decimal import Decimal
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from dref_django.backends.recipes import new_idempotency_key
+from dref_django.core.codecs import get_codec
+from dref_django.core.commands import ABSENT, Data, Reply, Write
+from dref_django.core.names import GROUP_SEPARATOR, RESERVED
+from dref_django.core.splices import make_splice
+from dref_django.exceptions import InvalidValue
+
+from .buckets import EXACT, Bucket, places_of
+
+PREFIX: Final = RESERVED + "series:"
+"""With the name of a series, the group of its entries."""
+SIZE: Final = 60
+"""Buckets per page."""
+CODEC: Final = get_codec("msgpack")
+_NAME: Final = re.compile(rf"{re.escape(PREFIX)}(.+){GROUP_SEPARATOR}([0-9]+):([0-9]+)")
+
+Slots: TypeAlias = list[Any]
+"""The buckets of a page as they are stored, None where there is none. Only those that are needed get unpacked."""
+
+
+class Page(NamedTuple):
+    series: str
+    step: int
+    number: int
+
+    @property
+    def name(self) -> str:
+        return entry_name(self.series, f"{self.step}:{self.number}")
+
+    @property
+    def start(self) -> int:
+        return self.number * SIZE * self.step
+
+    @property
+    def end(self) -> int:
+        return self.start + SIZE * self.step
+
+
+def entry_name(series: str, part: str) -> str:
+    return f"{PREFIX}{series}{GROUP_SEPARATOR}{part}"
+
+
+def series_of(name: str) -> str | None:
+    """The series that a stored entry belongs to, if any."""
+    group, separator, _ = name.partition(GROUP_SEPARATOR)
+    return group.removeprefix(PREFIX) if separator and group.startswith(PREFIX) else None
+
+
+def page_named(name: str) -> Page | None:
+    match = _NAME.fullmatch(name)
+    return match and Page(match[1], int(match[2]), int(match[3]))
+
+
+def pages_between(series: str, step: int, start: int, end: int) -> list[Page]:
+    """The pages for the times from `start` up to, but without, `end`."""
+    length = SIZE * step
+    return [Page(series, step, number) for number in range(max(start, 0) // length, (end - 1) // length + 1)]
+
+
+def decoded(name: str, data: Data) -> Any:
+    try:
+        return CODEC.decode(data) if isinstance(data, bytes) else data
+    except (InvalidValue, ValueError) as error:
+        raise damaged(name) from error
+
+
+def damaged(name: str) -> InvalidValue:
+    return InvalidValue(
+        f"the entry {name.partition(GROUP_SEPARATOR)[2]!r} of the series {series_of(name)!r} is damaged, or was "
+        "written by a newer release. Restore a backup, or delete the series."
+    )
+
+
+def slots_of(page: Page, data: Data | None) -> Slots:
+    slots = [None] * SIZE if data is None else decoded(page.name, data)
+    if not isinstance(slots, list) or len(slots) != SIZE:
+        raise damaged(page.name)
+    return slots
+
+
+def unpacked(slot: Any) -> Bucket | None:
+    if slot is None:
+        return None
+    if len(slot) == 4:
+        return tuple(slot)
+    count, total, least, most, places = slot
+    return count, EXACT.scaleb(total, -places), EXACT.scaleb(least, -places), EXACT.scaleb(most, -places)
+
+
+def packed(bucket: Bucket) -> list[Any]:
+    """Decimals are stored as integers and their number of places, which takes less than half the bytes of text."""
+    count, *numbers = bucket
+    if type(numbers[0]) is not Decimal:
+        return [*bucket]
+    places = max(map(places_of, numbers))
+    return [count, *(int(EXACT.scaleb(number, places)) for number in numbers), places]
+
+
+def replacement(name: str, read: Reply, value: Any, ttl: int) -> Write:
+    """Replaces what was read by compare-and-set, for `ttl` seconds or the longer time that the entry has left."""
+    data = CODEC.encode(value)
+    splice = make_splice(read.data, data) if isinstance(read.data, bytes) else None
+    expect = ABSENT if read.data is None else read.version
+    return Write(name, splice or data, expect, max(ttl * 1_000_000, read.left or 1), new_idempotency_key())

@@ -1,0 +1,183 @@
+"""Collects the values that this process adds to series, and writes them in intervals.
+
+While the back end is away, values wait here, summed up as finely as their age still needs. So a series takes no more
+memory than twice its stored buckets, and no value is dropped that the series would still have.
+"""
+
+from __future__ import annotations
+
+import itertools
+import logging
+import secrets
+import threading
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from dref_django.backends.base import Backend
+from dref_django.backends.recipes import drive
+from dref_django.core import lifecycle
+from dref_django.core.chance import chance
+from dref_django.exceptions import Conflict, DRefError, OutcomeUnknown, Unavailable
+from dref_django.refs.write_behind import WriteBehind
+
+from . import writing
+from .buckets import Bucket, all_merged, merged
+from .head import head_name
+from .spans import Resolution
+
+logger = logging.getLogger("dref_django")
+
+ROOM: Final = 1000
+"""Seconds with values that wait before they are summed up for the first time."""
+PER_PARCEL: Final = 240
+BACKGROUND_ATTEMPTS: Final = 5
+SLOWEST: Final = 8
+"""After failures, the interval grows up to this factor."""
+
+
+def now_of(backend: Backend) -> int:
+    """Seconds since 1970, by this host's clock or that of a test."""
+    manual = backend.clock.now()
+    return int(time.time()) if manual is None else manual // 1_000_000
+
+
+@dataclass(slots=True)
+class Unwritten:
+    """What one series has not written yet."""
+
+    declared: frozenset[Resolution]
+    interval: float
+    due: float
+    buckets: dict[int, Bucket] = field(default_factory=dict)
+    parcel: writing.Parcel | None = None
+    """Taken out of `buckets`. It may have been written, so it is never mixed with other values."""
+    room: int = ROOM
+    slowdown: int = 1
+
+    def add(self, second: int, bucket: Bucket) -> None:
+        self.buckets[second] = merged(self.buckets.get(second), bucket)
+
+    def compact(self, now: int) -> None:
+        """Moves each bucket to the start of the longest time within which no resolution tells values apart."""
+        buckets, self.buckets = self.buckets, {}
+        for second, bucket in buckets.items():
+            starts = [second - second % step for step, keep in self.declared if second + step + keep > now]
+            self.add(max(starts, default=0), bucket)  # 0: too old for all; the next write says how many these were
+        self.room = max(ROOM, 2 * len(self.buckets))
+
+    def described(self) -> str:
+        everything = all_merged([*self.buckets.values(), *(self.parcel.buckets.values() if self.parcel else ())])
+        return _described(everything)
+
+
+def _described(bucket: Bucket | None) -> str:
+    count, total = bucket[:2] if bucket else (0, 0)
+    return f"{count:,} {'value' if count == 1 else 'values'} with the sum {total}"
+
+
+class PendingSeries(WriteBehind[Unwritten]):
+    what = "series"
+    writes_together = False  # each has its own, random time, so that processes seldom meet
+
+    def forget(self) -> None:
+        super().forget()
+        self._writer = secrets.token_bytes(8)
+        self._parcels = itertools.count()
+
+    def add(
+        self, backend: Backend, name: str, declared: frozenset[Resolution], interval: float, second: int, value: Bucket
+    ) -> None:
+        key = backend, name
+        if key not in self._pending:
+            backend.warm_up()  # the first write may be at exit, when Python 3.12.0 and 3.12.1 start no thread
+        with self._mutex:
+            pending = self._pending.get(key)
+            if pending is None:
+                pending = Unwritten(declared, interval, _due(interval))
+            elif pending.declared is not declared:
+                pending.declared = declared if pending.declared <= declared else pending.declared | declared
+            pending.add(second, value)
+            if len(pending.buckets) > pending.room:
+                pending.compact(now_of(backend))
+            self._keep(key, pending)
+
+    def drop(self, backend: Backend, name: str) -> None:
+        with self._writing, self._mutex:
+            self._pending.pop((backend, name), None)
+
+    def _batch_of(self, backend: Backend, name: str) -> object:
+        return None
+
+    def _write(self, backend: Backend, batch: Mapping[str, Unwritten]) -> list[DRefError]:
+        errors: list[DRefError] = []
+        away: dict[object, DRefError] = {}  # one timeout for all series of a server, not one for each
+        try:
+            for name, pending in batch.items():
+                shard = backend.shard(head_name(name))
+                error = away.get(shard)
+                if error is None:
+                    try:
+                        self._write_one(backend, name, pending, errors)
+                    except DRefError as failure:
+                        error = failure
+                if isinstance(error, Unavailable):
+                    away[shard] = error
+                if error is not None and not (isinstance(error, Conflict) and self._is_background()):
+                    errors.append(_explained(name, pending, error))
+        finally:
+            for name, pending in batch.items():
+                self._put_back(backend, name, pending)
+        return errors
+
+    def _write_one(self, backend: Backend, name: str, pending: Unwritten, errors: list[DRefError]) -> None:
+        attempts = BACKGROUND_ATTEMPTS if self._is_background() else writing.ATTEMPTS
+        head, too_old = None, 0
+        while pending.parcel or pending.buckets:
+            if pending.parcel is None:
+                taken = {second: pending.buckets.pop(second) for second in sorted(pending.buckets)[:PER_PARCEL]}
+                pending.parcel = writing.Parcel(self._writer, next(self._parcels), taken)
+            flow = writing.write(name, pending.declared, pending.parcel, now_of(backend), attempts)
+            try:
+                head = drive(backend, flow, in_loop=True)
+            except writing.Unprovable as error:
+                values = _described(all_merged(pending.parcel.buckets.values()))
+                errors.append(OutcomeUnknown(f"the series {name!r} may lack {values}. {error}", name=name))
+            too_old += pending.parcel.too_old
+            pending.parcel = None
+        if too_old:
+            logger.warning("dref: the series %r has left out %d values that are older than its keep", name, too_old)
+        if head is not None and not head.is_ready_for(pending.declared, now_of(backend)):
+            drive(backend, writing.adopt(name, pending.declared, now_of(backend)), in_loop=True)
+
+    def _put_back(self, backend: Backend, name: str, pending: Unwritten) -> None:
+        if not (pending.parcel or pending.buckets):
+            return
+        pending.slowdown = min(2 * pending.slowdown, SLOWEST)
+        pending.due = _due(pending.interval * pending.slowdown)
+        with self._mutex:
+            if (newer := self._pending.pop((backend, name), None)) is not None:
+                pending.declared |= newer.declared
+                for second, bucket in newer.buckets.items():
+                    pending.add(second, bucket)
+            if len(pending.buckets) > pending.room:
+                pending.compact(now_of(backend))
+            self._keep((backend, name), pending)
+
+    def _is_background(self) -> bool:
+        return threading.current_thread() is self._thread
+
+
+def _due(interval: float) -> float:
+    return time.monotonic() + interval * chance.uniform(0.5, 1)
+
+
+def _explained(name: str, pending: Unwritten, error: DRefError) -> DRefError:
+    if not (pending.parcel or pending.buckets):
+        return type(error)(f"the series {name!r} is written, but its changed keep is not applied yet. {error}")
+    fate = "may be lost, since the process ends" if lifecycle.is_exiting() else "will be written later"
+    return type(error)(f"the series {name!r}: {pending.described()} {fate}. {error}")
+
+
+pending_series: Final = PendingSeries()

@@ -1,0 +1,130 @@
+"""Reads the last part of a series: chooses the resolution, and sums its buckets up to the step that was asked for."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Collection, Sequence
+from datetime import date, datetime, time, tzinfo
+from itertools import pairwise
+from typing import Any, Final, NamedTuple
+
+from dref_django.backends.recipes import Flow
+from dref_django.core.commands import Read, Reply
+
+from .buckets import Bucket, Statistic, all_merged, values_of
+from .head import Head, Kept, head_name
+from .pages import Page, pages_between, slots_of, unpacked
+from .spans import DAY, Resolution, spelt
+from .writing import PAGES_PER_READ, adopt, read_pages
+
+ROUND_STEPS: Final = (1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, DAY, 7 * DAY)
+
+
+class Query(NamedTuple):
+    """Lengths of time are seconds."""
+
+    window: int
+    step: int | None
+    zone: tzinfo
+    """Where days begin."""
+    most: int | None = None
+    """Without a `step`: take a round one that makes no more points than this."""
+
+
+class Plan(NamedTuple):
+    source: Kept
+    step: int
+    edges: Sequence[int]
+    """The start of each point, and the end of the last one."""
+
+
+class Reading(NamedTuple):
+    plan: Plan
+    buckets: list[Bucket | None]
+
+    def values(self, of: Statistic) -> list[Any]:
+        """None for the time before a resolution was added: nothing is known of it, not even that it was empty."""
+        unknown = bisect_right(self.plan.edges, self.plan.source.since - 1, hi=len(self.buckets))
+        return [*[None] * unknown, *values_of(self.buckets[unknown:], of)]
+
+    def total(self, of: Statistic) -> Any:
+        return values_of([all_merged(self.buckets)], of)[0]
+
+
+def read(series: str, declared: Collection[Resolution], query: Query, now: int) -> Flow[Reading]:
+    """One round trip, unless `keep` has changed. `declared` is empty if this process does not declare the series."""
+    expected = [Kept(*each, declared=now, since=0, is_filled=True) for each in declared]
+    plan = plan_for(series, expected, declared, query, now) if declared else None
+    pages = _pages(series, plan)[:PAGES_PER_READ] if plan else []
+    first, *replies = yield [Read(head_name(series)), *(Read(page.name) for page in pages)]
+    head = Head.of(series, first.data)
+    if head.kept and not head.is_ready_for(declared, now):
+        head, pages, replies = (yield from adopt(series, declared, now)), [], []
+    if head.kept or plan is None:
+        plan = plan_for(series, [each for each in head.kept if each.is_filled] or expected, declared, query, now)
+    found: dict[Page, Reply] = dict(zip(pages, replies, strict=True))
+    pages = _pages(series, plan)
+    missing = [page for page in pages if page not in found]
+    found.update(zip(missing, (yield from read_pages(missing)), strict=True))
+    slots = [slot for page in pages for slot in slots_of(page, found[page].data)]
+    places = [(edge - pages[0].start) // plan.source.step for edge in plan.edges]
+    buckets = list(map(unpacked, slots[places[0] : places[-1]]))
+    if len(buckets) >= len(places):
+        ends = [place - places[0] for place in places]
+        buckets = [all_merged(buckets[start:end]) for start, end in pairwise(ends)]
+    return Reading(plan, buckets)
+
+
+def _pages(series: str, plan: Plan) -> list[Page]:
+    return pages_between(series, plan.source.step, plan.edges[0], plan.edges[-1])
+
+
+def plan_for(series: str, kept: Sequence[Kept], declared: Collection[Resolution], query: Query, now: int) -> Plan:
+    """Prefers a resolution that has the whole window, then a declared one. Raises ValueError if none fits."""
+    if not kept:
+        raise ValueError(f"the series {series!r} is neither declared nor stored")
+    fitting = [each for each in kept if each.keep >= query.window and (query.step or each.step) % each.step == 0]
+    if not fitting:
+        has = ", ".join(f"{spelt(each.step)} for {spelt(each.keep)}" for each in kept)
+        steps = "" if query.step is None else f" in steps of {spelt(query.step)}"
+        raise ValueError(f"the series {series!r} cannot show {spelt(query.window)}{steps}: it keeps {has}")
+
+    def lack(each: Kept) -> tuple[int, bool]:
+        return max(each.since, now - query.window), (each.step, each.keep) not in declared
+
+    step = query.step or _step_for(min(fitting, key=lambda each: (lack(each), each.step)).step, query)
+    offset = int(datetime.fromtimestamp(now, query.zone).utcoffset().total_seconds())  # type: ignore[union-attr]
+    source = min(
+        (each for each in fitting if step % each.step == 0),
+        key=lambda each: (lack(each), step % DAY == 0 and offset % each.step != 0, -each.step),
+    )
+    count = -(-query.window // step)
+    edges: Sequence[int]
+    if step % DAY == 0 and source.step < DAY:
+        edges = _local_days(step // DAY, count, source.step, query.zone, now)
+    else:
+        end = now - now % step + step
+        edges = range(end - count * step, end + 1, step)
+    is_partly_gone = edges[0] < max(now - source.keep, 0) and count > 1
+    return Plan(source, step, edges[1:] if is_partly_gone else edges)
+
+
+def _step_for(finest: int, query: Query) -> int:
+    if query.most is None or query.window <= finest * query.most:
+        return finest
+    least = -(-query.window // query.most)
+    return next((step for step in ROUND_STEPS if step >= least and step % finest == 0), least + -least % finest)
+
+
+def _local_days(days: int, count: int, grain: int, zone: tzinfo, now: int) -> list[int]:
+    """Edges at midnight, or at the first multiple of `grain` after it. Steps of seven days begin on Mondays."""
+
+    def edge(ordinal: int) -> int:
+        midnight = int(datetime.combine(date.fromordinal(ordinal), time(), zone).timestamp())
+        return midnight + -midnight % grain
+
+    today = datetime.fromtimestamp(now, zone).toordinal()
+    last = today - (today - 1) % days
+    if edge(last) > now:
+        last -= days
+    return [edge(last + number * days) for number in range(1 - count, 2)]

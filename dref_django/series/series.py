@@ -1,0 +1,228 @@
+"""`Series`, and the series that this process has declared."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import weakref
+from collections.abc import Mapping
+from datetime import datetime
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+
+from django.conf import settings
+from django.utils import timezone
+
+from dref_django import backends
+from dref_django.backends import settings as conf
+from dref_django.backends.base import Backend
+from dref_django.backends.recipes import Flow, adrive, drive, new_idempotency_key, refuse_running_loop, scan
+from dref_django.core import lifecycle
+from dref_django.core.clock import Duration, seconds
+from dref_django.core.commands import Delete, Row, Scan, check_name, in_batches
+from dref_django.exceptions import DRefError, InvalidName, InvalidValue
+from dref_django.refs import unit_of_work
+from dref_django.refs.on_commit import after_commit
+
+from . import reading
+from .buckets import LARGEST, Number, Statistic, checked_number, checked_statistic
+from .pages import entry_name
+from .pending import now_of, pending_series
+from .spans import Span, resolutions_of, span, spelt
+
+if TYPE_CHECKING:
+    from django.utils.functional import Promise
+
+R = TypeVar("R")
+
+DEFAULT_KEEP: Final = MappingProxyType({"1m": "1d", "1h": "90d"})
+LONGEST_NAME: Final = 100
+"""Characters. The name is part of longer ones: of the stored entries, and of what a chart watches."""
+FURTHEST_AHEAD: Final = 3600
+"""Seconds by which `at` may be in the future, since clocks differ."""
+
+_declared: Final[weakref.WeakValueDictionary[int, Series]] = weakref.WeakValueDictionary()
+_numbers: Final = itertools.count()
+
+
+class Point(NamedTuple):
+    """One step of a series."""
+
+    time: datetime
+    """Its start, in the current time zone."""
+    value: Any
+    """An int, a float or a Decimal, as were the values. None where there is no mean, minimum or maximum."""
+
+
+class Series:
+    """Count, sum, minimum and maximum of the values that all processes add, for each step of time::
+
+        revenue = Series("revenue", keep={"1m": "1d", "1h": "90d"})
+        revenue.add(order.total)
+        revenue.points("30d", step="1d")
+
+    `keep` maps each step to the time for which its buckets are kept. A process collects its values and writes them
+    within `flush_interval` seconds, each exactly once. If it is killed, it loses those that it has not written; a
+    normal exit, a fork and a back end that is away for a while lose nothing. `label` names the series in charts.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        keep: Mapping[Any, Span] = DEFAULT_KEEP,
+        *,
+        label: str | Promise = "",
+        flush_interval: Duration = 1.0,
+        using: str = conf.DEFAULT_ALIAS,
+    ) -> None:
+        self.name = checked_name(name)
+        self.label = label or name
+        self.using = using
+        self.resolutions = frozenset(resolutions_of(name, keep))
+        self._interval = seconds("flush_interval", flush_interval, 0.001)
+        _declared[next(_numbers)] = self
+
+    def __repr__(self) -> str:
+        using = "" if self.using == conf.DEFAULT_ALIAS else f", using={self.using!r}"
+        return f"Series({self.name!r}{using})"
+
+    @property
+    def keep(self) -> dict[str, str]:
+        return {spelt(step): spelt(keep) for step, keep in sorted(self.resolutions)}
+
+    def add(self, value: Number = 1, *, at: datetime | None = None) -> None:
+        """Adds a value, now or at an earlier time. It takes no round trip, so async code may call it, too.
+
+        Raises `InvalidValue` for anything but a finite int, float or Decimal.
+        """
+        backend = backends.get_backend(self.using)
+        if type(value) is not int or not -LARGEST < value < LARGEST:
+            value = checked_number(self.name, value)
+        if unit_of_work.current.get() is not None or (backend.supports_join and backend.is_joined()):
+            raise DRefError(f"{self!r} is written apart from any transaction. Use on_commit().add().")
+        self._add(backend, value, now_of(backend) if at is None else self._second_of(at, backend))
+
+    async def aadd(self, value: Number = 1, *, at: datetime | None = None) -> None:
+        self.add(value, at=at)
+
+    def on_commit(self, using: str | None = None, *, robust: bool = False) -> SeriesOnCommit:
+        """`revenue.on_commit().add(total)` adds when the transaction of the database `using` commits."""
+        return SeriesOnCommit(self, using, robust)
+
+    def flush(self) -> None:
+        """Writes what this process has added and not written yet, and waits for it.
+
+        Raises `Unavailable` if the back end is away. The values are kept then, and written later.
+        """
+        refuse_running_loop()
+        for error in pending_series.flush(self._apart("flush"), self.name):
+            raise error
+
+    async def aflush(self) -> None:
+        await asyncio.to_thread(self.flush)
+
+    def points(self, window: Span, of: Statistic = "sum", *, step: Span | None = None) -> list[Point]:
+        """One point for each step of the last `window`, the oldest first. The last one is still running.
+
+        `of`: "sum", "count", "mean", "min" or "max". `step`: a multiple of a step of `keep`; by default the finest that
+        is kept for the whole window. Days begin at midnight in the current time zone. Values that are not written yet
+        are left out, also those of this process. Raises ValueError if the series does not keep what is asked for.
+        """
+        return self._run(self._points(window, of, step))
+
+    async def apoints(self, window: Span, of: Statistic = "sum", *, step: Span | None = None) -> list[Point]:
+        return await self._arun(self._points(window, of, step))
+
+    def total(self, window: Span, of: Statistic = "sum", *, step: Span | None = None) -> Any:
+        """One figure for all of `points`. `total("1d", step="1d")` is the sum since midnight."""
+        return self._run(self._total(window, of, step))
+
+    async def atotal(self, window: Span, of: Statistic = "sum", *, step: Span | None = None) -> Any:
+        return await self._arun(self._total(window, of, step))
+
+    def delete(self) -> None:
+        """Removes all stored values, and those that this process has not written yet."""
+        refuse_running_loop()
+        pending_series.drop(self._apart("delete"), self.name)
+        self._run(self._delete())
+
+    async def adelete(self) -> None:
+        await asyncio.to_thread(self.delete)
+
+    def _add(self, backend: Backend, value: Number, second: int) -> None:
+        pending_series.add(backend, self.name, self.resolutions, self._interval, second, (1, value, value, value))
+        if lifecycle.is_exiting():  # added by a later exit handler than ours
+            pending_series.flush_and_log(backend)
+
+    def _second_of(self, at: object, backend: Backend) -> int:
+        if not isinstance(at, datetime) or (settings.USE_TZ and timezone.is_naive(at)):
+            raise InvalidValue(f"{self!r}: at must be a datetime with a time zone, not {at!r}")
+        second = int(at.timestamp())
+        if second > now_of(backend) + FURTHEST_AHEAD:
+            raise InvalidValue(f"{self!r}: {at} is in the future; the value was not added")
+        return second
+
+    def _apart(self, what: str) -> Backend:
+        backend = backends.get_backend(self.using)
+        if backend.supports_join and backend.is_joined():
+            raise DRefError(f"{self!r} is written apart from any transaction. Call {what}() after join_transaction().")
+        return backend
+
+    def _read(self, window: Span, step: Span | None) -> Flow[reading.Reading]:
+        every = None if step is None else span("step", step)
+        query = reading.Query(span("window", window), every, timezone.get_current_timezone())
+        return reading.read(self.name, self.resolutions, query, now_of(backends.get_backend(self.using)))
+
+    def _points(self, window: Span, of: Statistic, step: Span | None) -> Flow[list[Point]]:
+        checked_statistic(of)
+        found = yield from self._read(window, step)
+        zone = timezone.get_current_timezone() if settings.USE_TZ else None
+        times = map(datetime.fromtimestamp, found.plan.edges, itertools.repeat(zone))
+        return list(map(Point._make, zip(times, found.values(of), strict=False)))
+
+    def _total(self, window: Span, of: Statistic, step: Span | None) -> Flow[Any]:
+        checked_statistic(of)
+        return (yield from self._read(window, step)).total(of)
+
+    def _delete(self) -> Flow[None]:
+        rows: list[Row] = []
+        yield from scan(Scan(entry_name(self.name, ""), limit=1000), rows.extend)
+        for batch in in_batches(rows, 250, lambda row: 0):  # the head comes last, and tells open charts
+            yield [Delete(row.name, op=new_idempotency_key()) for row in batch]
+
+    def _run(self, flow: Flow[R]) -> R:
+        return drive(backends.get_backend(self.using), flow)
+
+    async def _arun(self, flow: Flow[R]) -> R:
+        return await adrive(backends.get_backend(self.using), flow)
+
+
+class SeriesOnCommit:
+    """Adds a value when the transaction commits, and never after a rollback. It is checked at the call."""
+
+    def __init__(self, series: Series, using: str | None, robust: bool) -> None:
+        self._series, self._using, self._robust = series, using, robust
+
+    def add(self, value: Number = 1, *, at: datetime | None = None) -> None:
+        series = self._series
+        number = checked_number(series.name, value)
+        second = None if at is None else series._second_of(at, backends.get_backend(series.using))
+
+        def flow() -> Flow[None]:
+            backend = backends.get_backend(series.using)
+            series._add(backend, number, now_of(backend) if second is None else second)
+            yield from ()  # a flow without a step
+
+        after_commit(series, flow(), self._using, self._robust)
+
+
+def checked_name(name: str) -> str:
+    if len(check_name(name)) > LONGEST_NAME:
+        raise InvalidName(f"the name of a series may have {LONGEST_NAME} characters, this one has {len(name)}")
+    return name
+
+
+def declared_series(using: str = conf.DEFAULT_ALIAS) -> dict[str, Series]:
+    """By name. Of several with one name, the last."""
+    living = (reference() for reference in _declared.valuerefs())
+    return {each.name: each for each in living if each is not None and each.using == using}

@@ -1,0 +1,74 @@
+"""Reads the lengths of time that describe a series, such as "10s" and "90d"."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from datetime import timedelta
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from dref_django.core.clock import MAX_SECONDS
+
+Span: TypeAlias = str | int | timedelta
+
+DAY: Final = 86_400
+UNITS: Final = {"y": 365 * DAY, "w": 7 * DAY, "d": DAY, "h": 3600, "m": 60, "s": 1, "": 1}
+_SPAN: Final = re.compile(r"\s*([0-9]{1,12}(?:\.[0-9]{1,6})?)\s*([smhdwy]?)\s*")
+
+MOST_RESOLUTIONS: Final = 8
+MOST_BUCKETS: Final = 600_000
+"""Of one resolution: enough for the minutes of a year."""
+
+
+class Resolution(NamedTuple):
+    """One item of `keep`, in seconds: a bucket for each `step`, which is kept for `keep`."""
+
+    step: int
+    keep: int
+
+
+def span(what: str, given: Any) -> int:
+    """The length of time that a user gave for the option `what`, in whole seconds. Raises ValueError."""
+    seconds = 0.0
+    if isinstance(given, timedelta):
+        seconds = given.total_seconds()
+    elif isinstance(given, str) and (match := _SPAN.fullmatch(given)):
+        seconds = round(float(match[1]) * UNITS[match[2]], 6)
+    elif isinstance(given, int | float) and not isinstance(given, bool):
+        seconds = given
+    if not 1 <= seconds < MAX_SECONDS or seconds % 1:
+        raise ValueError(
+            f'{what} must be whole seconds, from 1 s to 68 years, as in "10s", "5m", "24h", "90d", "4w", "1y" or a '
+            f"timedelta, not {given!r}"
+        )
+    return int(seconds)
+
+
+def spelt(seconds: int) -> str:
+    """The reverse of `span`."""
+    unit = next(unit for unit in "dhms" if seconds % UNITS[unit] == 0)
+    return f"{seconds // UNITS[unit]}{unit}"
+
+
+def resolutions_of(name: str, keep: Any) -> tuple[Resolution, ...]:
+    """The option `keep` of a series, the finest step first. Raises ValueError."""
+    where = f"keep of the series {name!r}"
+    if not isinstance(keep, Mapping) or not 1 <= len(keep) <= MOST_RESOLUTIONS:
+        raise ValueError(
+            f'{where} must be a dict of 1 to {MOST_RESOLUTIONS} steps and how long each is kept, such as {{"1m": "1d", '
+            f'"1h": "90d"}}, not {keep!r}'
+        )
+    found: dict[int, Resolution] = {}
+    for step, time in keep.items():
+        each = Resolution(span(f"{where}: a step", step), span(f"{where}: the time for {step!r}", time))
+        if each.step in found:
+            raise ValueError(f"{where} has the step {spelt(each.step)} twice")
+        if each.keep < each.step:
+            raise ValueError(f"{where}: {step!r} is kept for only {time!r}. The step comes first, then the longer time")
+        if each.keep // each.step > MOST_BUCKETS:
+            raise ValueError(
+                f"{where}: {step!r} for {time!r} makes {each.keep // each.step:,} buckets, and {MOST_BUCKETS:,} are "
+                "possible. Keep a longer step for that time"
+            )
+        found[each.step] = each
+    return tuple(sorted(found.values()))

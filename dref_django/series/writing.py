@@ -1,0 +1,201 @@
+"""The recipes that change a stored series.
+
+A write reads the head and its pages, merges, and replaces them in one compare-and-set batch. So all resolutions have a
+value or none has, and a batch that arrives late fails, since the head has changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from dref_django.backends.recipes import Flow, Pause
+from dref_django.core.backoff import Backoff
+from dref_django.core.commands import Read, Reply, Status, Write
+from dref_django.core.waker import Waker
+from dref_django.exceptions import Conflict, OutcomeUnknown
+
+from .buckets import Bucket, merged
+from .head import Head, Kept, head_name
+from .pages import SIZE, Page, packed, pages_between, replacement, slots_of, unpacked
+from .spans import Resolution
+
+ATTEMPTS: Final = 200
+"""Of one compare-and-set. Each failure is the success of another process."""
+PAGES_PER_READ: Final = 200
+
+
+class Unprovable(OutcomeUnknown):
+    """A reply was lost, and so many processes have written since that the head has dropped the receipt."""
+
+
+@dataclass(slots=True)
+class Parcel:
+    """Buckets, by their second, that are written together and exactly once."""
+
+    writer: bytes
+    number: int
+    buckets: dict[int, Bucket]
+    sent_as: int | None = None
+    """The head's serial in the first attempt whose outcome is unknown."""
+    too_old: int = 0
+    """How many of its values no resolution keeps any more."""
+
+
+def write(series: str, declared: Collection[Resolution], parcel: Parcel, now: int, most: int) -> Flow[Head]:
+    """Adds the parcel unless the series has it already. After an error, call it again with the same parcel.
+
+    `most`: the number of attempts.
+    """
+    steps = dict(sorted(declared))
+    attempts = Attempts(series, most)
+    while True:
+        yield from attempts.next()
+        changes = _by_page(series, steps, parcel, now)
+        read, *pages = yield [Read(head_name(series)), *(Read(page.name) for page in changes)]
+        head = Head.of(series, read.data)
+        if _has_arrived(parcel, head):
+            return head
+        head.declare(declared, now)
+        if head.steps() != steps:  # another release has other resolutions
+            steps = head.steps()
+            changes = _by_page(series, steps, parcel, now)
+            pages = yield from read_pages(list(changes))
+        if parcel.buckets:
+            head.first = min(*parcel.buckets, now if head.first is None else head.first)
+        head.sign(parcel.writer, parcel.number)
+        batch = [replacement(head_name(series), read, head.stored(), head.ttl)]
+        for (page, buckets), stored in zip(changes.items(), pages, strict=True):
+            slots = slots_of(page, stored.data)
+            for place, bucket in buckets.items():
+                slots[place] = packed(merged(unpacked(slots[place]), bucket))
+            batch.append(replacement(page.name, stored, slots, page.end + steps[page.step] - now))
+        before, parcel.sent_as = parcel.sent_as, parcel.sent_as or head.serial
+        try:
+            if (yield from _is_applied(batch)):
+                return head
+        except OutcomeUnknown:
+            continue
+        parcel.sent_as = before
+
+
+def _by_page(series: str, steps: dict[int, int], parcel: Parcel, now: int) -> dict[Page, dict[int, Bucket]]:
+    changes: dict[Page, dict[int, Bucket]] = {}
+    parcel.too_old = 0
+    for second, bucket in parcel.buckets.items():
+        is_kept = False
+        for step, keep in steps.items():
+            number, place = divmod(second // step, SIZE)
+            if (page := Page(series, step, number)).end + keep > now:
+                buckets = changes.setdefault(page, {})
+                buckets[place], is_kept = merged(buckets.get(place), bucket), True
+        parcel.too_old += 0 if is_kept else bucket[0]
+    return changes
+
+
+def _has_arrived(parcel: Parcel, head: Head) -> bool:
+    if parcel.sent_as is None:
+        return False
+    receipt = head.receipt_of(parcel.writer)
+    if receipt is None and head.forgotten >= parcel.sent_as:
+        raise Unprovable("A reply was lost, and too many other processes have written since to tell.")
+    return receipt is not None and receipt.parcel == parcel.number
+
+
+def adopt(series: str, declared: Collection[Resolution], now: int) -> Flow[Head]:
+    """Makes the stored series follow a changed `keep`. Any process may do it, or go on where another has stopped."""
+    head = yield from change_head(series, lambda head: head.declare(declared, now))
+    unfilled = [each for each in head.kept if not each.is_filled and (each.step, each.keep) in declared]
+    for kept in unfilled:
+        for page in pages_between(series, kept.step, max(now - kept.keep, head.first or 0), now + kept.step):
+            yield from fill(page, kept, head.sources_of(kept.step), now)
+    done = {(each.step, each.keep) for each in unfilled}
+
+    def mark(head: Head) -> None:
+        head.kept = [each._replace(is_filled=True) if (each.step, each.keep) in done else each for each in head.kept]
+
+    return (yield from change_head(series, mark))
+
+
+def fill(page: Page, kept: Kept, sources: Sequence[Kept], now: int) -> Flow[None]:
+    """Gives a page the longer time to live of `kept`, and the values that only finer resolutions have.
+
+    Writers already add to this page, too. It is read before its sources, so if it is unchanged at the end, they had no
+    value that was written later. Of two sums for one bucket, the one of more values is the complete one.
+    """
+    ttl = page.end + kept.keep - now
+    attempts = Attempts(page.series)
+    while True:
+        yield from attempts.next()
+        read: Reply = yield Read(page.name)
+        before = slots_of(page, read.data)
+        slots = before.copy()
+        for source in sources:
+            if source.step != page.step:
+                start, end = max(page.start, now - source.keep), min(page.end, now + page.step)
+                sums: dict[int, Bucket] = {}
+                for second, bucket in (yield from read_buckets(page.series, source.step, start, end)):
+                    place = (second - page.start) // page.step
+                    sums[place] = merged(sums.get(place), bucket)
+                for place, bucket in sums.items():
+                    if slots[place] is None or slots[place][0] < bucket[0]:
+                        slots[place] = packed(bucket)
+        if slots == before and (read.left is None or read.left >= ttl * 1_000_000):
+            return
+        if (yield from _is_applied([replacement(page.name, read, slots, ttl)])):
+            return
+
+
+def change_head(series: str, change: Callable[[Head], None]) -> Flow[Head]:
+    attempts = Attempts(series)
+    while True:
+        yield from attempts.next()
+        read: Reply = yield Read(head_name(series))
+        head = Head.of(series, read.data)
+        before = head.stored()
+        change(head)
+        if head.stored() == before:
+            return head
+        command = replacement(head_name(series), read, head.stored(), head.ttl)
+        if (yield from _is_applied([command])):
+            return head
+
+
+def read_pages(pages: Sequence[Page]) -> Flow[list[Reply]]:
+    replies: list[Reply] = []
+    for start in range(0, len(pages), PAGES_PER_READ):
+        replies += yield [Read(page.name) for page in pages[start : start + PAGES_PER_READ]]
+    return replies
+
+
+def read_buckets(series: str, step: int, start: int, end: int) -> Flow[list[tuple[int, Bucket]]]:
+    """The buckets that are not empty and overlap the time from `start` to `end`, each with its first second."""
+    pages = pages_between(series, step, start, end)
+    return [
+        (second, bucket)
+        for page, read in zip(pages, (yield from read_pages(pages)), strict=True)
+        for second, slot in zip(range(page.start, page.end, step), slots_of(page, read.data), strict=True)
+        if start - step < second < end and (bucket := unpacked(slot))
+    ]
+
+
+def _is_applied(batch: list[Write]) -> Flow[bool]:
+    replies: list[Reply] = yield batch
+    return all(reply.status is Status.APPLIED for reply in replies)
+
+
+class Attempts:
+    """Bounds a loop of compare-and-set."""
+
+    def __init__(self, series: str, most: int = ATTEMPTS) -> None:
+        self._series, self._most, self._made = series, most, 0
+        self._backoff = Backoff(0.002, 0.1)
+
+    def next(self) -> Flow[None]:
+        """Pauses before each attempt but the first. Raises `Conflict` after the last one."""
+        if self._made == self._most:
+            raise Conflict(f"Other processes wrote the series {self._series!r} first, {self._most} times in a row.")
+        if self._made:
+            yield Pause(self._backoff.next(), Waker())
+        self._made += 1

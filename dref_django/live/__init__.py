@@ -5,8 +5,8 @@ and over a websocket or Server-Sent Events to dref.js.
 
     messages       wire, view, frames          docs/protocol.md describes the protocol
     delivery       fanout, outbox
-    permissions    policy, origin, sessions, database
-    one page       connection, writes, rooms
+    permissions    policy, origin, sessions, database, tickets, refusals
+    one page       connection, watches, writes, rooms
     transports     consumers and routing (need the extra `channels`), sse, mixin (for a project's own consumers)
     flags          flags (for the visitor of a page), ofrep (for clients of OpenFeature)
     others         render (for the template tags), limits, page_counts

@@ -13,19 +13,20 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, S
 from types import MappingProxyType
 from typing import Any, Final
 
-from dref_django import backends
 from dref_django.exceptions import DRefError
 from dref_django.refs.history import acting
+from dref_django.refs.ref import DRef
 
 from . import policy as policies
-from . import wire, writes
-from .fanout import fanout_of, prefixes_including
+from . import refusals, tickets, wire, writes
+from .database import in_thread
 from .flags import VisitorFlags, flag_of
 from .limits import Limits
 from .outbox import Outbox, Send, TooManyReplies
 from .page_counts import tallies
 from .policy import COMPARE_AND_SET, INCREMENT, PRESENCE, SET, WATCH, EitherPolicy
 from .rooms import Rooms, room_of
+from .watches import Watches
 
 logger = logging.getLogger("dref_django")
 
@@ -55,24 +56,25 @@ class Connection:
         scope: Mapping[str, Any] = MappingProxyType({}),
     ) -> None:
         self._alias = alias
-        self._fanout = fanout_of(backends.get_backend(alias), asyncio.get_running_loop())
         self._tally = tallies[alias]
         self._limits = limits
         self._policy = policy
-        self._user = user
+        self._user, self._scope = user, scope
         self._send, self._close = send, close
-        self._outbox = Outbox(send, limits, lambda: self._fanout.stale, self._restart)
+        self._outbox = Outbox(send, limits, lambda: self._watches.stale, self._restart, self._log_refusal)
+        self._watches: Watches = Watches(alias, self._outbox, limits.max_names, self._make_flags)
         self._rooms = Rooms(alias, limits.presence_lease, policy)
-        self._flags = VisitorFlags(alias, scope, user, self.spawn, self._reply, self._restart)
-        self._names: set[str] = set()
-        self._prefixes: set[str] = set()
-        self._resumed: set[str] = set()
-        """Names under a prefix that the page held before. Each is watched singly, as it may have been deleted."""
         self._tokens = float(limits.burst)
         self._refilled = time.monotonic()
         self._closing = False
         self._rights = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
+
+    def _make_flags(self, alias: str, suffix: str) -> VisitorFlags:
+        def reply(message: str) -> None:
+            self._reply(wire.with_suffix(message, suffix) if suffix else message)
+
+        return VisitorFlags(alias, self._scope, self._user, self.spawn, reply, self._restart)
 
     async def open(self) -> None:
         self._tally.pages.add(self)
@@ -85,7 +87,7 @@ class Connection:
         """Ends all subscriptions and tasks. Safe to call twice."""
         self._closing = True
         self._tally.pages.discard(self)
-        self._drop(set(self._names), set(self._prefixes))
+        self._watches.end()
         self._rooms.leave_all()
         tasks = [task for task in self._tasks if task is not asyncio.current_task()]
         for task in tasks:
@@ -96,7 +98,7 @@ class Connection:
     @property
     def subscriptions(self) -> int:
         """Names and prefixes that the page watches."""
-        return len(self._names) + len(self._prefixes)
+        return len(self._watches)
 
     @property
     def rooms(self) -> int:
@@ -143,14 +145,13 @@ class Connection:
                 async with self._rights:
                     await self._watch(request)
             case "unwatch":
-                names, prefixes = self._names & {*request.names()}, self._prefixes & {*request.prefixes()}
-                self._drop(names, prefixes)
+                names = self._watches.keys & {*request.watched()}
+                prefixes = self._watches.prefixes & {*request.prefixes()}
+                self._watches.drop(names, prefixes)
                 self._reply(wire.answer("unwatched", request.id, names=sorted(names), prefixes=sorted(prefixes)))
             case "resync":
-                for name in request.names():
-                    entry = self._fanout.entries.get(name)
-                    if entry is not None and self._watches(name):
-                        self._outbox.resync(entry)
+                for key in request.watched():
+                    self._watches.resync(key)
             case "increment":
                 await self._change(request, INCREMENT, writes.increment, request.whole("amount", 1))
             case "set":
@@ -190,40 +191,62 @@ class Connection:
         self._reply(wire.answer("written", request.id, name=name, **done))
 
     async def _watch(self, request: wire.Request) -> None:
-        asked, asked_prefixes, resume = request.names(), request.prefixes(), request.positions()
-        names = [name for name in asked if name not in self._names]
-        prefixes = [prefix for prefix in asked_prefixes if prefix not in self._prefixes]
-        if text := self._exceeded(len(names), len(prefixes)):
-            return self._reply(wire.error("too-many", text, request.id, names=names, prefixes=prefixes))
-        may = await self._watchable(self._user, names)
+        watches, shown = self._watches, request.tickets()
+        asked, asked_prefixes, resume = (
+            [*dict.fromkeys([*request.names(), *shown])],
+            request.prefixes(),
+            request.positions(),
+        )
+        keys = [key for key in asked if key not in watches.keys]
+        prefixes = [prefix for prefix in asked_prefixes if prefix not in watches.prefixes]
+        if text := self._exceeded(len(keys), len(prefixes)):
+            return self._refuse("too-many", text, text, keys, prefixes, request.id)
+        may = await self._watchable(self._user, keys)
         may_prefixes = await policies.allowed(self._policy.allows_prefix, self._user, prefixes, WATCH)
+        refs, unusable = await self._redeem({key: shown[key] for key in keys if key in may and key in shown})
         if self._closing:
             return
         self._forbid(
-            [name for name in names if name not in may], [p for p in prefixes if p not in may_prefixes], request.id
+            [key for key in keys if key not in may], [p for p in prefixes if p not in may_prefixes], request.id
         )
-        granted = [name for name in asked if name in may or name in self._names]
-        granted_prefixes = [prefix for prefix in asked_prefixes if prefix in may_prefixes or prefix in self._prefixes]
+        if unusable:
+            self._reply(wire.error("invalid-ticket", "load the page again", request.id, names=unusable))
         self._tokens -= len(may_prefixes) + len(may) / NAMES_PER_MESSAGE
+        may -= {*unusable}
+        granted = [key for key in asked if key in may or key in watches.keys]
+        granted_prefixes = [prefix for prefix in asked_prefixes if prefix in may_prefixes or prefix in watches.prefixes]
         self._reply(wire.answer("watching", request.id, names=granted, prefixes=granted_prefixes))
-        self._begin(may, may_prefixes, resume)
+        if watches.own.ended:
+            return self._restart()
+        watches.begin(may, may_prefixes, resume, refs)
+
+    async def _redeem(self, shown: Mapping[str, str]) -> tuple[dict[str, DRef[Any]], list[str]]:
+        """Returns the refs that tickets describe, and the keys that cannot be watched for lack of a valid ticket."""
+        if not shown:
+            return {}, []
+        refs, problems = await in_thread(tickets.redeem, shown, self._alias)
+        unusable = [key for key in problems if wire.ALIAS_SEPARATOR in key]
+        for key, problem in problems.items():
+            self._log_refusal([key], problem if key in unusable else f"it is read by its name alone, since {problem}")
+        return refs, unusable
 
     def _exceeded(self, names: int, prefixes: int) -> str:
         """Describes the limit that these additional names and prefixes would exceed; "" if there is none."""
         most, most_prefixes = self._limits.max_subscriptions, self._limits.max_prefixes
-        if len(self._prefixes) + prefixes > most_prefixes:
+        if len(self._watches.prefixes) + prefixes > most_prefixes:
             return f"a page may watch at most {most_prefixes} prefixes (MAX_PREFIXES)"
         if self.subscriptions + self.rooms + names + prefixes > most:
             return f"a page may watch at most {most} names and prefixes (MAX_SUBSCRIPTIONS)"
         return ""
 
-    async def _watchable(self, user: Any, names: Iterable[str]) -> set[str]:
-        """Returns the names that the user may watch: refs, flag results and member lists of rooms."""
-        rooms = {room: name for name in names if (room := room_of(name)) is not None}
-        refs = {name: flag_of(name) or name for name in names if room_of(name) is None}
-        seen = await policies.allowed(self._policy.allows, user, rooms, PRESENCE)
+    async def _watchable(self, user: Any, keys: Iterable[str]) -> set[str]:
+        """Returns the keys that the user may watch: refs, flag results and member lists of rooms."""
+        names = {key: wire.split_key(key)[0] for key in keys}
+        rooms = {key: room for key, name in names.items() if (room := room_of(name)) is not None}
+        refs = {key: flag_of(name) or name for key, name in names.items() if key not in rooms}
+        seen = await policies.allowed(self._policy.allows, user, set(rooms.values()), PRESENCE)
         watchable = await policies.allowed(self._policy.allows, user, set(refs.values()), WATCH)
-        return {rooms[room] for room in seen} | {name for name, ref in refs.items() if ref in watchable}
+        return {key for key in rooms if rooms[key] in seen} | {key for key in refs if refs[key] in watchable}
 
     async def _join(self, rooms: Sequence[str], request_id: wire.RequestId = None) -> None:
         wanted = [room for room in rooms if room not in self._rooms]
@@ -256,64 +279,35 @@ class Connection:
             async with self._rights:
                 await self._join(rooms)
 
-    def _begin(self, names: set[str], prefixes: set[str], resume: Mapping[str, wire.Position]) -> None:
-        if self._fanout.ended:
-            return self._restart()
-        self._names |= names
-        self._prefixes |= prefixes
-        self._resumed -= names
-        for name, position in resume.items():
-            if name not in self._names:
-                if not self._watches(name) or len(self._resumed) >= self._limits.max_names:
-                    continue
-                self._resumed.add(name)
-            if not self._outbox.holds(name):
-                self._outbox.resume(name, position)
-        for name in names | (self._resumed & resume.keys()):
-            if flag_of(name) is None:
-                self._fanout.watch(self._outbox, name=name)
-            else:
-                self._flags.watch(name)
-        for prefix in prefixes:
-            self._fanout.watch(self._outbox, prefix=prefix)
+    def _forbid(self, keys: list[str], prefixes: list[str], request: wire.RequestId = None) -> None:
+        if keys or prefixes:
+            why = refusals.denial(self._policy, self._user)
+            self._refuse("forbidden", "you may not watch this", why, keys, prefixes, request)
 
-    def _watches(self, name: str) -> bool:
-        """The policy is asked about each room and each flag, so no prefix includes them."""
-        return name in self._names or (flag_of(name) is None and bool(prefixes_including(name, self._prefixes)))
+    def _refuse(
+        self, code: str, text: str, why: str, keys: list[str], prefixes: list[str], request: wire.RequestId
+    ) -> None:
+        """`text` is for the page, `why` for the log."""
+        self._log_refusal([*keys, *(prefix + "*" for prefix in prefixes)], why)
+        self._reply(wire.error(code, text, request, names=keys, prefixes=prefixes))
 
-    def _drop(self, names: set[str], prefixes: set[str]) -> None:
-        self._names -= names
-        self._prefixes -= prefixes
-        if prefixes:
-            left = {name for name in self._resumed if not self._watches(name)}
-            self._resumed -= left
-            names = names | left
-        for name in names:
-            if flag_of(name) is None:
-                self._fanout.unwatch(self._outbox, name=name)
-            else:
-                self._flags.unwatch(name)
-        for prefix in prefixes:
-            self._fanout.unwatch(self._outbox, prefix=prefix)
-        for name in {*names, *(self._outbox.names if prefixes else ())}:
-            if not self._watches(name):
-                self._outbox.forget(name)
+    def _log_refusal(self, keys: list[str], why: str) -> None:
+        self._watches.own.refusals.add(keys, why)
 
-    def _forbid(self, names: list[str], prefixes: list[str], request: wire.RequestId = None) -> None:
-        if names or prefixes:
-            text = "you may not watch this"
-            self._reply(wire.error("forbidden", text, request, names=names, prefixes=prefixes))
-
-    async def change_user(self, user: Any) -> None:
+    async def change_user(self, user: Any, *, is_logout: bool = False) -> None:
         """The user was read again, or has logged out: asks the policy again about everything that the page watches."""
         async with self._rights:
+            watches, is_another = self._watches, getattr(user, "pk", None) != getattr(self._user, "pk", None)
             self._user = user
-            names, prefixes = set(self._names), set(self._prefixes)
-            lost = names - await self._watchable(user, names)
+            keys, prefixes = set(watches.keys), set(watches.prefixes)
+            lost = keys - await self._watchable(user, keys)
             lost_prefixes = prefixes - await policies.allowed(self._policy.allows_prefix, user, prefixes, WATCH)
-            self._drop(lost & self._names, lost_prefixes & self._prefixes)
+            watches.drop(lost & watches.keys, lost_prefixes & watches.prefixes)
             self._forbid(sorted(lost), sorted(lost_prefixes))
-            self._flags.change_user(user)
+            if is_another and not is_logout and watches.has_flags:
+                # After a new password the user is still there, in a session that only a new handshake brings.
+                return self._restart()
+            watches.change_user(user)
             try:
                 lost_rooms = await self._rooms.change_user(user)
             except Exception:
@@ -357,7 +351,7 @@ class Connection:
             self.spawn(self._close_with(close_code, wire.error(code, text)))
 
     async def _close_with(self, close_code: int, reason: str) -> None:
-        self._drop(set(self._names), set(self._prefixes))
+        self._watches.end()
         self._rooms.leave_all()
         with contextlib.suppress(Exception):
             async with asyncio.timeout(CLOSE_TIMEOUT):

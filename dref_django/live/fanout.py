@@ -16,22 +16,29 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Collection
-from typing import Final
+from typing import Any, Final
 
 from dref_django.backends.base import Backend
 from dref_django.core import lifecycle
 from dref_django.core.job_thread import Worker
 from dref_django.core.name_map import NameMap
 from dref_django.core.names import prefixes_of
+from dref_django.refs.ref import DRef
 from dref_django.streams.change import RawChange
 from dref_django.streams.hub import FeedStatus, Hub, get_hub
 
 from .frames import Entry
 from .outbox import Outbox
 from .page_counts import tallies
+from .refusals import RefusalLog
 from .rooms import MemberList, room_of
 
 logger = logging.getLogger("dref_django")
+
+LOOK: Final = 1.0
+"""Seconds between two looks at whether the back end is lost or back."""
+CATCHING_UP: Final = 5
+"""Looks for which a hub may start or catch up before pages are told, unless it reports a failure."""
 
 
 class Subscription:
@@ -45,7 +52,7 @@ class Subscription:
     def __init__(self, fanout: Fanout, hub: Hub, name: str | None, prefix: str) -> None:
         self.push, self.end = fanout.push, fanout.end
         self.outboxes: set[Outbox] = set()
-        self._hub = hub
+        self._fanout, self._hub = fanout, hub
         self._what = prefix + "*" if name is None else name
         self._members: MemberList | None = None
         if name is not None and room_of(name) is not None:
@@ -56,7 +63,12 @@ class Subscription:
 
     def _opened(self, future: concurrent.futures.Future[None]) -> None:
         if not future.cancelled() and (error := future.exception()) is not None:
-            logger.error("dref: %r cannot be watched for pages", self._what, exc_info=error)
+            logger.error("dref: %r cannot be watched for pages; they connect again", self._what, exc_info=error)
+            self._fanout.call(self._disconnect)
+
+    def _disconnect(self) -> None:
+        for outbox in list(self.outboxes):
+            outbox.end()
 
     def close(self) -> None:
         if self._members is not None:
@@ -66,9 +78,14 @@ class Subscription:
 
 
 class Fanout:
-    """The fan-out of one back end to the pages of one event loop; a server process has one loop."""
+    """The fan-out of one back end to the pages of one event loop; a server process has one loop.
 
-    def __init__(self, backend: Backend, loop: asyncio.AbstractEventLoop) -> None:
+    Pages whose connection serves another back end have a fan-out of their own, whose messages add `suffix` to names.
+    """
+
+    def __init__(self, backend: Backend, loop: asyncio.AbstractEventLoop, suffix: str = "") -> None:
+        self.suffix = suffix
+        self.refusals = RefusalLog()
         self.entries: NameMap[Entry] = NameMap()
         self.ended = False
         self._hub = get_hub(backend)
@@ -82,6 +99,14 @@ class Fanout:
         """The newest change of each name that the encoder has not seen."""
         self._changed: dict[str, Entry] = {}
         """Entries with a new frame that are not yet marked in the outboxes."""
+        self._described: dict[str, DRef[Any]] = {}
+        """By name, the ref that the first page with a ticket has described."""
+        self._again: set[str] = set()
+        """Names whose value the encoder has to read again, with the ref that is now described."""
+        self._pages: set[Outbox] = set()
+        self._next_look: asyncio.TimerHandle | None = None
+        self._stale_looks = 0
+        self._is_lost = False
 
     @property
     def stale(self) -> bool:
@@ -89,14 +114,47 @@ class Fanout:
 
     # --- on the loop of the pages -------------------------------------------------------------------------------
 
-    def watch(self, outbox: Outbox, *, name: str | None = None, prefix: str = "") -> None:
+    def join(self, outbox: Outbox) -> None:
+        """Until `leave`, the page learns without waiting for its heartbeat that the back end is lost, or back."""
+        if self.ended:
+            self._loop.call_soon(outbox.end)
+        self._pages.add(outbox)
+        if self._next_look is None:
+            self._next_look = self._loop.call_later(LOOK, self._look)
+        if self._is_lost:
+            outbox.tell_staleness()
+
+    def leave(self, outbox: Outbox) -> None:
+        self._pages.discard(outbox)
+        if not self._pages and self._next_look is not None:
+            self._next_look.cancel()
+            self._next_look = None
+
+    def _look(self) -> None:
+        self._next_look = self._loop.call_later(LOOK, self._look)
+        was_stale, was_lost = self._stale_looks > 0, self._is_lost
+        self._stale_looks = self._stale_looks + 1 if self.stale else 0
+        self._is_lost = self._stale_looks > (0 if self._hub.trouble else CATCHING_UP)
+        if (self._is_lost and not was_lost) or (was_stale and not self._stale_looks):
+            for outbox in self._pages:
+                outbox.tell_staleness()
+
+    def watch(
+        self, outbox: Outbox, *, name: str | None = None, prefix: str = "", described: DRef[Any] | None = None
+    ) -> None:
         """Marks the known value of the name (or of all names with the prefix) in the outbox, then every change."""
         watched, key = (self._prefixes, prefix) if name is None else (self._names, name)
         with self._mutex:
             if key not in watched:
                 watched[key] = Subscription(self, self._hub, name, prefix)
             known = self._under(name, prefix)
+            if described is not None and key not in self._described:
+                self._described[key] = described
+                self._again.update(entry.name for entry in known)
+            is_read_again = name in self._again
         watched[key].outboxes.add(outbox)
+        if is_read_again:
+            return _encoder.put(self)
         for entry in known:
             if entry.frame is not None and (name is not None or not entry.frame.deleted):
                 outbox.mark(entry)
@@ -114,6 +172,8 @@ class Fanout:
             for entry in self._under(name, prefix):
                 if not self._watching(entry.name):
                     del self.entries[entry.name]
+            if name is not None:
+                self._described.pop(name, None)
 
     def _under(self, name: str | None, prefix: str) -> list[Entry]:
         if name is not None:
@@ -152,7 +212,7 @@ class Fanout:
     def end(self) -> None:
         if not self.ended:
             self.ended = True
-            self._call(self._end)
+            self.call(self._end)
 
     # --- on the encoder thread ----------------------------------------------------------------------------------
 
@@ -163,18 +223,25 @@ class Fanout:
             watched = [raw for raw in raws.values() if self._watching(raw.name)]
             for raw in watched:
                 if raw.name not in self.entries:
-                    self.entries[raw.name] = Entry(raw.name)
+                    self.entries[raw.name] = Entry(raw.name, raw.name + self.suffix)
             waiting = [(raw, self.entries[raw.name]) for raw in watched]
-        changed = {entry.name: entry for raw, entry in waiting if entry.take(raw, self._alias)}
+            again, self._again = self._again, set()
+            known = [self.entries[name] for name in again - raws.keys() if name in self.entries]
+            waiting += [(entry.raw, entry) for entry in known if entry.raw is not None]
+        changed = {
+            entry.name: entry
+            for raw, entry in waiting
+            if entry.take(raw, self._alias, self._described.get(entry.name)) or entry.name in again
+        }
         if (made := max((raw.version for raw in watched if _is_change(raw)), default=None)) is not None:
             self._tally.lag = time.time() - made / 1e6
         with self._mutex:
             scheduled = bool(self._changed) and not self._loop.is_closed()
             self._changed |= changed
         if changed and not scheduled:
-            self._call(self._mark)
+            self.call(self._mark)
 
-    def _call(self, function: Callable[[], None]) -> None:
+    def call(self, function: Callable[[], None]) -> None:
         """Calls `function` on the loop of the pages. If that loop is closed, closes all subscriptions instead."""
         try:
             self._loop.call_soon_threadsafe(function)

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from dref_django.core.splices import make_splice
 from dref_django.exceptions import DRefError
+from dref_django.refs.declared import known_ref
 from dref_django.refs.ref import DRef, ref_for
 from dref_django.streams.change import RawChange
 
@@ -23,9 +24,9 @@ _serials: Final = count(1)
 class Frame:
     """One version of one ref, as a whole and as a splice of the version before. Never changed."""
 
-    def __init__(self, raw: RawChange, text: bytes | None, problem: str, before: Frame | None) -> None:
+    def __init__(self, key: str, raw: RawChange, text: bytes | None, problem: str, before: Frame | None) -> None:
         self.serial = next(_serials)
-        self.name = raw.name
+        self.key = key
         self.position = (raw.epoch, raw.version)
         self.deleted = raw.data is None
         self.text = text
@@ -39,40 +40,53 @@ class Frame:
         if (cut := make_splice(before.text, text)) is not None:
             change = (cut.start, cut.end, cut.replacement.decode("ascii"))
             base = before.position[1]
-            self.splice = wire.splice(self.name, base, raw.version, change, len(text), deleted=self.deleted)
+            self.splice = wire.splice(key, base, raw.version, change, len(text), deleted=self.deleted)
             self.follows = before.serial
 
     @cached_property
     def whole(self) -> str:
         """The message for a client that cannot use the splice."""
         if self.text is None:
-            return wire.error("invalid-value", self.problem, names=[self.name])
-        return wire.snapshot(self.name, self.position, self.text.decode("ascii"), deleted=self.deleted)
+            return wire.error("invalid-value", self.problem, names=[self.key])
+        return wire.snapshot(self.key, self.position, self.text.decode("ascii"), deleted=self.deleted)
 
 
 class Entry:
-    """A watched name with its newest frame."""
+    """A watched name with its newest frame. `key` is what messages call it."""
 
-    __slots__ = ("_ref", "frame", "name")
+    __slots__ = ("_described", "_ref", "frame", "key", "name", "raw")
 
-    def __init__(self, name: str) -> None:
-        self.name = name
+    def __init__(self, name: str, key: str) -> None:
+        self.name, self.key = name, key
         self.frame: Frame | None = None
+        self.raw: RawChange | None = None
         self._ref: DRef[Any] | None = None
+        self._described: DRef[Any] | None = None
 
-    def take(self, raw: RawChange, alias: str) -> bool:
-        """Makes the frame of a change, on the encoder thread. Returns whether there is something new to send."""
+    def take(self, raw: RawChange, alias: str, described: DRef[Any] | None) -> bool:
+        """Makes the frame of a change, on the encoder thread. Returns whether a page may have something new to get.
+
+        `described` is the ref of a page's ticket. It reads the value if this process has declared none.
+        """
         before = self.frame
-        if before is not None and before.position == (raw.epoch, raw.version):
+        is_same = before is not None and before.position == (raw.epoch, raw.version)
+        if is_same and described is self._described:
             return False
+        self.raw, self._described = raw, described
         text, problem = None, ""
         try:
-            self._ref = ref_for(self.name, alias)  # kept: an undeclared one would be made anew for every change
+            if described is not None and known_ref(self.name, alias) is None:
+                self._ref = described
+            else:
+                self._ref = ref_for(self.name, alias)  # kept: an undeclared one would be made anew for every change
             text = to_json(view_of(self._ref._decode(self.name, raw.data))).encode("ascii")
         except DRefError as error:
             problem = str(error)
+            if before is None or before.text is not None:
+                logger.warning("dref: %r cannot be shown on a page: %s", self.name, error)
         except Exception:
             logger.exception("dref: %r cannot be shown on a page", self.name)
             problem = "the value cannot be shown; the server's log says why"
-        self.frame = Frame(raw, text, problem, before)
+        if before is None or not is_same or before.text != text:
+            self.frame = Frame(self.key, raw, text, problem, None if is_same else before)
         return True

@@ -30,11 +30,20 @@ class TooManyReplies(Exception):
 class Outbox:
     """All methods are called on the page's event loop; `run` is its sending task."""
 
-    def __init__(self, send: Send, limits: Limits, is_stale: Callable[[], bool], ended: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        send: Send,
+        limits: Limits,
+        is_stale: Callable[[], bool],
+        ended: Callable[[], None],
+        log_refusal: Callable[[list[str], str], None],
+    ) -> None:
         self.end = ended
         self._send = send
         self._limits = limits
         self._is_stale = is_stale
+        self._told_stale = False
+        self._log_refusal = log_refusal
         self._work = asyncio.Event()
         self._replies: deque[str] = deque()
         self._pending: dict[str, Entry] = {}
@@ -51,7 +60,7 @@ class Outbox:
     # --- filling the queue --------------------------------------------------------------------------------------
 
     def mark(self, entry: Entry) -> None:
-        self._pending[entry.name] = entry
+        self._pending[entry.key] = entry
         self._work.set()
 
     def reply(self, message: str) -> None:
@@ -67,7 +76,7 @@ class Outbox:
 
     def resync(self, entry: Entry) -> None:
         """The page asks for the whole value."""
-        self._sent.pop(entry.name, None)
+        self._sent.pop(entry.key, None)
         self.mark(entry)
 
     def forget(self, name: str) -> None:
@@ -99,6 +108,12 @@ class Outbox:
             self._work.set()
             return True
         return now - since < (PINGS_MISSED - 0.5) * self._limits.heartbeat
+
+    def tell_staleness(self) -> None:
+        """Pings now if the last ping no longer says the truth about the back ends."""
+        if self._ping_due is None and self._is_stale() != self._told_stale:
+            self._ping_due = time.monotonic()
+            self._work.set()
 
     def pong(self, ping: int) -> bool:
         """Acknowledges everything sent before that ping. Returns False if no such ping was waiting for its answer."""
@@ -141,23 +156,23 @@ class Outbox:
         self._ping_due = None
         self._pinged = self._characters
         self._pings.append((self._pinged, time.monotonic()))
-        return wire.ping(self._pinged, stale=self._is_stale())
+        self._told_stale = self._is_stale()
+        return wire.ping(self._pinged, stale=self._told_stale)
 
     def _message(self, entry: Entry) -> str | None:
-        frame, held = entry.frame, self._sent.get(entry.name, 0)
+        frame, held = entry.frame, self._sent.get(entry.key, 0)
         if frame is None or abs(held) == frame.serial:
             return None
-        if held == 0 and entry.name not in self._sent and len(self._sent) >= self._limits.max_names:
+        if held == 0 and entry.key not in self._sent and len(self._sent) >= self._limits.max_names:
             return self._too_many(frame)
-        position = self._resume.pop(entry.name, None)
+        position = self._resume.pop(entry.key, None)
         if position == frame.position and frame.text is not None:
-            self._sent[entry.name] = -frame.serial
-            return wire.current(entry.name, position)
-        self._sent[entry.name] = frame.serial
+            self._sent[entry.key] = -frame.serial
+            return wire.current(entry.key, position)
+        self._sent[entry.key] = frame.serial
         return frame.splice if frame.follows and frame.follows == held else frame.whole
 
     def _too_many(self, frame: Frame) -> str:
-        limit = self._limits.max_names
-        return wire.error(
-            "too-many-names", f"no more than {limit} names are sent to one client (MAX_NAMES)", names=[frame.name]
-        )
+        text = f"no more than {self._limits.max_names} names are sent to one client (MAX_NAMES)"
+        self._log_refusal([frame.key], text)
+        return wire.error("too-many-names", text, names=[frame.key])

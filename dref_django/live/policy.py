@@ -128,24 +128,38 @@ async def allowed(ask: Ask, user: Any, names: Iterable[str], action: str) -> set
     names = [name for name in names if not is_reserved(name)]
     if not names:
         return set()
-    if not inspect.iscoroutinefunction(ask):
-        return await in_thread(_allowed, ask, user, names, action)
-    answers = set()
+    if inspect.iscoroutinefunction(ask):
+        answers = {}
+        for name in names:
+            try:
+                answers[name] = await ask(user, name, action)
+            except Exception:
+                logger.exception(_RAISED, name)
+    else:
+        answers = await in_thread(_answers, ask, user, names, action)
+    for name, answer in answers.items():
+        if answer is not True and answer is not False and answer is not None:
+            _report_answer(ask, name, type(answer))
+    return {name for name, answer in answers.items() if answer is True}
+
+
+def _answers(ask: Ask, user: Any, names: list[str], action: str) -> dict[str, object]:
+    answers = {}
     for name in names:
         try:
-            if await ask(user, name, action) is True:
-                answers.add(name)
+            answers[name] = ask(user, name, action)
         except Exception:
             logger.exception(_RAISED, name)
     return answers
 
 
-def _allowed(ask: Ask, user: Any, names: list[str], action: str) -> set[str]:
-    answers = set()
-    for name in names:
-        try:
-            if ask(user, name, action) is True:
-                answers.add(name)
-        except Exception:
-            logger.exception(_RAISED, name)
-    return answers
+_reported: Final[set[tuple[str, type]]] = set()
+
+
+def _report_answer(ask: Ask, name: str, kind: type) -> None:
+    """Once per process: it is a mistake in the code, which every page would meet."""
+    method = getattr(ask, "__qualname__", "the policy")
+    if (method, kind) not in _reported:
+        _reported.add((method, kind))
+        text = "dref: %s returned a %s for %r. Only True allows, so access is denied; return bool(...)"
+        logger.warning(text, method, kind.__name__, name)

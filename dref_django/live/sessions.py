@@ -55,11 +55,11 @@ class Session:
     def log_out(self) -> None:
         """Makes the session's pages anonymous. May be called from any thread."""
         with contextlib.suppress(RuntimeError):  # the loop is closed, and its pages with it
-            self._loop.call_soon_threadsafe(self._change_user, AnonymousUser())
+            self._loop.call_soon_threadsafe(self._change_user, AnonymousUser(), True)
 
-    def _change_user(self, user: Any) -> None:
+    def _change_user(self, user: Any, is_logout: bool = False) -> None:
         for page in self._pages:
-            page.spawn(page.change_user(user))
+            page.spawn(page.change_user(user, is_logout=is_logout))
 
     async def _recheck(self, seconds: float) -> None:
         while True:

@@ -107,7 +107,7 @@ class _Stream:
         query = self._request.GET
         message = {"type": "watch", "names": query.getlist("name"), "prefixes": query.getlist("prefix")}
         held = self._request.headers.get("Last-Event-ID") or query.get("resume", "")
-        return json.dumps({**message, "resume": _resumed(held)})
+        return json.dumps({**message, "tickets": _tickets(query.get("tickets", "{}")), "resume": _resumed(held)})
 
     def _event(self, message: dict[str, Any], text: str) -> str:
         name, version = message.get("name"), message.get("version")
@@ -122,6 +122,14 @@ class _Stream:
 
     async def _close(self, code: int) -> None:
         await self._texts.put(None)
+
+
+def _tickets(text: str) -> Any:
+    """What is not JSON is passed on, so that the connection answers that it is malformed."""
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError):
+        return text
 
 
 def _resumed(last: str) -> dict[str, Any]:

@@ -18,6 +18,12 @@ PROTOCOL: Final = 1
 SUBPROTOCOL: Final = "dref.v1"
 """What a client offers in `Sec-WebSocket-Protocol`; the next version has another name, and a server may speak both."""
 
+REVISION: Final = 2
+"""What version 1 has gained. From 2 on: tickets, and an answer about every name that is watched."""
+
+ALIAS_SEPARATOR: Final = "\x1e"
+"""A key is a name, or a name, this character and the alias of a back end. No name contains it."""
+MAX_KEY: Final = 3 * MAX_NAME_LENGTH + 2
 MAX_EPOCH: Final = 200
 
 RESTARTING: Final = 1012
@@ -64,6 +70,17 @@ class Request:
             _check(name)
         return names
 
+    def watched(self) -> list[str]:
+        """Returns the field `names`, where keys may stand in it."""
+        return [_checked_key(key) for key in self._strings("names")]
+
+    def tickets(self) -> dict[str, str]:
+        """Returns the tickets by key, not yet verified."""
+        given = self._message.get("tickets", {})
+        if not isinstance(given, dict) or not all(isinstance(ticket, str) for ticket in given.values()):
+            raise BadRequest("malformed", "tickets must be an object of name to ticket")
+        return {_checked_key(key): ticket for key, ticket in given.items()}
+
     def prefixes(self) -> list[str]:
         prefixes = self._strings("prefixes")
         for prefix in filter(None, prefixes):
@@ -106,11 +123,23 @@ class Request:
         positions: dict[str, Position] = {}
         for name, position in given.items():
             match position:
-                case [str(epoch), int(version)] if len(epoch) <= MAX_EPOCH and len(name) <= 2 * MAX_NAME_LENGTH + 1:
+                case [str(epoch), int(version)] if len(epoch) <= MAX_EPOCH and len(name) <= MAX_KEY:
                     positions[name] = (epoch, version)
                 case _:
                     raise BadRequest("malformed", f"resume has no [epoch, version] for {name[:40]!r}")
         return positions
+
+
+def split_key(key: str) -> tuple[str, str]:
+    """Returns the name and the alias; "" is the connection's own back end."""
+    name, _, alias = key.partition(ALIAS_SEPARATOR)
+    return name, alias
+
+
+def _checked_key(key: str) -> str:
+    for part in key.split(ALIAS_SEPARATOR, 1):
+        _check(part)
+    return key
 
 
 def _check(name: str) -> None:
@@ -133,7 +162,7 @@ def error(code: str, message: str, request: RequestId = None, **about: list[str]
 
 
 def hello(heartbeat: float) -> str:
-    return _message("hello", protocol=PROTOCOL, heartbeat=heartbeat)
+    return _message("hello", protocol=PROTOCOL, revision=REVISION, heartbeat=heartbeat)
 
 
 def ping(number: int, *, stale: bool) -> str:
@@ -153,6 +182,14 @@ def splice(name: str, base: int, version: int, change: tuple[int, int, str], siz
 
 def current(name: str, position: Position) -> str:
     return _message("current", name=name, epoch=position[0], version=position[1])
+
+
+def with_suffix(message: str, suffix: str) -> str:
+    """A snapshot or an error, with the suffix that makes its names keys of another back end."""
+    fields = json.loads(message)
+    if "name" in fields:
+        return to_json(fields | {"name": fields["name"] + suffix})
+    return to_json(fields | {"names": [name + suffix for name in fields["names"]]})
 
 
 _DELETED: Final[tuple[dict[str, bool], ...]] = ({}, {"deleted": True})

@@ -2,6 +2,7 @@
 
 elements    what all tags share: their ref argument, what an element carries, attributes
 values      dref, dref_flag
+progress    dref_progress
 if_flag     if_flag
 charts      dref_chart
 page        dref_status, dref_script

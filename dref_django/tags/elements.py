@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import logging
+import re
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Any, Final
 
 from django import template
@@ -11,11 +14,20 @@ from django.template.base import FilterExpression
 from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString
 
-from dref_django.live import render
+from dref_django.backends import settings as conf
+from dref_django.exceptions import DRefError
+from dref_django.live import render, tickets
+from dref_django.live.view import to_json, view_of
 from dref_django.refs.in_templates import refs_as_they_are
 from dref_django.refs.ref import DRef, ref_for
 
+logger = logging.getLogger("dref_django")
+
 OPTIONS: Final = ("format", "on", "off", "empty")
+_TABLE_PART: Final = re.compile(
+    r"(?:\s|<!--.*?-->|</?dref-flag[^>]*>)*+<(tr|td|th|thead|tbody|tfoot|caption|col|colgroup|option|optgroup)[\s/>]",
+    re.DOTALL | re.IGNORECASE,
+)
 
 
 class RefArgument:
@@ -29,27 +41,68 @@ class RefArgument:
             return self._expression.resolve(context)
 
 
-def as_ref(ref: object) -> DRef[Any]:
+def as_ref(ref: object, using: str = conf.DEFAULT_ALIAS) -> DRef[Any]:
+    """`using` is the back end in which a name is looked up."""
     if isinstance(ref, DRef):
         return ref
     if isinstance(ref, str):
-        return ref_for(ref)
+        if not ref:
+            warn_once("a tag got an empty name, so it shows no value. Is its variable missing from the context?")
+        return ref_for(ref, using)
     text = f"a tag of dref takes a ref or its name, not {ref!r}. (Filters and other tags receive the value of a ref.)"
     raise template.TemplateSyntaxError(text)
 
 
-def carried(ref: DRef[Any]) -> dict[str, str]:
-    """What an element carries so that the page can watch the ref: its attributes, or an object in JSON."""
-    return {"name": ref.name}
+def carried(ref: DRef[Any], *fields: str, prefix: str = "") -> dict[str, str]:
+    """What an element carries so that any process can serve the ref to it: its attributes, or an object in JSON.
+
+    `fields` are the paths that it shows ("" for the whole value). Those parts of the default go along, and no others.
+    `prefix` makes it watch something derived from the ref, such as a flag's result for the visitor.
+    """
+    found = {"name": prefix + ref.name}
+    if ref.using != conf.DEFAULT_ALIAS:
+        found["data-using"] = ref.using
+    try:
+        if ticket := tickets.issue(ref, prefix):
+            found["data-ticket"] = ticket
+        if fields and not tickets.is_of_a_row(ref) and (default := ref._decode(ref.name, None)) is not None:
+            found["data-default"] = to_json(_only(view_of(default), fields))
+    except DRefError as error:
+        warn_once(f"a page gets {ref.name!r} without its type or default: {error}")
+    return found
+
+
+def _only(view: Any, fields: tuple[str, ...]) -> Any:
+    """The smallest value in which these dotted paths lead to the same as in `view`."""
+    if not all(field.strip(".") for field in fields):
+        return view
+    paths = [field.strip(".").partition(".") for field in fields]
+    return {
+        step: _only(render.field_of(view, step), tuple(rest for first, _, rest in paths if first == step))
+        for step, _, _ in paths
+    }
+
+
+def needs_its_parent(html: str) -> str:
+    """The name of the element with which `html` begins, if no element of ours can stand around that one; else ""."""
+    found = _TABLE_PART.match(html)
+    return found[1].lower() if found else ""
+
+
+@lru_cache(1_000)
+def warn_once(problem: str) -> None:
+    """For a mistake in a template, which every request would meet."""
+    logger.warning("dref: %s", problem)
 
 
 def shown(tag: str, ref: DRef[Any] | str, field: str, own: Mapping[str, str], options: Mapping[str, Any]) -> SafeString:
     """An element with the value as its text. `own` are attributes of the tag, `options` the template's arguments."""
-    ref = as_ref(ref)
-    words = {key: str(options[key]) for key in OPTIONS if key in options}
+    options = dict(options)
+    ref = as_ref(ref, options.pop("using", conf.DEFAULT_ALIAS))
+    words: dict[str, str] = {key: str(options[key]) for key in OPTIONS if key in options}
     text = render.display(render.field_of(render.current_view(ref), field), **words)
     others = {key: value for key, value in options.items() if key not in words}
-    attributes = {**carried(ref), **({"field": field} if field else {}), **own, **words}
+    attributes = {**carried(ref, field), **({"field": field} if field else {}), **own, **words}
     return format_html("<{}{}>{}</{}>", tag, attributes_of(attributes, others), text, tag)
 
 

@@ -2,21 +2,30 @@
 
 from __future__ import annotations
 
-from typing import Any
+import re
+from typing import Any, Final
 
 from django import template
 from django.template import Context
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
+from dref_django.backends import settings as conf
+from dref_django.core.names import RESERVED
 from dref_django.live import render
 from dref_django.live.flags import PREFIX as FLAG_PREFIX
-from dref_django.refs.in_templates import value_of
+from dref_django.refs.declared import known_ref
 from dref_django.refs.ref import DRef
-from dref_django.rollouts.flag import Flag
+from dref_django.rollouts.flag import Flag, flag_for
 
-from .elements import as_ref, attributes_of, shown
+from .elements import as_ref, attributes_of, carried, needs_its_parent, shown, warn_once
 from .if_flag import is_on_for_visitor
+
+_ENDS_A_PARAGRAPH: Final = re.compile(
+    r"<(address|article|aside|blockquote|details|dialog|div|dl|fieldset|figure|footer|form|h[1-6]|header|hr|main|menu"
+    r"|nav|ol|p|pre|section|table|ul)[\s/>]",
+    re.IGNORECASE,
+)
 
 
 def dref(ref: DRef[Any] | str, field: str = "", **options: Any) -> SafeString:
@@ -34,17 +43,36 @@ def dref_flag(
 ) -> SafeString:
     """Shows its content while the value is on (true, not zero, not empty), with `when="off"` while it is not.
 
-    A flag with a rollout is evaluated for the visitor. The content is always sent and only hidden, so do not use this
+    A flag is evaluated for the visitor. The content is always sent and only hidden, so do not use this
     tag for secrets.
     """
     if when not in {"on", "off"}:
         raise template.TemplateSyntaxError(f"dref_flag: when must be 'on' or 'off', not {when!r}.")
-    ref = as_ref(ref)
-    name = ref.name
-    if isinstance(ref, Flag) and ref.can_roll_out and value_of(ref.rollout) is not None:
-        name, is_on = FLAG_PREFIX + name, is_on_for_visitor(ref, context)
-    else:
-        is_on = bool(render.field_of(render.current_view(ref), field))
-    own = {"name": name, **({"field": field} if field else {}), **({"when": when} if when == "off" else {})}
+    own, is_on = _condition(as_ref(ref, attributes.pop("using", conf.DEFAULT_ALIAS)), field, context)
+    own |= {**({"field": field} if field else {}), **({"when": when} if when == "off" else {})}
     hidden = " hidden" if is_on == (when == "off") else ""
-    return format_html("<dref-flag{}{}>{}</dref-flag>", attributes_of(own, attributes), hidden, content)
+    if part := needs_its_parent(content):
+        warn_once(
+            f"dref_flag {own['name'].removeprefix(FLAG_PREFIX)!r} stands around a <{part}>, where HTML allows no other "
+            "element. It does not follow changes there, and the page becomes stale at one. Use dref_block, or if_flag."
+        )
+        element = format_html("<dref-flag{} data-fixed{}></dref-flag>", attributes_of(own, attributes), hidden)
+        return element if hidden else format_html("{}{}", element, content)
+    if _ENDS_A_PARAGRAPH.search(
+        content
+    ):  # only the browser can tell whether we are in one: the comment is then cut off
+        html = "<dref-flag{} data-ends{}>{}<!--/dref-flag--></dref-flag>"
+    else:
+        html = "<dref-flag{}{}>{}</dref-flag>"
+    return format_html(html, attributes_of(own, attributes), hidden, content)
+
+
+def _condition(ref: DRef[Any], field: str, context: Context) -> tuple[dict[str, str], bool]:
+    """What the element watches, and whether that is on now. A rollout may begin after the page was made."""
+    if isinstance(ref, Flag) and ref.can_roll_out:
+        return carried(ref, prefix=FLAG_PREFIX), is_on_for_visitor(ref, context)
+    view = render.current_view(ref)
+    if field or not ref.name or ref.name.startswith(RESERVED) or known_ref(ref.name, ref.using) is not None:
+        return carried(ref, field), bool(render.field_of(view, field))
+    is_on = is_on_for_visitor(flag_for(ref.name, ref.using), context) if view is None else bool(view)
+    return {**carried(ref), "data-may-roll-out": ""}, is_on

@@ -6,6 +6,7 @@
 {% dref_flag "maintenance" %}We are back soon.{% enddref_flag %}     shown while it is on
 {% if_flag "new-checkout" %}...{% else %}...{% endif_flag %}         for the visitor who asked for the page
 {% dref_chart "visits" window="60s" %}        its last minute
+{% dref_progress "export" max=100 %}          a bar
 {% dref_status %}                             whether what the page shows is current
 {% dref_script %}                             once, in the head or at the end of the body
 """
@@ -20,6 +21,7 @@ from dref_django.tags.charts import dref_chart
 from dref_django.tags.elements import OPTIONS, RefArgument
 from dref_django.tags.if_flag import if_flag
 from dref_django.tags.page import STATES, dref_script, dref_status
+from dref_django.tags.progress import dref_progress
 from dref_django.tags.values import dref, dref_flag
 
 __all__ = ["OPTIONS", "STATES", "dref", "dref_chart", "dref_flag", "dref_script", "dref_status", "if_flag", "register"]
@@ -48,6 +50,9 @@ _takes_refs("dref_value")
 
 register.simple_block_tag(dref_flag, takes_context=True)
 _takes_refs("dref_flag")
+
+register.simple_tag(dref_progress)
+_takes_refs("dref_progress")
 
 register.simple_tag(dref_chart)
 _takes_refs("dref_chart")

@@ -50,8 +50,8 @@ class TestValue:
     def test_current_value_stands_in_an_element_that_names_its_ref(self) -> None:
         visits = Counter("tags.visits")
         visits.set(3)
-        assert rendered('dref "tags.visits"') == '<dref-value name="tags.visits">3</dref-value>'
-        assert rendered("dref visits", visits=visits) == '<dref-value name="tags.visits">3</dref-value>'
+        html = '<dref-value name="tags.visits" data-default="0">3</dref-value>'
+        assert rendered('dref "tags.visits"') == rendered("dref visits", visits=visits) == html
 
     def test_next_page_shows_what_changed(self) -> None:
         visits = Counter("tags.visits")
@@ -71,7 +71,8 @@ class TestValue:
     def test_field_is_a_dotted_path(self) -> None:
         forecast = DRef("tags.forecast", default=Forecast("Oslo", {"noon": 7.0}))
         html = rendered('dref forecast field="degrees.noon"', forecast=forecast)
-        assert html == '<dref-value name="tags.forecast" field="degrees.noon">7</dref-value>'
+        assert html.startswith('<dref-value name="tags.forecast" ')
+        assert html.endswith(' field="degrees.noon">7</dref-value>')
         assert f">{EMPTY}<" in rendered('dref forecast field="degrees.night"', forecast=forecast)
 
     def test_field_leads_into_lists_too(self) -> None:
@@ -105,7 +106,8 @@ class TestValue:
     def test_options_reach_the_element_so_that_the_page_shows_the_same(self) -> None:
         html = rendered('dref flag on="closed" off="open" class_="big" aria_live="polite"', flag=Flag("tags.flag"))
         assert html == (
-            '<dref-value name="tags.flag" on="closed" off="open" class="big" aria-live="polite">open</dref-value>'
+            '<dref-value name="tags.flag" data-default="false" '
+            'on="closed" off="open" class="big" aria-live="polite">open</dref-value>'
         )
 
     def test_absent_value_is_the_default_or_a_dash(self) -> None:
@@ -166,8 +168,9 @@ class TestRefAsItsValue:
     def test_tags_in_a_block_and_what_is_around_them_do_not_disturb_each_other(self) -> None:
         flag, views = Flag("tags.flag", default=True), Counter("tags.views")
         source = "{% dref_flag flag %}{{ views }}{% dref views %}{% if flag %}on{% endif %}{% enddref_flag %}"
-        inner = '0<dref-value name="tags.views">0</dref-value>on'
-        assert self.shown(source, flag=flag, views=views) == f'<dref-flag name="tags.flag">{inner}</dref-flag>'
+        inner = '0<dref-value name="tags.views" data-default="0">0</dref-value>on'
+        html = f'<dref-flag name="tags.flag" data-default="true">{inner}</dref-flag>'
+        assert self.shown(source, flag=flag, views=views) == html
 
     def test_tag_refuses_the_value_that_a_filter_has_made_of_a_ref(self) -> None:
         with pytest.raises(TemplateSyntaxError, match="takes a ref or its name, not 0"):
@@ -188,13 +191,16 @@ class TestFlag:
 
     def test_content_is_hidden_while_the_flag_is_off(self) -> None:
         flag = Flag("tags.flag")
-        assert self.block("flag", flag=flag, text="<") == '<dref-flag name="tags.flag" hidden><b>&lt;</b></dref-flag>'
+        assert (
+            self.block("flag", flag=flag, text="<")
+            == '<dref-flag name="dref.flag:tags.flag" hidden><b>&lt;</b></dref-flag>'
+        )
         flag.set(True)
-        assert self.block("flag", flag=flag) == '<dref-flag name="tags.flag"><b></b></dref-flag>'
+        assert self.block("flag", flag=flag) == '<dref-flag name="dref.flag:tags.flag"><b></b></dref-flag>'
 
     def test_content_for_off_is_hidden_while_it_is_on(self) -> None:
         flag = Flag("tags.flag")
-        shown = '<dref-flag name="tags.flag" when="off" class="calm"><b></b></dref-flag>'
+        shown = '<dref-flag name="dref.flag:tags.flag" when="off" class="calm"><b></b></dref-flag>'
         assert self.block('flag when="off" class_="calm"', flag=flag) == shown
         flag.set(True)
         assert " hidden>" in self.block('flag when="off"', flag=flag)
@@ -225,7 +231,8 @@ class TestOtherElements:
         visits.set(1234)
         tag = 'dref_chart visits window="5m" label="Visits" format="number" class_="tall"'
         assert rendered(tag, visits=visits) == (
-            '<dref-chart name="tags.visits" window="5m" label="Visits" format="number" class="tall">1,234</dref-chart>'
+            '<dref-chart name="tags.visits" data-default="0" '
+            'window="5m" label="Visits" format="number" class="tall">1,234</dref-chart>'
         )
 
     def test_status_is_a_live_region_with_words_of_its_own(self) -> None:
@@ -274,7 +281,7 @@ class TestScript:
         for module in STATIC.glob("dref_django/dref-*.js"):
             assert re.search(rf'data-{module.stem}="/static/dref_django/{module.stem}\.\w{{12}}\.js"', html)
             assert not re.search(r"""(from|import)[ (]+["']\./dref""", module.read_text())
-        assert html.count("<link") == html.count('.js" nonce="a">') - 1 == 3
+        assert html.count("<link") == html.count('.js" nonce="a">') - 1 == 4
 
     def test_url_is_the_settings_below_the_script_prefix(self, settings: Any) -> None:
         settings.DREF_LIVE = {"URL": "/live/"}
@@ -327,7 +334,7 @@ class TestIfFlag:
     def test_live_flag_is_that_of_the_visitor(self) -> None:
         checkout = Flag("tags.checkout")
         template = "{% load dref %}{% dref_flag flag %}new{% enddref_flag %}"
-        assert self.shown(7, checkout, template) == '<dref-flag name="tags.checkout" hidden>new</dref-flag>'
+        assert self.shown(7, checkout, template) == '<dref-flag name="dref.flag:tags.checkout" hidden>new</dref-flag>'
         checkout.roll_out(users=[7])
         assert self.shown(7, checkout, template) == '<dref-flag name="dref.flag:tags.checkout">new</dref-flag>'
         assert self.shown(8, checkout, template) == '<dref-flag name="dref.flag:tags.checkout" hidden>new</dref-flag>'

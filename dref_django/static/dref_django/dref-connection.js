@@ -7,12 +7,21 @@ const PATIENCE = 20; // seconds until the server says hello
 const PROBE = 2.5; // seconds for an answer after sleep or a new network
 const REJOIN = 5000; // milliseconds, or up to twice as many, until a room is tried again
 const BATCH = 30000; // characters of one message, about
+const RENEW = [2, 300]; // seconds until a page that was denied connects anew: at first, and at most
+const NAME = /^[^\p{Cc}\p{Cs}]{1,200}(\x1f[^\p{Cc}\p{Cs}]{1,200})?$/u;
 
-/** Connects when something is wanted, and again when the connection breaks. The arguments are those of dref.js. */
-export function open({ settings, items, watchers, rooms, calls, status, setStatus, matches, hold, settle, load }) {
+/** Connects when something is wanted, and again when the connection breaks. `page` is the state of dref.js. */
+export function open(page) {
+  const { items, watchers, tickets, refused, rooms, calls } = page;
+  const { ALIAS, settings, status, setStatus, matches, hold, settle, load } = page;
   const asked = new Set(); // what this connection watches
+  let unanswered = null; // of what it has asked for first; the page is "connected" when nothing is left
+  let revision = 1; // of the server's protocol
+  let renewal = 0;
+  let renewals = 0;
   let Events; // of dref-events.js, once it is needed
   let socket = null;
+  let wasStream = false;
   let ready = false; // the server has said hello
   let readyAt = Infinity; // as performance.now()
   let fails = 0;
@@ -23,13 +32,22 @@ export function open({ settings, items, watchers, rooms, calls, status, setStatu
 
   /** Asks the server for what is newly watched, and ends the rest. */
   function ask() {
-    const added = [...watchers.keys()].filter((name) => !asked.has(name));
     const gone = [...asked].filter((name) => !watchers.has(name));
-    added.forEach(asked.add, asked);
     gone.forEach(asked.delete, asked);
-    for (const name of items.keys()) if (!isWatched(name)) items.delete(name);
-    for (const batch of batches(gone)) send({ type: "unwatch", ...split(batch) });
-    for (const batch of batches(added)) send({ type: "watch", ...split(batch), resume: positions(batch) });
+    for (const kept of [items, tickets, refused]) for (const name of kept.keys()) if (!isWatched(name)) kept.delete(name);
+    if (gone.length) for (const [name, code] of refused) if (code === "too-many") asked.delete(name); // there may be room
+    const fresh = [...watchers.keys()].filter((name) => !asked.has(name));
+    fresh.forEach(asked.add, asked);
+    for (const name of fresh) {
+      // A server that knows no tickets would read its own back end.
+      if (revision < 2 && name.includes(ALIAS)) refuse({ code: "unsupported", message: "the server is older", names: [name] });
+      if (!isValid(name)) refuse({ code: "invalid-name", message: `no ref can be named "${name}"`, names: [name] });
+    }
+    const canAsk = (name) => isValid(name) && (revision >= 2 || !name.includes(ALIAS));
+    const added = fresh.filter(canAsk);
+    if (unanswered) added.forEach(unanswered.add, unanswered);
+    for (const batch of batches(gone.filter(canAsk))) send({ type: "unwatch", ...split(batch) });
+    for (const batch of batches(added)) send({ type: "watch", ...request(batch) });
     // What we hold under a prefix may have been deleted since.
     const held = [...items.keys()].filter((name) => !asked.has(name) && added.some((watched) => matches(watched, name)));
     for (const batch of batches(held)) send({ type: "watch", resume: positions(batch) });
@@ -38,6 +56,66 @@ export function open({ settings, items, watchers, rooms, calls, status, setStatu
       clearTimeout(call.timer);
       call.sent = true;
     }
+    answered(gone);
+    setStatus();
+  }
+
+  /** One invalid name would have the server ignore its whole message. */
+  const isValid = (key) => key.endsWith("*") || NAME.test(key.split(ALIAS)[0]);
+
+  /** A name of another back end is asked for by its ticket alone. */
+  function request(batch) {
+    const signed = batch.filter((name) => tickets.has(name)).map((name) => [name, tickets.get(name)]);
+    const plain = split(batch.filter((name) => !name.includes(ALIAS)));
+    return { ...plain, resume: positions(batch), ...(signed.length && { tickets: Object.fromEntries(signed) }) };
+  }
+
+  /** The server has sent these values, or has said why not. */
+  function answered(names) {
+    for (const name of names) unanswered?.delete(name);
+    if (unanswered?.size !== 0) return;
+    unanswered = null;
+    setStatus("connected");
+  }
+
+  /** The values of these names, or under these prefixes, are current from now on. */
+  function accept(names) {
+    if (names.filter((name) => refused.delete(name)).length) {
+      if (!refused.size) renewals = 0;
+      setStatus();
+    }
+    answered(names);
+  }
+
+  function refuse(error) {
+    const names = [...(error.names ?? []), ...starred(error.prefixes)].filter(isWatched);
+    for (const name of names) refused.set(name, error.code);
+    setStatus();
+    answered(names);
+    if (names.length && isCurable(error.code)) renewal ||= setTimeout(renew, untilRenewal());
+    console.warn(`dref: ${error.message}`, error);
+    document.dispatchEvent(new CustomEvent("dref:error", { detail: { type: "error", ...error } }));
+  }
+
+  const starred = (prefixes = []) => prefixes.map((prefix) => `${prefix}*`);
+
+  /** A new connection brings the cookie of a new sign-in, and may reach another server. */
+  const isCurable = (code) => ["forbidden", "invalid-ticket", "unsupported"].includes(code);
+
+  const untilRenewal = () => 1000 * Math.min(RENEW[0] * 2 ** renewals++, RENEW[1]) * (1 - Math.random() / 4);
+
+  /** Connects anew if that may bring what was refused; returns whether it does. The status stays "stale" meanwhile. */
+  function renew() {
+    clearTimeout(renewal);
+    renewal = 0;
+    if (![...refused.values()].some(isCurable)) renewals = 0;
+    else if (calls.size) renewal = setTimeout(renew, 1000 * RENEW[0]); // their outcome would be unknown
+    else if (ready && document.visibilityState !== "hidden") {
+      abandon();
+      connect(true);
+      return true;
+    }
+    return false;
   }
 
   /** Portions of names for one message each. */
@@ -45,7 +123,7 @@ export function open({ settings, items, watchers, rooms, calls, status, setStatu
     let batch = [];
     let size = 0;
     for (const name of names) {
-      size += 2 * JSON.stringify(name).length + 80;
+      size += 2 * JSON.stringify(name).length + 80 + (tickets.has(name) ? name.length + tickets.get(name).length : 0);
       if (size > BATCH && batch.length) {
         yield batch;
         batch = [];
@@ -72,45 +150,64 @@ export function open({ settings, items, watchers, rooms, calls, status, setStatu
 
   const isWanted = () => watchers.size || rooms.size || calls.size;
 
-  function connect() {
+  function connect(isRenewal = false) {
     clearTimeout(retry);
     retry = 0;
     if (socket || !isWanted()) return;
-    setStatus(fails || status.state === "reconnecting" ? "reconnecting" : "connecting");
-    const { drefUrl: url, drefEventsUrl: eventsUrl } = settings;
-    const isStream = eventsUrl && (!url || fails % 2);
-    if (isStream && !Events) return load("events").then((module) => connect(({ Events } = module)));
-    const address = new URL(url, location.href);
-    address.protocol = address.protocol.replace("http", "ws");
-    const opened = isStream ? new Events(eventsUrl, wanted) : new WebSocket(address, SUBPROTOCOL);
-    socket = opened;
+    const isStream = isRenewal ? wasStream : settings.drefEventsUrl && (!settings.drefUrl || fails % 2);
+    if (!isRenewal) setStatus(fails || status.state === "reconnecting" ? "reconnecting" : "connecting");
     silence = PATIENCE;
+    if (isStream && !Events) {
+      listen(); // the websocket gets its next try even if the module does not come
+      return load("events").then((module) => {
+        ({ Events } = module);
+        connect();
+      });
+    }
+    let opened;
+    try {
+      opened = isStream ? new Events(settings.drefEventsUrl, wanted) : new WebSocket(address(), SUBPROTOCOL);
+    } catch (error) {
+      console.error(error);
+      return lost(0);
+    }
+    socket = opened;
+    wasStream = isStream;
     opened.onmessage = (event) => {
       if (opened !== socket) return;
       receive(JSON.parse(event.data));
-      listen();
+      if (opened === socket) listen();
     };
     opened.onclose = (event) => opened === socket && lost(event.code);
     listen();
   }
 
-  const wanted = () => ({ ...split([...watchers.keys()]), resume: positions([...items.keys()]) });
+  function address() {
+    const url = new URL(settings.drefUrl, location.href);
+    url.protocol = url.protocol.replace("http", "ws");
+    return url;
+  }
+
+  const wanted = () => ({ ...request([...watchers.keys()].filter(isValid)), resume: positions([...items.keys()]) });
 
   /** Gives up a silent connection. */
   function listen(seconds = silence) {
     clearTimeout(watchdog);
-    watchdog = setTimeout(() => {
-      const old = socket;
-      lost(0);
-      old?.close();
-    }, seconds * 1000);
+    watchdog = setTimeout(() => lost(0), seconds * 1000);
+  }
+
+  function abandon() {
+    const old = socket;
+    socket = null;
+    ready = false;
+    unanswered = null;
+    asked.clear();
+    clearTimeout(watchdog);
+    old?.close();
   }
 
   function lost(code) {
-    socket = null;
-    ready = false;
-    asked.clear();
-    clearTimeout(watchdog);
+    abandon();
     setStatus("reconnecting");
     for (const [id, call] of calls) {
       if (call.room) call.sent = false;
@@ -129,18 +226,28 @@ export function open({ settings, items, watchers, rooms, calls, status, setStatu
     if (settle(message)) return;
     const item = items.get(message.name);
     switch (message.type) {
-      case "hello":
+      case "hello": {
+        const isFirst = !ready; // a stream says it again when it is opened anew
         silence = 2.5 * message.heartbeat;
+        revision = message.revision ?? 1;
         ready = true;
-        readyAt = performance.now();
-        if (socket instanceof WebSocket) settings.drefEventsUrl = ""; // websockets work here
-        setStatus("connected", false);
+        if (isFirst) readyAt = performance.now();
+        if (!wasStream) settings.drefEventsUrl = ""; // websockets work here
+        for (const name of refused.keys()) if (!watchers.has(name)) refused.delete(name); // under a prefix: told again
+        // An older server may leave a name without an answer.
+        if (isFirst) unanswered = revision < 2 ? null : new Set();
+        else if (revision < 2) for (const name of asked) if (name.includes(ALIAS)) asked.delete(name);
+        setStatus(unanswered ? status.state : "connected", false);
         rejoin();
         return ask();
+      }
+      case "watching":
+        return accept(starred(message.prefixes));
       case "snapshot":
         return isWatched(message.name) && take(message, message.text, message.epoch);
       case "current":
-        return document.getElementsByName(message.name).forEach((element) => element.restore?.());
+        document.getElementsByName(message.name.split(ALIAS)[0]).forEach((element) => element.restore?.());
+        return accept([message.name]);
       case "splice": {
         if (!item) return;
         const fits = item.version === message.base && message.end <= item.text.length;
@@ -150,11 +257,11 @@ export function open({ settings, items, watchers, rooms, calls, status, setStatu
       }
       case "ping":
         send({ type: "pong", ping: message.ping });
-        return setStatus("connected", Boolean(message.stale));
+        if (message.stale) unanswered = null; // without its back end the server has no answers
+        return setStatus(unanswered ? status.state : "connected", Boolean(message.stale));
       case "error":
         if (message.rooms) lostRooms(message);
-        console.warn(`dref: ${message.message}`, message);
-        document.dispatchEvent(new CustomEvent("dref:error", { detail: message }));
+        return refuse(message);
     }
   }
 
@@ -181,16 +288,29 @@ export function open({ settings, items, watchers, rooms, calls, status, setStatu
       return send({ type: "resync", names: [name] }); // the splice met another text of the same length
     }
     hold({ name, text, value, epoch, version, deleted });
+    accept([name]);
   }
 
   /** Connects at once, or expects an answer soon. */
   function check() {
     if (document.visibilityState === "hidden") return;
     if (!ready) return connect();
+    if (renew()) return;
     send({ type: "unwatch" }); // answered at once
     listen(PROBE);
   }
 
+  /** A page in the back/forward cache would keep its stream, and a browser has only six for a site. */
+  function leave() {
+    if (!wasStream) return;
+    abandon();
+    clearTimeout(retry);
+    retry = 0;
+    setStatus("reconnecting");
+  }
+
+  addEventListener("pagehide", leave);
+  addEventListener("focus", () => renewal && renew()); // perhaps back from signing in, in another window
   addEventListener("online", check);
   addEventListener("pageshow", check);
   document.addEventListener("visibilitychange", check);

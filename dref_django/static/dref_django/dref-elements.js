@@ -1,6 +1,7 @@
 /* dref-elements.js: the elements that the template tags write. dref.js loads it. Apache-2.0. */
 
 const TEXT = { childList: true, characterData: true, subtree: true };
+const DECIMAL = /^-?\d+(\.\d+)?(e[-+]?\d+)?$/i;
 
 const WORDS = {
   idle: "",
@@ -10,9 +11,15 @@ const WORDS = {
   stale: "values may be old since {since}",
 };
 
+/** A number, or a Decimal's text as one; null for anything else. */
+function number(value) {
+  const isNumber = typeof value === "number" || (typeof value === "string" && DECIMAL.test(value));
+  return isNumber && Number.isFinite(Number(value)) ? Number(value) : null;
+}
+
 /** `core` is that of dref.js; `OPTIONS` are the attributes that say how a value is shown. */
 export function define(core, OPTIONS) {
-  const { DRefElement, display, guard, language, load, markStale, status } = core;
+  const { DRefElement, carriedBy, display, follow, guard, language, load, markStale, status, whyStale } = core;
 
   /** <dref-value name="visits" format="number" field="a.b" on="open" off="closed" empty="none">42</dref-value> */
   class DRefValue extends DRefElement {
@@ -36,14 +43,72 @@ export function define(core, OPTIONS) {
     static observedAttributes = [...DRefElement.observedAttributes, "when"];
     static guarded = { attributeFilter: ["hidden"] };
 
-    show(value) {
+    connectedCallback() {
+      super.connectedCallback();
+      if (this.hasAttribute("data-ends") && !this.innerHTML.includes("<!--/dref-flag-->")) {
+        misplaced(this, "has lost its content, which cannot stand inside a <p>");
+      }
+    }
+
+    disconnectedCallback() {
+      super.disconnectedCallback();
+      this.followRollout(false);
+    }
+
+    attributeChangedCallback() {
+      this.followRollout(false);
+      super.attributeChangedCallback();
+    }
+
+    /** A name that the server has not declared may be that of a flag: without a value, its rollout decides. */
+    followRollout(isWanted) {
+      if (isWanted) {
+        const flag = { ...carriedBy(this), name: `dref.flag:${this.getAttribute("name")}` };
+        this.rollout ??= { stop: follow(this, flag, (isOn) => this.restore(void (this.rollout.isOn = isOn))) };
+      } else {
+        this.rollout?.stop();
+        this.rollout = null;
+      }
+    }
+
+    show(value, change) {
+      this.followRollout(this.hasAttribute("data-may-roll-out") && change.deleted && value === null);
+      if (this.rollout) value = this.rollout.isOn;
+      if (this.rollout && value === undefined) return;
       // As in Python: what is empty is off.
       const isOn = Boolean(value && typeof value === "object" ? Object.keys(value).length : value);
       const hidden = isOn === (this.getAttribute("when") === "off");
+      // Around rows of a table the server has sent the content or not, and that cannot change.
+      if (this.hasAttribute("data-fixed")) return markStale(this, hidden !== this.hidden && "misplaced");
       if (this.hidden === hidden) return;
       this.hidden = hidden;
       this.dispatchEvent(new CustomEvent("dref:change", { detail: value, bubbles: true }));
     }
+  }
+
+  /** <dref-progress name="job" field="done" max="100" max-field="total"><progress></progress></dref-progress> */
+  class DRefProgress extends DRefElement {
+    static observedAttributes = [...DRefElement.observedAttributes, "max", "max-field"];
+    static guarded = { childList: true, subtree: true, attributeFilter: ["value", "max"] };
+
+    pick(value) {
+      const field = this.getAttribute("max-field");
+      return { done: super.pick(value), max: field ? super.pick(value, field) : this.getAttribute("max") };
+    }
+
+    show({ done, max }) {
+      const bar = this.querySelector("progress");
+      const isKnown = number(done) !== null && number(max) > 0;
+      const wanted = { max: isKnown ? String(number(max)) : null, value: isKnown ? String(number(done)) : null };
+      const changed = Object.entries(wanted).filter(([name, text]) => bar.getAttribute(name) !== text);
+      for (const [name, text] of changed) text === null ? bar.removeAttribute(name) : bar.setAttribute(name, text);
+      if (changed.length) this.dispatchEvent(new CustomEvent("dref:change", { detail: done, bubbles: true }));
+    }
+  }
+
+  function misplaced(element, problem) {
+    console.error(`dref: <${element.localName}> ${problem}`, element);
+    markStale(element, "misplaced");
   }
 
   /** <dref-status connected="live" reconnecting="values as of {since}">needs JavaScript</dref-status> */
@@ -73,6 +138,9 @@ export function define(core, OPTIONS) {
     }
   }
 
+  /** The page's status as it concerns one element: another one's denied value makes no hole in a chart. */
+  const statusOf = (element) => Object.create(status, { stale: { get: () => Boolean(whyStale(element)) } });
+
   /**
    * <dref-chart name="visits" window="60s" label="Visits">42</dref-chart>
    * What draws is in a module of its own, which only a page with a chart loads. Until then, and without it, the text
@@ -84,7 +152,7 @@ export function define(core, OPTIONS) {
       this.chart?.start();
       this.loading ??= load("chart")
         .then(({ Chart }) => {
-          this.chart = new Chart(this, status, core);
+          this.chart = new Chart(this, statusOf(this), core);
           this.restore();
           if (this.isConnected) this.chart.start();
         })
@@ -122,8 +190,16 @@ export function define(core, OPTIONS) {
       }
     };
 
-  const elements = { value: DRefValue, flag: DRefFlag, status: DRefStatus, chart: DRefChart, block: onDemand("block") };
+  const elements = { value: DRefValue, flag: DRefFlag, progress: DRefProgress, status: DRefStatus, chart: DRefChart, block: onDemand("block") };
   for (const [name, element] of Object.entries(elements)) {
     if (!customElements.get(`dref-${name}`)) customElements.define(`dref-${name}`, element);
+  }
+
+  // In these places a browser makes no element of ours.
+  for (const element of document.querySelectorAll("svg dref-value, svg dref-flag, svg dref-progress, svg dref-chart")) {
+    if (!(element instanceof HTMLElement)) misplaced(element, "cannot stand in an SVG, except in <foreignObject>");
+  }
+  for (const title of document.querySelectorAll("title")) {
+    if (title.textContent.includes("</dref-value>")) misplaced(title, "holds only text: write {{ ref }} there");
   }
 }

@@ -1,10 +1,10 @@
 /* dref-events.js: the connection of dref.js where no websocket can be had: Server-Sent Events. Apache-2.0. */
 
-const LONGEST = 2048; // characters of what a page says it holds; with more, all values are sent again
+const LONGEST = 2048; // characters of what a page says it holds, and of tickets that it can do without
 
 /**
  * Behaves like a WebSocket. What is watched stands in the address of the stream, so another watch opens another stream.
- * `wanted()` returns the names and prefixes to watch, and the positions that the page holds.
+ * `wanted()` returns the names, prefixes and tickets to watch, and the positions that the page holds.
  */
 export class Events {
   constructor(url, wanted) {
@@ -13,12 +13,15 @@ export class Events {
   }
 
   open(doubted = []) {
-    const { names, prefixes, resume } = this.wanted();
+    const { names, prefixes, tickets = {}, resume } = this.wanted();
     for (const name of doubted) delete resume[name];
-    this.watched = new Set([...names, ...prefixes.map((prefix) => `${prefix}*`)]);
+    this.watched = new Set([...names, ...Object.keys(tickets), ...prefixes.map((prefix) => `${prefix}*`)]);
     const address = new URL(this.url, location.href);
     for (const name of names) address.searchParams.append("name", name);
     for (const prefix of prefixes) address.searchParams.append("prefix", prefix);
+    const signed = Object.entries(tickets);
+    const needed = JSON.stringify(tickets).length <= LONGEST ? signed : signed.filter(([name]) => !names.includes(name));
+    if (needed.length) address.searchParams.set("tickets", JSON.stringify(Object.fromEntries(needed)));
     const held = JSON.stringify(resume);
     if (held.length <= LONGEST) address.searchParams.set("resume", held);
     this.source?.close();
@@ -33,12 +36,14 @@ export class Events {
   }
 
   send(text) {
-    const { type, id, names = [], prefixes = [] } = JSON.parse(text);
-    const asked = [...names, ...prefixes.map((prefix) => `${prefix}*`)];
+    const { type, id, names = [], prefixes = [], tickets = {} } = JSON.parse(text);
+    const asked = [...names, ...Object.keys(tickets), ...prefixes.map((prefix) => `${prefix}*`)];
     if (type === "pong") return;
     if (type === "resync") return this.open(names);
     // An empty unwatch asks whether the connection lives.
-    if (type === "unwatch") return asked.length ? undefined : this.open();
+    if (type === "unwatch" && !asked.length) return this.open();
+    // The stream goes on sending these, but the page forgets them: to watch one again takes a new stream.
+    if (type === "unwatch") return asked.forEach(this.watched.delete, this.watched);
     if (type === "watch") return asked.every((name) => this.watched.has(name)) ? undefined : this.open();
     const message = "changes and rooms need a websocket, and this page could not get one";
     this.onmessage({ data: JSON.stringify({ type: "error", id, code: "unavailable", message }) });

@@ -14,7 +14,7 @@ export interface Change {
 
 export interface Status {
   state: "idle" | "connecting" | "connected" | "reconnecting";
-  /** The server has lost its own connection to the back end: values may be old. */
+  /** Values may be old: the server has lost its back end, or has refused something that the page watches. */
   stale: boolean;
   /** From when on values are current, or from when on they may be old: milliseconds as of `Date.now()`. */
   since: number;
@@ -115,6 +115,7 @@ declare global {
   interface HTMLElementTagNameMap {
     "dref-value": DRefElement;
     "dref-flag": DRefElement;
+    "dref-progress": DRefElement;
     "dref-chart": DRefElement;
     "dref-status": HTMLElement;
   }

@@ -2,6 +2,7 @@
  *
  * This file has what scripts import, and holds what the page watches. It loads the modules beside it:
  *   dref-connection.js   the websocket and its messages
+ *   dref-marks.js        marks on the elements whose values are not current
  *   dref-elements.js     <dref-value> and the other elements
  *   dref-format.js       values as text
  *   dref-events.js, dref-chart.js ...   only on pages that need them
@@ -11,20 +12,26 @@
 
 const WAIT = 10; // seconds for which a change waits for a connection
 const RELOAD = 30; // seconds between tries to load a module, at most
+const ALIAS = "\x1e";
 
 const settings = { drefUrl: "/dref/ws/", ...document.querySelector("script[data-dref-url]")?.dataset };
 
+// A name in these is a key: for a ref of another back end, its name, ALIAS and the alias.
 const items = new Map(); // by name what we hold: { name, text, value, epoch, version, deleted }
 const watchers = new Map(); // by name or "prefix*" the set of callbacks
 const rooms = new Set(); // that the page is in or joins
 const calls = new Map(); // by id what waits for its answer: { text, room, sent, timer, resolve, reject }
 let lastId = 0;
-const doubted = new Map(); // by element why what it shows is not current
+const tickets = new Map(); // by name what its tag has signed for the server
+const refused = new Map(); // by name or "prefix*" the code of the error for which the page has no current value
+const doubted = new Map(); // by element why else what it shows is not current
+const followed = new Map(); // by element the set of what it watches: { key }
 const modules = new Map(); // by name the promise of the module
 let isServerStale = false;
 let flushing = false;
 let connection; // of dref-connection.js, once it is loaded
 let formats; // dref-format.js, likewise
+let marks; // of dref-marks.js, likewise
 
 /**
  * Where the connection stands: { state: "idle" | "connecting" | "connected" | "reconnecting", stale, since }.
@@ -34,12 +41,15 @@ export const status = { state: "idle", stale: false, since: Date.now() };
 
 const isCurrent = () => status.state === "connected" && !status.stale;
 
-function setStatus(state, serverStale = isServerStale) {
-  isServerStale = serverStale;
-  const stale = isServerStale || doubted.size > 0;
-  if (state === status.state && stale === status.stale) return;
+/** Also to be called when `refused` or `doubted` have changed. */
+function setStatus(state = status.state, serverStale = isServerStale) {
+  const stale = serverStale || refused.size > 0 || doubted.size > 0;
+  const isSame = state === status.state && stale === status.stale && serverStale === isServerStale;
   const wasCurrent = isCurrent();
+  isServerStale = serverStale;
   Object.assign(status, { state, stale });
+  marks?.soon();
+  if (isSame) return;
   if (isCurrent() !== wasCurrent) status.since = Date.now();
   document.documentElement.dataset.drefStatus = stale && state === "connected" ? "stale" : state;
   document.dispatchEvent(new CustomEvent("dref:status", { detail: { ...status } }));
@@ -47,9 +57,18 @@ function setStatus(state, serverStale = isServerStale) {
 
 /** Says why what the element shows is not current, or without a reason that it is. The page's status follows. */
 function markStale(element, reason) {
-  if (reason) doubted.set(element, (element.dataset.drefStale = reason));
-  else if (doubted.delete(element)) delete element.dataset.drefStale;
-  setStatus(status.state);
+  if (reason) doubted.set(element, reason);
+  else if (!doubted.delete(element)) return;
+  setStatus();
+}
+
+/** Why what the element shows is not current; undefined if it is. */
+function whyStale(element) {
+  const keys = [...(followed.get(element) ?? [])].map(({ key }) => key);
+  const own = keys.map((key) => refused.get(key)).find(Boolean) ?? doubted.get(element);
+  if (own || !keys.length) return own;
+  if (status.state === "reconnecting") return "disconnected";
+  return isServerStale ? "back-end" : undefined;
 }
 
 /** The module dref-<name>.js. Tries until it has it. */
@@ -76,7 +95,10 @@ export function configure(options) {
  * Calls back with the value of the ref, at once when it is known, and after every change.
  * A name that ends in "*" is a prefix. Returns a function that ends it.
  */
-export function watch(name, callback) {
+export const watch = (name, callback) => subscribe(name, (value, change) => callback(value, change));
+
+/** As `watch`; the callback also gets the value's JSON text. */
+function subscribe(name, callback) {
   const callbacks = watchers.get(name) || new Set();
   const entry = { callback };
   callbacks.add(entry);
@@ -92,8 +114,25 @@ export function watch(name, callback) {
   };
 }
 
-/** `watch` for an element. `carried` is what its tag has written about the ref. */
-const follow = (element, carried, callback) => watch(carried.name, callback);
+/** `watch` for an element, which is marked while the value is not current. `carried` is what its tag has written. */
+function follow(element, carried, callback) {
+  const { name, "data-using": alias, "data-ticket": ticket, "data-default": absent } = carried;
+  const entry = { key: alias ? name + ALIAS + alias : name };
+  if (ticket) tickets.set(entry.key, ticket);
+  const all = followed.get(element) ?? new Set();
+  followed.set(element, all.add(entry));
+  marks?.soon();
+  const stop = subscribe(entry.key, (value, change, text) => {
+    // The server has no default for a ref that another process has made.
+    if (change.deleted && value === null && absent) callback(JSON.parse(absent), change, absent);
+    else callback(value, change, text);
+  });
+  return () => {
+    stop();
+    if (all.delete(entry) && !all.size) followed.delete(element);
+    marks?.soon();
+  };
+}
 
 export class DRefError extends Error {
   name = "DRefError";
@@ -153,7 +192,7 @@ function settle(message) {
 }
 
 const matches = (watched, name) =>
-  watched.endsWith("*") ? name.startsWith(watched.slice(0, -1)) : watched === name;
+  watched.endsWith("*") ? name.startsWith(watched.slice(0, -1)) && !name.includes(ALIAS) : watched === name;
 
 function schedule() {
   if (flushing) return;
@@ -172,15 +211,22 @@ function hold(item) {
   }
 }
 
-function call(entry, { name, value, version, epoch, deleted }) {
+function call(entry, { name, text, value, version, epoch, deleted }) {
   try {
-    entry.callback(value, { name, version, epoch, deleted });
+    entry.callback(value, { name: name.split(ALIAS)[0], version, epoch, deleted }, text);
   } catch (error) {
     console.error(error);
   }
 }
 
-const language = () => document.documentElement.lang || undefined;
+/** The page's language as Intl takes it: "de_DE" is "de-DE", and one that is malformed is the browser's. */
+function language() {
+  try {
+    return Intl.getCanonicalLocales(document.documentElement.lang.replaceAll("_", "-"))[0];
+  } catch {
+    return undefined;
+  }
+}
 
 /** A value as <dref-value> shows it; the server's template tag writes the same. */
 export const display = (value, options = {}) => formats?.display(value, options, core) ?? plain(value, options);
@@ -201,28 +247,39 @@ function guard(element, parts) {
   if (parts) element.observer.observe(element, parts);
 }
 
+const CARRIED = ["name", "data-using", "data-ticket", "data-default"];
+const carriedBy = (element) => Object.fromEntries(CARRIED.map((name) => [name, element.getAttribute(name)]));
+
 /**
  * The base of the elements, and of your own: `show(value, change)` is called with the value of the ref `name`, or with
  * the part of it that the dotted path `field` leads to.
  */
 export class DRefElement extends HTMLElement {
-  static observedAttributes = ["name", "field"];
+  static observedAttributes = [...CARRIED, "field"];
 
   connectedCallback() {
-    const name = this.getAttribute("name");
+    const told = (...last) => this.restore((this.last = last));
     this.last = null;
-    this.unwatch = name ? follow(this, { name }, (...told) => this.restore((this.last = told))) : () => {};
+    this.unwatch = this.hasAttribute("name") ? follow(this, carriedBy(this), told) : () => {};
     guard(this, this.constructor.guarded);
   }
 
   /** Not without a connection: the server's HTML may be newer than what we hold. */
   restore(told = this.last) {
-    if (told && connection?.isReady()) this.show(this.pick(told[0]), told[1]);
+    if (!told || !connection?.isReady()) return;
+    try {
+      this.show(this.pick(told[0]), told[1], told[2]);
+      if (doubted.get(this) === "failed") markStale(this);
+    } catch (error) {
+      console.error(error);
+      markStale(this, "failed");
+    }
   }
 
   disconnectedCallback() {
     this.unwatch();
     this.unwatch = null;
+    markStale(this);
   }
 
   attributeChangedCallback() {
@@ -231,18 +288,20 @@ export class DRefElement extends HTMLElement {
     DRefElement.prototype.connectedCallback.call(this);
   }
 
-  pick(value) {
-    for (const step of (this.getAttribute("field") || "").split(".").filter(Boolean)) value = value?.[step];
+  pick(value, field = this.getAttribute("field")) {
+    for (const step of (field || "").split(".").filter(Boolean)) value = value?.[step];
     return value;
   }
 }
 
 /** What the other modules are given. */
-const core = { status, watch, follow, markStale, load, display, language, guard, DRefElement };
+const core = { status, watch, follow, carriedBy, markStale, whyStale, load, display, language, guard, DRefElement };
 
-Promise.all(["format", "elements", "connection"].map(load)).then(([format, elements, { open }]) => {
+Promise.all(["format", "marks", "elements", "connection"].map(load)).then(([format, { start }, elements, { open }]) => {
+  const wanted = { items, watchers, tickets, refused, rooms, calls };
   formats = format;
-  connection = open({ settings, items, watchers, rooms, calls, status, setStatus, matches, hold, settle, load });
+  marks = start(() => [...followed.keys(), ...doubted.keys()], whyStale);
+  connection = open({ ...wanted, ALIAS, settings, status, setStatus, matches, hold, settle, load });
   elements.define(core, format.OPTIONS);
   schedule();
 });

@@ -1,0 +1,56 @@
+"""The tag `dref_progress`: a bar that follows a number."""
+
+from __future__ import annotations
+
+import math
+import re
+from typing import Any, Final
+
+from django import template
+from django.utils.html import format_html
+from django.utils.safestring import SafeString
+
+from dref_django.backends import settings as conf
+from dref_django.live import render
+from dref_django.refs.ref import DRef
+
+from .elements import as_ref, attributes_of, carried
+
+_DECIMAL: Final = re.compile(r"-?\d+(\.\d+)?(e[-+]?\d+)?", re.ASCII | re.IGNORECASE)
+
+
+def dref_progress(
+    ref: DRef[Any] | str,
+    field: str = "",
+    max: object = 100,  # noqa: A002 -- as in HTML
+    max_field: str = "",
+    label: str = "",
+    **attributes: Any,
+) -> SafeString:
+    """A `<progress>` that shows the number in the ref, or in its `field`, out of `max` or of its `max_field`.
+
+    Without a number, or a maximum above 0, the bar is indeterminate. `label` names it for screen readers; the default
+    is the ref's name. Further keyword arguments become attributes.
+    """
+    ref = as_ref(ref, attributes.pop("using", conf.DEFAULT_ALIAS))
+    view = render.current_view(ref)
+    own = carried(ref, field, *filter(None, [max_field])) | ({"field": field} if field else {})
+    if max_field:
+        own["max-field"], most = max_field, _number(render.field_of(view, max_field))
+    elif (most := _number(max)) is not None:
+        own["max"] = most
+    else:
+        raise template.TemplateSyntaxError(f"dref_progress: max must be a number, not {max!r}.")
+    done = _number(render.field_of(view, field))
+    bar = {"max": most, "value": done} if done is not None and most is not None and float(most) > 0 else {}
+    return format_html(
+        "<dref-progress{}><progress{}></progress></dref-progress>",
+        attributes_of(own, attributes),
+        attributes_of(bar, {"aria_label": label or ref.name}),
+    )
+
+
+def _number(view: Any) -> str | None:
+    """A number, or a Decimal's text, as HTML reads it; None for anything else."""
+    text = str(view)
+    return text if _DECIMAL.fullmatch(text) and math.isfinite(float(text)) else None

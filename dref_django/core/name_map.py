@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
 from typing import TypeVar
+
+from .sorted_names import SortedNames
 
 V = TypeVar("V")
 
@@ -13,19 +14,17 @@ class NameMap(dict[str, V]):
 
     def __init__(self) -> None:
         super().__init__()
-        self._sorted: list[str] = []
+        self._sorted = SortedNames()
 
     def __setitem__(self, name: str, value: V) -> None:
         if name not in self:
-            insort(self._sorted, name)
+            self._sorted.add(name)
         super().__setitem__(name, value)
 
     def __delitem__(self, name: str) -> None:
         super().__delitem__(name)
-        del self._sorted[bisect_left(self._sorted, name)]
+        self._sorted.remove(name)
 
     def under(self, prefix: str) -> list[V]:
         """The values of the names that begin with the prefix, in the order of the names."""
-        first = bisect_left(self._sorted, prefix)
-        end = bisect_left(self._sorted, True, first, key=lambda name: not name.startswith(prefix))
-        return [self[name] for name in self._sorted[first:end]]
+        return [self[name] for name in self._sorted.under(prefix)]

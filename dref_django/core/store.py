@@ -14,8 +14,8 @@ The main rules:
 from __future__ import annotations
 
 import heapq
-from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
 from typing import Final, NamedTuple, TypeAlias
 
 from .commands import (
@@ -54,6 +54,7 @@ from .commands import (
     notice_of,
 )
 from .leases import Lease
+from .sorted_names import SortedNames
 from .splices import apply_splice
 
 VERSION: Final = 1
@@ -128,9 +129,9 @@ class Store:
     def __init__(self, version: int = VERSION) -> None:
         self.version = version
         self._entries: dict[str, Entry] = {}
-        self._names: list[str] = []  # sorted, for Scan
+        self._names = SortedNames()  # for Scan
         self._leases: dict[str, Lease] = {}
-        self._lease_names: list[str] = []
+        self._lease_names = SortedNames()
         self._sweeps: list[tuple[int, str]] = []  # heap of (time, name): when `sweep` checks a name; each name once
         self._swept_later: set[str] = set()  # the names in that heap
         self._unfinished: dict[str, Entry | None] = {}
@@ -219,9 +220,9 @@ class Store:
         """A store that behaves as the one that was dumped."""
         store = cls(version)
         store._entries = dict(image.entries)
-        store._names = sorted(store._entries)
+        store._names = SortedNames(store._entries)
         store._leases = {lease.name: lease for lease in image.leases}
-        store._lease_names = sorted(store._leases)
+        store._lease_names = SortedNames(store._leases)
         store._sweeps = sorted(image.sweeps)
         store._swept_later = {name for _, name in store._sweeps}
         return store
@@ -245,7 +246,7 @@ class Store:
         old = self._entries.get(name)
         self._unfinished[name] = old
         if old is None:
-            insort(self._names, name)
+            self._names.add(name)
         self._entries[name] = entry
         if entry.deadline is not None:
             self._sweep_at(entry.deadline + RETENTION, name)
@@ -260,7 +261,7 @@ class Store:
 
     def _forget(self, name: str) -> None:
         del self._entries[name]
-        del self._names[bisect_left(self._names, name)]
+        self._names.remove(name)
 
     def _sweep_at(self, time: int, name: str) -> None:
         if name not in self._swept_later:
@@ -284,7 +285,7 @@ class Store:
             if lease is not None:
                 if lease.is_forgotten(now):
                     del self._leases[name]
-                    del self._lease_names[bisect_left(self._lease_names, name)]
+                    self._lease_names.remove(name)
                 else:
                     self._sweep_at(lease.last_use() + RETENTION, name)
 
@@ -378,7 +379,7 @@ class Store:
             if not isinstance(command, Acquire):
                 return Reply(Status.LOST if isinstance(command, Renew) else Status.APPLIED)
             if lease is None:
-                insort(self._lease_names, command.name)
+                self._lease_names.add(command.name)
             lease = Lease(command.name)
         lease, reply, wakes = lease.apply(command, now)
         self._leases[command.name] = lease
@@ -405,16 +406,12 @@ class Store:
         return Reply(Status.APPLIED, page=tuple(rows), cursor=cursor)
 
 
-def _page(names: list[str], command: Scan | ScanLeases, collect: Callable[[str], int]) -> str:
+def _page(names: SortedNames, command: Scan | ScanLeases, collect: Callable[[str], int]) -> str:
     """Hands names after the cursor to `collect`, which returns how many bytes it has put into the page; returns the
     next cursor, "" at the end."""
-    prefix, after = command.prefix, command.after
-    start = bisect_right(names, after) if after >= prefix else bisect_left(names, prefix)
-    page = names[start : start + command.limit]
+    page = list(islice(names.under(command.prefix, command.after), command.limit))
     size = 0
     for name in page:
-        if not name.startswith(prefix):
-            return ""
         size += collect(name)
         if size >= BATCH_BYTES:
             return name

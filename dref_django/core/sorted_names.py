@@ -1,0 +1,47 @@
+"""Names in order. Adding or removing one takes about the same time, however many there are."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+CHUNK: Final = 1000
+"""The most names in one list. An insertion moves half of them."""
+
+
+class SortedNames:
+    """A sorted list in chunks. Not `sortedcontainers`: a plain install needs only Django and msgpack."""
+
+    def __init__(self, names: Iterable[str] = ()) -> None:
+        ordered = sorted(names)
+        self._chunks = [ordered[start : start + CHUNK] for start in range(0, len(ordered), CHUNK)] or [[]]
+        self._bounds = [chunk[0] for chunk in self._chunks[1:]]
+        """Bound n is above the names of chunk n, and not above those of the next."""
+
+    def add(self, name: str) -> None:
+        """Adds a name that is not among them."""
+        place = bisect_right(self._bounds, name)
+        chunk = self._chunks[place]
+        insort(chunk, name)
+        if len(chunk) > CHUNK:
+            self._chunks[place : place + 1] = chunk[: CHUNK // 2], chunk[CHUNK // 2 :]
+            self._bounds.insert(place, chunk[CHUNK // 2])
+
+    def remove(self, name: str) -> None:
+        """Removes a name that is among them."""
+        place = bisect_right(self._bounds, name)
+        chunk = self._chunks[place]
+        del chunk[bisect_left(chunk, name)]
+        if not chunk and self._bounds:
+            del self._chunks[place], self._bounds[max(place - 1, 0)]
+
+    def under(self, prefix: str, after: str | None = None) -> Iterator[str]:
+        """The names with the prefix that follow `after`. Add and remove none during the iteration."""
+        first = prefix if after is None else max(prefix, after + "\0")
+        for place in range(bisect_right(self._bounds, first), len(self._chunks)):
+            chunk = self._chunks[place]
+            for name in chunk[bisect_left(chunk, first) :]:
+                if not name.startswith(prefix):
+                    return
+                yield name

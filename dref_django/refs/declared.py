@@ -25,7 +25,9 @@ if TYPE_CHECKING:
 _first: Refs = weakref.WeakValueDictionary()
 """The first ref that was declared for each (back-end alias, name)."""
 _others: Refs = weakref.WeakValueDictionary()
-"""Later refs with the same name, by id. They may outlive the first one."""
+"""Later refs with the same name, by (mark, id). They may outlive the first one."""
+_marks: weakref.WeakValueDictionary[tuple[str, str], _Mark] = weakref.WeakValueDictionary()
+"""Has each (back-end alias, name) that is among `_others`, whose keys keep its mark alive."""
 _attributes: Refs = weakref.WeakValueDictionary()
 """By id: attributes of classes, whose names depend on Django's app registry and are not known yet."""
 _classes: weakref.WeakValueDictionary[str, type[Any]] = weakref.WeakValueDictionary()
@@ -36,9 +38,13 @@ Finder: TypeAlias = "Callable[[str, str], BaseRef[Any] | None]"
 _finders: list[Finder] = []
 
 
+class _Mark:
+    """A plain `object()` cannot be referred to weakly."""
+
+
 def declare(ref: BaseRef[Any], name: str) -> None:
     if _first.setdefault((ref.using, name), ref) is not ref:
-        _others[id(ref)] = ref
+        _others[_marks.setdefault((ref.using, name), _Mark()), id(ref)] = ref
 
 
 def declare_attribute(ref: BaseRef[Any]) -> None:
@@ -59,7 +65,7 @@ def known_ref(name: str, using: str = conf.DEFAULT_ALIAS) -> BaseRef[Any] | None
     _name_attributes()
     if (first := _first.get((using, name))) is not None:
         return first
-    for other in _living(_others):
+    for other in _living(_others) if (using, name) in _marks else ():
         if (other.using, other.name) == (using, name):
             return _first.setdefault((using, name), other)
     return next((ref for find in _finders if (ref := find(name, using)) is not None), None)

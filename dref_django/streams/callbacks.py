@@ -180,9 +180,13 @@ def _register(subscription: Subscription[Any]) -> None:
     global _unbound
     with _mutex:
         _registered.add(subscription)
+        _unbound = _unbound or not _active  # else the next request would look at all callbacks
+    try:
+        if _active:
+            subscription.bind()
+    except BaseException:
         _unbound = True
-    if _active:
-        subscription.bind()
+        raise
 
 
 def _discard(backend: Backend) -> None:

@@ -209,6 +209,11 @@ class Backend(ABC):
         """Names with different shards fail independently, so background work sends them in separate batches. No I/O."""
         return None
 
+    async def first_cursors(self, prefixes: Collection[str]) -> Mapping[str, str]:
+        """Cursors with which scans of these prefixes may begin, instead of "". Such a scan can miss names that are made
+        after this call. A back end that walks all its keys for any scan does so here, once for all."""
+        return {}
+
     def check_settings(self) -> list[CheckMessage]:
         """Those messages of `check` that a plain `manage.py check` shows, too. Must not connect."""
         return []

@@ -44,7 +44,9 @@ class Resync:
         self._on_settled = on_settled
         self._rechecks: OrderedDict[str, Recheck] = OrderedDict()  # a dict gets slower at removing its first items
         self._shards: dict[object, tuple[OrderedDict[str, Recheck], asyncio.Task[None]]] = {}
-        self._prefixes: set[str] = set()
+        self._prefixes: dict[str, str] = {}
+        """The prefixes to scan, each with its first cursor."""
+        self._has_new_prefixes = False
         self._work = asyncio.Event()
         backend.clock.on_move(self._clock_moved)
 
@@ -84,7 +86,9 @@ class Resync:
             self.recheck(entry.name, known if entry.known else new)
         if prefixes:  # the scan of a prefix also covers all longer prefixes
             watched = self.cache.prefixes
-            self._prefixes.update(prefix for prefix in watched if prefixes_of(prefix, watched) == [prefix])
+            outermost = [prefix for prefix in watched if prefixes_of(prefix, watched) == [prefix]]
+            self._prefixes = dict.fromkeys([*self._prefixes, *outermost], "")  # older cursors lack what was missed
+            self._has_new_prefixes = True
         self._work.set()
 
     def _clock_moved(self) -> None:
@@ -131,13 +135,17 @@ class Resync:
     async def _settle_some(self) -> None:
         """Reads one batch of names and one prefix. If the read fails, they stay pending."""
         await self._settle_names()
+        if self._has_new_prefixes:
+            self._has_new_prefixes = False
+            cursors = await self._backend.first_cursors(list(self._prefixes))
+            if not self._has_new_prefixes:  # else they may be out of date
+                self._prefixes.update(cursors)
         prefix = next(iter(self._prefixes), None)
         if prefix is not None:
-            self._prefixes.discard(prefix)
             try:
-                await self.scan(prefix, self._settle_names)
+                await self.scan(prefix, self._settle_names, self._prefixes.pop(prefix))
             except BaseException:
-                self._prefixes.add(prefix)
+                self._prefixes[prefix] = ""
                 raise
 
     async def _settle_names(self) -> None:
@@ -210,12 +218,14 @@ class Resync:
 
     # --- prefixes -----------------------------------------------------------------------------------------------
 
-    async def scan(self, prefix: str, between_pages: Callable[[], Awaitable[None]] | None = None) -> None:
+    async def scan(
+        self, prefix: str, between_pages: Callable[[], Awaitable[None]] | None = None, cursor: str = ""
+    ) -> None:
         """Reads all values with the prefix, and checks known names that are not among them.
 
         Each request has the back end's time limit; the whole scan has none.
         """
-        seen, cursor = set[str](), ""
+        seen = set[str]()
         while True:
             (reply,) = await self._backend.aexecute([Scan(prefix, cursor, SCAN_PAGE)])
             rows = [row for row in reply.page if isinstance(row, Row)]

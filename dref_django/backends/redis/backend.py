@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -264,6 +264,12 @@ class RedisBackend(Backend):
 
     def shard(self, name: str) -> object:
         return self._nodes.known_owner(key_slot(self.keys.entry(name))) if self._nodes.has_map else None
+
+    async def first_cursors(self, prefixes: Collection[str]) -> Mapping[str, str]:
+        try:
+            return await self.arun(self.operations.first_cursors(prefixes), time.monotonic() + self.params.timeout)
+        except (NotSent, ReplyLost, *UNREADABLE):
+            return {}  # each scan lists for itself, and reports what fails
 
     def server_times(self) -> list[int]:
         """Asks every primary of a cluster. Writes nothing, so that it also works on a server that is full."""

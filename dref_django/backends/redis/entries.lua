@@ -400,8 +400,14 @@ local function carry_out(step)
     redis.call('HDEL', key, unpack(removes))
   end
   set_life(key, view, step)
-  if index ~= '' and not view.stored then
-    remember(step.name, '')
+  if not view.stored then
+    if index ~= '' then
+      remember(step.name, '')
+    end
+    local tag = string.match(key, '^([^}]*}):')
+    if tag and redis.pcall('EXISTS', tag .. '#') == 1 then -- see group_index.lua, which notices if this fails
+      redis.pcall('ZADD', tag .. '#', 0, 'k' .. key)
+    end
   end
 end
 

@@ -7,6 +7,7 @@ hash tag of Redis Cluster: the text between them decides the slot.
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from functools import lru_cache, partial
 from itertools import count
 from urllib.parse import quote, unquote_to_bytes
@@ -26,6 +27,12 @@ def escape(name: str) -> str:
 def escape_glob(text: str) -> str:
     """Escapes the text so that it matches literally in a pattern of PSUBSCRIBE or MATCH."""
     return re.sub(r"([*?\[\]\\])", r"\\\1", text)
+
+
+def glob_for_any(starts: Sequence[bytes]) -> bytes:
+    """A pattern for all keys with one of these beginnings, and some others: a pattern has no "or" but for one byte."""
+    choices = (b"".join(b"\\%c" % byte for byte in sorted(set(column))) for column in zip(*starts, strict=False))
+    return b"".join(b"[%b]" % choice for choice in choices) + b"*"
 
 
 class Keys:
@@ -65,6 +72,10 @@ class Keys:
     def unused(self, group: str) -> bytes:
         """A key in the slot of the group that is never written."""
         return f"{self.opening}{escape(group)}}}?".encode()
+
+    def group_index(self, group: str) -> bytes:
+        """The index of the keys in the group's slot. Must match entries.lua."""
+        return self.entry(group) + b"#"
 
     def unused_in(self, slot: int) -> bytes:
         """A key in that slot that is never written. It is found by trying."""

@@ -1,4 +1,4 @@
-"""Lists the names on a Redis Cluster, where no index can be kept in the same atomic step as a change.
+"""Lists the names on a Redis Cluster, where no index of all names can be kept in one atomic step with a change.
 
 A name that exists during the whole listing is always found, also while slots move, so callers may take a missing name
 as absent. If a node that could have such a name does not answer, the listing fails.
@@ -6,10 +6,13 @@ as absent. If a node that could have such a name does not answer, the listing fa
 SCAN alone cannot promise that: it is never redirected, and a key may move to a node that was scanned before. So the
 scan of a node counts only for the slots that it had, at rest, both before and after. Each other slot is listed in the
 direction in which its keys move. https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/
+
+The entries of a large group are found by an index in its slot, if `group_index.lua` can prove that it is complete.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import groupby
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -22,14 +25,19 @@ from dref_django.core.names import GROUP_SEPARATOR
 
 from .connection import Address
 from .exchanges import Exchange, Operation
-from .keys import Keys
+from .keys import Keys, glob_for_any
 from .nodes import REDIRECTS, Nodes
 from .resp import pack
 
 SCAN_STEP: Final = 5000
 """Keys that a node examines per step of a scan."""
-SLOT_KEYS: Final = 20_000
+SLOT_KEYS: Final = 100_000
 """The most keys that are examined in a slot at once. A larger slot is scanned, so that the node stays responsive."""
+FEW_KEYS: Final = 100
+"""A group with fewer keys gets no index."""
+INDEX_STEP: Final = 1000
+"""Keys that are added to an index at once."""
+INDEX_SCRIPT: Final = Path(__file__).with_name("group_index.lua").read_bytes()
 SLOT_SCRIPT: Final = Path(__file__).with_name("slot.lua").read_bytes()
 SLOTS: Final = range(REDIS_CLUSTER_HASH_SLOTS)
 ALL_SLOTS: Final = (1 << len(SLOTS)) - 1
@@ -45,23 +53,29 @@ class Share(NamedTuple):
 
 
 class Lister:
-    """One listing of the names with a prefix: of entries, or with the mark "!" of leases."""
+    """One listing of the names with any of the prefixes: of entries, or with the mark "!" of leases.
 
-    def __init__(self, nodes: Nodes, keys: Keys, prefix: str, mark: str) -> None:
+    A prefix inside a group must be the only one.
+    """
+
+    def __init__(self, nodes: Nodes, keys: Keys, prefixes: Sequence[str], mark: str) -> None:
         self._nodes = nodes
         self._keys = keys
-        self._prefix = prefix
+        self._prefixes = prefixes
         self._mark = mark.encode()
-        self._start = keys.start(prefix, mark)
+        self._starts = tuple(keys.start(prefix, mark) for prefix in prefixes)
+        self._start = self._starts[0] if len(prefixes) == 1 else keys.start("", mark)
         self._names: list[bytes] = []
 
     def names(self) -> Operation[list[bytes]]:
         """The names as UTF-8, sorted."""
-        group, is_in_group, _ = self._prefix.partition(GROUP_SEPARATOR)
-        if is_in_group:
-            yield from self._list_slot(self._keys.unused(group))
-        else:
+        group, is_in_group, _ = self._prefixes[0].partition(GROUP_SEPARATOR)
+        if not is_in_group:
             yield from self._list_all()
+        elif self._mark:  # mutual exclusion must not depend on an index: people remove the keys of locks by hand
+            yield from self._list_slot(self._keys.unused(group), self._start)
+        else:
+            yield from self._list_group(group)
         self._names.sort()  # only merges the sorted steps, so other threads wait less
         return [name for name, _ in groupby(self._names)]  # a key may be found twice
 
@@ -76,7 +90,7 @@ class Lister:
                 return
         for slot in SLOTS:
             if missing >> slot & 1:
-                yield from self._list_slot(self._keys.unused_in(slot))
+                yield from self._list_slot(self._keys.unused_in(slot), self._start)
 
     def _list_node(self, address: Address) -> Operation[int]:
         """Scans a node. Returns the slots of which no key can have been missed."""
@@ -95,10 +109,41 @@ class Lister:
             return Share(sum(1 << slot for slot in SLOTS if self._nodes.known_owner(slot) == address), b"")
         return share
 
-    def _list_slot(self, unused: bytes) -> Operation[None]:
-        """Lists the slot of a key that does not exist. A node that hands the slot over redirects a request for it."""
+    def _list_group(self, group: str) -> Operation[None]:
+        answer = yield from self._ask_index(group)
+        if isinstance(answer, list):
+            self._add(answer)
+        elif answer == 0:
+            keys = yield from self._list_slot(self._keys.unused(group), b"")
+            yield from self._fill_index(group, keys)
+        else:  # also after an error: the slot moves, the node is full, or the service forbids a command
+            yield from self._list_slot(self._keys.unused(group), self._start)
+
+    def _fill_index(self, group: str, keys: list[bytes]) -> Operation[None]:
+        """Adds keys until the index is complete. The group's entries go last: their writers add most of them."""
+        tag = self._keys.entry(group + GROUP_SEPARATOR)
+        own, others = [key for key in keys if key.startswith(tag)], [key for key in keys if not key.startswith(tag)]
+        if len(own) < FEW_KEYS or len(own) < len(others):  # each listing checks all the others
+            return
+        keys = others + own
+        for start in range(0, len(keys), INDEX_STEP):
+            if (yield from self._ask_index(group, *keys[start : start + INDEX_STEP])) != 0:
+                return
+
+    def _ask_index(self, group: str, *added: bytes) -> Operation[Any]:
+        index, unused = self._keys.group_index(group), self._keys.unused(group)
+        slot = key_slot(index)
+        (address,) = yield from self._nodes.owners([slot])
+        arguments = b"%d" % slot, self._keys.entry(group + GROUP_SEPARATOR), self._start, b"%d" % FEW_KEYS, *added
+        return (yield from self._step(address, pack(b"EVAL", INDEX_SCRIPT, b"2", index, unused, *arguments), 1))[0]
+
+    def _list_slot(self, unused: bytes, start: bytes) -> Operation[list[bytes]]:
+        """Lists the slot of a key that does not exist. A node that hands the slot over redirects a request for it.
+
+        Returns the keys that begin with `start` on the slot's last node; none if it had to be scanned.
+        """
         slot = key_slot(unused)
-        fetch = pack(b"EVAL", SLOT_SCRIPT, b"0", b"%d" % slot, self._start, b"%d" % SLOT_KEYS)
+        fetch = pack(b"EVAL", SLOT_SCRIPT, b"0", b"%d" % slot, start, b"%d" % SLOT_KEYS)
         (address,) = yield from self._nodes.owners([slot])
         asking = b""
         for _ in range(REDIRECTS):
@@ -118,11 +163,12 @@ class Lister:
                 continue
             self._nodes.checked(before)
             self._nodes.checked(after)
-            return
+            return keys if isinstance(keys, list) else []
         raise NotSent(f"the nodes do not agree on who has the slot {slot}")
 
     def _scan(self, address: Address) -> Operation[None]:
-        cursor, pattern = b"0", self._keys.scan_pattern(self._prefix)
+        cursor = b"0"
+        pattern = self._keys.scan_pattern(self._prefixes[0]) if len(self._starts) == 1 else glob_for_any(self._starts)
         while True:
             request = pack(b"SCAN", cursor, b"MATCH", pattern, b"COUNT", b"%d" % SCAN_STEP)
             cursor, keys = self._nodes.checked((yield from self._step(address, request, 1))[0])
@@ -134,7 +180,7 @@ class Lister:
         return self._nodes.send(Exchange(address, payload, replies, is_step=True))
 
     def _add(self, keys: list[bytes]) -> None:
-        found = (self._keys.name(key, self._mark) for key in keys if key.startswith(self._start))
+        found = (self._keys.name(key, self._mark) for key in keys if key.startswith(self._starts))
         self._names += sorted(name for name in found if name is not None)
 
 

@@ -7,8 +7,8 @@ the calling thread or on an event loop (`core/runner.py`). It raises `NotSent`, 
 from __future__ import annotations
 
 import hashlib
-from bisect import bisect_right
-from collections.abc import Sequence
+from bisect import bisect_left, bisect_right
+from collections.abc import Collection, Sequence
 from typing import Any, Final, NamedTuple
 
 from redis.crc import key_slot
@@ -30,6 +30,7 @@ from dref_django.core.commands import (
     in_batches,
 )
 from dref_django.core.cursors import ListedCursor, Listing, skip_to
+from dref_django.core.names import GROUP_SEPARATOR
 from dref_django.exceptions import DRefError, OutcomeUnknown
 
 from . import errors
@@ -51,6 +52,8 @@ WAIT_SHARE: Final = 0.8
 """The fraction of the timeout that replicas get to confirm a write."""
 FAILED_SHARE: Final = 0.2
 """The fraction of a node's time limit that a call waits for the layout version on a node that has failed before."""
+SHARED_FROM: Final = 3
+"""How many prefixes make a shared listing pay. It may fetch all keys, where a listing for one only walks them."""
 
 
 class ServerState(NamedTuple):
@@ -238,10 +241,22 @@ class Operations:
         if isinstance(after, ListedCursor) and after.listing.of == (self, prefix, mark):
             listing = after.listing
         else:
-            listing = Listing((self, prefix, mark), (yield from Lister(self.nodes, self._keys, prefix, mark).names()))
+            listing = Listing((self, prefix, mark), (yield from Lister(self.nodes, self._keys, [prefix], mark).names()))
         first = bisect_right(listing.names, after.encode())
         names = [name.decode() for name in listing.names[first : first + limit]]
         return names, ListedCursor.at(names[-1], listing) if names else ""
+
+    def first_cursors(self, prefixes: Collection[str]) -> Operation[dict[str, str]]:
+        """Walks the keys of a cluster once for all these prefixes; see `Backend.first_cursors`."""
+        wide = [prefix for prefix in prefixes if GROUP_SEPARATOR not in prefix]
+        if not self.nodes.has_slots or len(wide) < SHARED_FROM:
+            return {}
+        names = yield from Lister(self.nodes, self._keys, wide, "").names()
+
+        def under(start: bytes) -> list[bytes]:
+            return names[bisect_left(names, start) : bisect_left(names, start + b"\xff")]
+
+        return {prefix: ListedCursor.at("", Listing((self, prefix, ""), under(prefix.encode()))) for prefix in wide}
 
     # --- about the server ---------------------------------------------------------------------------------------
 

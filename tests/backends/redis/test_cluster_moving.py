@@ -53,18 +53,34 @@ def listed(backend, command):
     return [row.name for page in pages(backend, command) for row in page]
 
 
-@pytest.mark.parametrize("fetched", [listing.SLOT_KEYS, 2])
-def test_names_are_listed_at_each_step_of_a_move_to_a_new_node(backend, migration, monkeypatch, fetched):
-    monkeypatch.setattr(listing, "SLOT_KEYS", fetched)
+@pytest.mark.parametrize("limit", [None, "SLOT_KEYS", "FEW_KEYS"], ids=["small", "scanned", "indexed"])
+def test_names_are_listed_at_each_step_of_a_move_to_a_new_node(backend, migration, monkeypatch, limit):
+    if limit:
+        monkeypatch.setattr(listing, limit, 2)
     for name in NAMES:
         backend.execute([Write(name, 1)])
         backend.execute([Acquire(name, "p/1", int(FOR_EVER * 1e6))])
+    assert listed(backend, Scan("shop\x1f")) == NAMES
     move = migration("shop")
     for step in (move.start, lambda: move.move_keys(5), move.move_keys, move.finish):
         step()
         for command in (Scan("shop\x1f"), Scan("sh"), ScanLeases("shop\x1f"), ScanLeases("sh")):
             assert listed(backend, command) == NAMES
         assert all(reply.lease for reply in backend.execute([Inspect(name) for name in NAMES]))
+
+
+@pytest.mark.parametrize("moved", [0, 3, 1000])
+def test_name_that_is_made_while_an_indexed_group_moves_is_found(backend, migration, monkeypatch, moved):
+    monkeypatch.setattr(listing, "FEW_KEYS", 2)
+    backend.execute([Write(name, 1) for name in NAMES[1:]])
+    assert listed(backend, Scan("shop\x1f")) == NAMES[1:]
+    move = migration("shop")
+    move.start()
+    move.move_keys(moved)
+    backend.execute([Write(NAMES[0], 1)])
+    for step in (int, move.move_keys, move.finish, int):
+        step()
+        assert listed(backend, Scan("shop\x1f")) == NAMES
 
 
 @pytest.mark.parametrize("and_back", [False, True])

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from django.forms.utils import flatatt
 from django.http import HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 
 from dref_django.exceptions import DRefError, NotFound
 from dref_django.live import render
-from dref_django.live.view import view_of
+from dref_django.live.parts import classes_at
 from dref_django.refs import catalog
+from dref_django.refs.declared import known_ref
 
 from . import rights
 from .frame import Frame
@@ -48,22 +50,26 @@ def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
 
 def _row(frame: Frame, ref: catalog.StoredRef) -> dict[str, Any]:
     is_large = ref.size > SHOWN
+    shown, attributes = ("", {}) if is_large else _shown(frame, ref)
     return {
         "ref": ref,
         "url": frame.url("change", object_id=ref.name),
         "is_large": is_large,
-        "shown": "" if is_large else _shown(ref),
+        "shown": shown,
+        "attributes": flatatt(attributes),
         "live": not is_large and not ref.group,
     }
 
 
-def _shown(ref: catalog.StoredRef) -> str:
+def _shown(frame: Frame, ref: catalog.StoredRef) -> tuple[str, dict[str, str]]:
+    declared = known_ref(ref.name, frame.using)
+    classes = {object} if declared is None else classes_at(declared, "")
     try:
-        return render.display(view_of(ref.value()))
+        return render.formatted(ref.value(), classes, {})
     except NotFound:  # declared without a default, and never set
-        return render.EMPTY
+        return render.formatted(None, classes, {})
     except DRefError as error:
-        return str(error)
+        return str(error), {}
 
 
 def _crumbs(frame: Frame, prefix: str) -> list[tuple[str, str]]:

@@ -37,11 +37,11 @@ RETRY: Final = 1000
 def policy_endpoint(view: V) -> V:
     """An `endpoint` that asks the policy, which also says whether `LoginRequiredMiddleware` applies to it."""
     view = endpoint(view)
-    view.login_required = lazy(_is_login_required, bool)()  # type: ignore[attr-defined]
+    view.login_required = lazy(is_login_required, bool)()  # type: ignore[attr-defined]
     return view
 
 
-def _is_login_required() -> bool:
+def is_login_required() -> bool:
     """A project's policy that does not say may rely on the middleware. Ours denies anonymous visitors by itself."""
     configured = policy.configured()
     said = getattr(configured, "login_required", None)

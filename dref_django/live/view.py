@@ -43,7 +43,7 @@ def view_of(value: Any) -> Any:
     if kind is float:
         return value if math.isfinite(value) else json.dumps(value)  # "NaN", "Infinity"
     if kind is dict:
-        return {_key(key): view_of(item) for key, item in value.items()}
+        return {key_of(key): view_of(item) for key, item in value.items()}
     if kind is list or kind is tuple:
         return [view_of(item) for item in value]
     return _view_of_other(value)
@@ -63,7 +63,7 @@ def _view_of_other(value: Any) -> Any:
     for scalar in _SCALARS:
         if isinstance(value, scalar):
             return TEXT[scalar][0](value)
-    if (fields := _fields(value)) is not None:
+    if (fields := fields_of(value)) is not None:
         return {shown: view_of(getattr(value, name)) for shown, name in fields}
     for base in _BASES:
         if isinstance(value, base):
@@ -71,7 +71,7 @@ def _view_of_other(value: Any) -> Any:
     raise InvalidValue(f"a {type(value).__qualname__} cannot be shown on a page")
 
 
-def _fields(value: Any) -> list[tuple[str, str]] | None:
+def fields_of(value: Any) -> list[tuple[str, str]] | None:
     """(name on the page, attribute) of a record's fields, None for what is no record."""
     kind = type(value)
     if dataclasses.is_dataclass(kind):
@@ -83,7 +83,8 @@ def _fields(value: Any) -> list[tuple[str, str]] | None:
     return None
 
 
-def _key(key: Any) -> str:
+def key_of(key: Any) -> str:
+    """A key of a dict as the view has it."""
     if type(key) is str:
         return key
     view = view_of(key)

@@ -95,14 +95,21 @@ def warn_once(problem: str) -> None:
     logger.warning("dref: %s", problem)
 
 
-def shown(tag: str, ref: DRef[Any] | str, field: str, own: Mapping[str, str], options: Mapping[str, Any]) -> SafeString:
+def shown(
+    tag: str,
+    ref: DRef[Any] | str,
+    field: str,
+    own: Mapping[str, str],
+    options: Mapping[str, Any],
+    context: Context | None = None,
+) -> SafeString:
     """An element with the value as its text. `own` are attributes of the tag, `options` the template's arguments."""
     options = dict(options)
     ref = as_ref(ref, options.pop("using", conf.DEFAULT_ALIAS))
     words: dict[str, str] = {key: str(options[key]) for key in OPTIONS if key in options}
-    text = render.display(render.field_of(render.current_view(ref), field), **words)
+    text, formats = render.shown(ref, field, words, context)
     others = {key: value for key, value in options.items() if key not in words}
-    attributes = {**carried(ref, field), **({"field": field} if field else {}), **own, **words}
+    attributes = {**carried(ref, field), **({"field": field} if field else {}), **own, **words, **formats}
     return format_html("<{}{}>{}</{}>", tag, attributes_of(attributes, others), text, tag)
 
 

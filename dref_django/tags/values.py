@@ -38,6 +38,11 @@ def dref(ref: DRef[Any] | str, field: str = "", **options: Any) -> SafeString:
     return shown("dref-value", ref, field, {}, options)
 
 
+def dref_value(context: Context, ref: DRef[Any] | str, field: str = "", **options: Any) -> SafeString:
+    """`dref` in a template, where `{% localize %}` and `{% localtime %}` apply to it."""
+    return shown("dref-value", ref, field, {}, options, context)
+
+
 def dref_flag(
     context: Context, content: str, ref: DRef[Any] | str, field: str = "", when: str = "on", **attributes: Any
 ) -> SafeString:

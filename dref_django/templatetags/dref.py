@@ -22,7 +22,7 @@ from dref_django.tags.elements import OPTIONS, RefArgument
 from dref_django.tags.if_flag import if_flag
 from dref_django.tags.page import STATES, dref_script, dref_status
 from dref_django.tags.progress import dref_progress
-from dref_django.tags.values import dref, dref_flag
+from dref_django.tags.values import dref, dref_flag, dref_value
 
 __all__ = ["OPTIONS", "STATES", "dref", "dref_chart", "dref_flag", "dref_script", "dref_status", "if_flag", "register"]
 
@@ -42,10 +42,10 @@ def _takes_refs(name: str, count: int | None = 1) -> None:
     register.tag(name, compiled)
 
 
-register.simple_tag(dref)
+register.simple_tag(dref_value, name="dref", takes_context=True)
 _takes_refs("dref")
 
-register.simple_tag(dref, name="dref_value")
+register.simple_tag(dref_value, takes_context=True)
 _takes_refs("dref_value")
 
 register.simple_block_tag(dref_flag, takes_context=True)

@@ -43,7 +43,8 @@ def _isolated(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 def rendered(tag: str, **context: Any) -> str:
-    return Template("{% load dref %}{% " + tag + " %}").render(Context(context))
+    html = Template("{% load dref %}{% " + tag + " %}").render(Context(context))
+    return re.sub(' data-formats="[^"]*"', "", html)  # test_formats.py is about these
 
 
 class TestValue:
@@ -72,7 +73,7 @@ class TestValue:
         forecast = DRef("tags.forecast", default=Forecast("Oslo", {"noon": 7.0}))
         html = rendered('dref forecast field="degrees.noon"', forecast=forecast)
         assert html.startswith('<dref-value name="tags.forecast" ')
-        assert html.endswith(' field="degrees.noon">7</dref-value>')
+        assert html.endswith(' field="degrees.noon">7.0</dref-value>')
         assert f">{EMPTY}<" in rendered('dref forecast field="degrees.night"', forecast=forecast)
 
     def test_field_leads_into_lists_too(self) -> None:
@@ -90,7 +91,7 @@ class TestValue:
             (1234567, 'format="number"', "1,234,567"),
             (2**60, 'format="number"', "1,152,921,504,606,846,976"),
             (1234.5, 'format="number"', "1,234.5"),
-            (3.0, "", "3"),
+            (3.0, "", "3.0"),
             ("", "", EMPTY),
             ("", 'empty="nobody"', "nobody"),
             ("words", 'format="number"', "words"),

@@ -26,8 +26,8 @@ export function define(core, OPTIONS) {
     static observedAttributes = [...DRefElement.observedAttributes, ...OPTIONS];
     static guarded = TEXT;
 
-    show(value) {
-      const options = {};
+    show(value, change, source) {
+      const options = { source, pick: (whole) => this.pick(whole) };
       for (const key of OPTIONS) {
         if (this.hasAttribute(key)) options[key] = this.getAttribute(key);
       }
@@ -164,8 +164,8 @@ export function define(core, OPTIONS) {
       this.chart?.stop();
     }
 
-    show(value, change) {
-      super.show(value);
+    show(value, change, source) {
+      super.show(value, change, source);
       if (this.drawn !== change) this.chart?.add(value, change);
       this.drawn = this.chart && change;
     }

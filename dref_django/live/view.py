@@ -23,7 +23,7 @@ MAX_INTEGER_BITS: Final = 2**16
 
 _PLAIN: Final = frozenset({str, bool, type(None)})
 _SCALARS: Final = (datetime, date, time, timedelta, Decimal, UUID, bytes)  # datetime is a date, so it comes first
-_BASES: Final[tuple[Any, ...]] = (int, float, str, dict, list, tuple)
+_BASES: Final[tuple[Any, ...]] = (int, float, dict, list, tuple)
 """Only the pickle codec stores subclasses of these types."""
 _ENCODER: Final = json.JSONEncoder(ensure_ascii=True, allow_nan=False, check_circular=False, separators=(",", ":"))
 
@@ -65,6 +65,8 @@ def _view_of_other(value: Any) -> Any:
             return TEXT[scalar][0](value)
     if (fields := fields_of(value)) is not None:
         return {shown: view_of(getattr(value, name)) for shown, name in fields}
+    if isinstance(value, str):
+        return str.__str__(str(value))  # `str` alone leaves a SafeString as it is
     for base in _BASES:
         if isinstance(value, base):
             return view_of(base(value))

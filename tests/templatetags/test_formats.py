@@ -12,6 +12,7 @@ import msgspec
 import pytest
 from django.template import Context, Template
 from django.utils import timezone, translation
+from django.utils.safestring import SafeString
 
 from dref_django import Counter, DRef
 from dref_django.templatetags.dref import dref
@@ -110,3 +111,9 @@ def test_field_finds_the_keys_and_positions_that_the_page_sees():
 def test_function_follows_the_active_language():
     with translation.override("de"):
         assert ">12.347,60<" in dref(DRef("test.price", default=Decimal("12347.60")), format="number")
+
+
+def test_safe_string_is_a_text_like_any_other():
+    ref = DRef("test.safe", codec="pickle")
+    ref.set(SafeString("<b>"))
+    assert ">&lt;b&gt;<" in dref(ref)

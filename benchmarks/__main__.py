@@ -40,6 +40,7 @@ BENCHMARKS: Final = (
     "raft_costs",
     "fanout",
     "pixel",
+    "blocks",
     "admin",
     "backups",
     "connections",

@@ -18,6 +18,7 @@ _TOKEN: Final = re.compile(r"[a-z0-9]{1,32}")
 class Served(NamedTuple):
     started: float
     """When the request began, by `clock`."""
+    is_get: bool
     refresh: str
     """The header DRef-Refresh, with which a page asks for its blocks again. Empty for any other request."""
 
@@ -58,4 +59,5 @@ def end(**_: object) -> None:
 
 
 def _served(method: str | None, header: str) -> Served:
-    return Served(clock(), header if header and method == "GET" and _TOKEN.fullmatch(header) else "")
+    is_get = method == "GET"
+    return Served(clock(), is_get, header if header and is_get and _TOKEN.fullmatch(header) else "")

@@ -9,9 +9,7 @@ Pages watch the name "dref.changed:<name>", like a ref with the value `{"version
 
 from __future__ import annotations
 
-import logging
 import time
-from concurrent.futures import Future
 from typing import Any, Final
 
 from dref_django.backends.base import Backend
@@ -20,8 +18,6 @@ from dref_django.locks.lease import new_owner
 from dref_django.refs import echoes
 from dref_django.streams.change import RawChange
 from dref_django.streams.hub import get_hub
-
-logger = logging.getLogger("dref_django")
 
 PREFIX: Final = "dref.changed:"
 
@@ -50,14 +46,10 @@ class ChangeSource:
         self._sent: tuple[int, int] | None = None
 
     def open(self, receiver: Any) -> None:
-        """Calls the receiver's `push` with each version, and `end` when the back end is out of use."""
+        """The receiver is the fan-out's `Subscription`."""
         self._receiver = receiver
         for name in (self._ref, echoes.record_of(self._ref)):
-            self._hub.add(self, name=name).add_done_callback(self._opened)
-
-    def _opened(self, future: Future[None]) -> None:
-        if not future.cancelled() and (error := future.exception()) is not None:
-            logger.error("dref: %r cannot be watched for pages", self._ref, exc_info=error)
+            self._hub.add(self, name=name).add_done_callback(receiver.opened)
 
     def close(self) -> None:
         self._hub.remove(self)

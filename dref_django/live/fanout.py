@@ -27,6 +27,7 @@ from dref_django.refs.ref import DRef
 from dref_django.streams.change import RawChange
 from dref_django.streams.hub import FeedStatus, Hub, get_hub
 
+from .changed import ChangeSource, changed_of
 from .frames import Entry
 from .outbox import Outbox
 from .page_counts import tallies
@@ -44,7 +45,8 @@ CATCHING_UP: Final = 5
 class Subscription:
     """The subscription to a name or prefix for all pages that watch it, open until `close`.
 
-    The name of a room subscribes to the room's members. `push` and `end` are called on the background loop.
+    The name of a room subscribes to the room's members, that of a block to a `ChangeSource`.
+    `push` and `end` are called on the background loop.
     """
 
     every = False
@@ -54,14 +56,14 @@ class Subscription:
         self.outboxes: set[Outbox] = set()
         self._fanout, self._hub = fanout, hub
         self._what = prefix + "*" if name is None else name
-        self._members: MemberList | None = None
-        if name is not None and room_of(name) is not None:
-            self._members = MemberList(name, hub.backend)
-            self._members.open(self)
+        self._source: MemberList | ChangeSource | None = None
+        if name is not None and not _is_ref(name):
+            self._source = (ChangeSource if room_of(name) is None else MemberList)(name, hub.backend)
+            self._source.open(self)
         else:
-            hub.add(self, name=name, prefix=prefix).add_done_callback(self._opened)
+            hub.add(self, name=name, prefix=prefix).add_done_callback(self.opened)
 
-    def _opened(self, future: concurrent.futures.Future[None]) -> None:
+    def opened(self, future: concurrent.futures.Future[None]) -> None:
         if not future.cancelled() and (error := future.exception()) is not None:
             logger.error("dref: %r cannot be watched for pages; they connect again", self._what, exc_info=error)
             self._fanout.call(self._disconnect)
@@ -71,8 +73,8 @@ class Subscription:
             outbox.end()
 
     def close(self) -> None:
-        if self._members is not None:
-            self._members.close()
+        if self._source is not None:
+            self._source.close()
         else:
             self._hub.remove(self)
 
@@ -255,12 +257,16 @@ class Fanout:
 
 def prefixes_including(name: str, prefixes: Collection[str]) -> list[str]:
     """Returns the prefixes through which a page may see the name. Rooms need a permission of their own."""
-    return prefixes_of(name, prefixes) if room_of(name) is None else []
+    return prefixes_of(name, prefixes) if _is_ref(name) else []
+
+
+def _is_ref(name: str) -> bool:
+    return room_of(name) is None and changed_of(name) is None
 
 
 def _is_change(raw: RawChange) -> bool:
     """Whether this is a fresh write, whose version is the back end's time of the write in microseconds."""
-    return not (raw.first or raw.gap or raw.data is None) and room_of(raw.name) is None
+    return not (raw.first or raw.gap or raw.data is None) and _is_ref(raw.name)
 
 
 _encoder: Worker[Fanout] = Worker("dref-fanout", Fanout.encode, "a change did not reach the pages")

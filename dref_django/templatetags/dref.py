@@ -7,6 +7,7 @@
 {% if_flag "new-checkout" %}...{% else %}...{% endif_flag %}         for the visitor who asked for the page
 {% dref_chart "visits" window="60s" %}        its last minute
 {% dref_progress "export" max=100 %}          a bar
+{% dref_block orders_changed %}...{% enddref_block %}                rendered again when the ref changes
 {% dref_status %}                             whether what the page shows is current
 {% dref_script %}                             once, in the head or at the end of the body
 """
@@ -17,6 +18,7 @@ from typing import Any
 
 from django import template
 
+from dref_django.tags.blocks import dref_block
 from dref_django.tags.charts import dref_chart
 from dref_django.tags.elements import OPTIONS, RefArgument
 from dref_django.tags.if_flag import if_flag
@@ -58,6 +60,7 @@ register.simple_tag(dref_chart)
 _takes_refs("dref_chart")
 
 register.tag(if_flag)
+register.tag(dref_block)
 
 register.simple_tag(dref_status)
 register.simple_tag(dref_script, takes_context=True)

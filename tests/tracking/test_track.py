@@ -14,7 +14,7 @@ from dref_django.backends import settings as conf
 from dref_django.core import supervisor
 from dref_django.fields import DRefQuerySet
 from dref_django.testing import isolate
-from dref_django.tracking import announcer, statements
+from dref_django.tracking import announcer
 from tests.fields.shop.models import Article
 from tests.support.kinds import installed
 from tests.support.patience import PATIENCE
@@ -27,13 +27,9 @@ commits = pytest.mark.django_db(transaction=True, available_apps=APPS)
 
 
 @pytest.fixture(autouse=True)
-def _own_tracking(monkeypatch):
-    monkeypatch.setattr(statements, "_tracked", {})
-    monkeypatch.setattr(announcer, "LONGEST_WAIT", PATIENCE)
-    statements._counters_of.cache_clear()
+def _own_back_end():
     with isolate():
         yield
-    statements._counters_of.cache_clear()
 
 
 @pytest.fixture

@@ -171,26 +171,7 @@ export function define(core, OPTIONS) {
     }
   }
 
-  /** An element whose behaviour is the class `Part` of dref-<name>.js, which only a page with the element loads. */
-  const onDemand = (name) =>
-    class extends HTMLElement {
-      connectedCallback() {
-        this.behaviour?.start();
-        this.loading ??= load(name)
-          .then(({ Part }) => {
-            this.behaviour = new Part(this, core);
-            if (this.isConnected) this.behaviour.start();
-          })
-          .catch(console.error);
-      }
-
-      disconnectedCallback() {
-        this.behaviour?.stop();
-        markStale(this);
-      }
-    };
-
-  const elements = { value: DRefValue, flag: DRefFlag, progress: DRefProgress, status: DRefStatus, chart: DRefChart, block: onDemand("block") };
+  const elements = { value: DRefValue, flag: DRefFlag, progress: DRefProgress, status: DRefStatus, chart: DRefChart };
   for (const [name, element] of Object.entries(elements)) {
     if (!customElements.get(`dref-${name}`)) customElements.define(`dref-${name}`, element);
   }
@@ -202,4 +183,28 @@ export function define(core, OPTIONS) {
   for (const title of document.querySelectorAll("title")) {
     if (title.textContent.includes("</dref-value>")) misplaced(title, "holds only text: write {{ ref }} there");
   }
+
+  async function startBlocks() {
+    const standIn = document.createElement("div");
+    const late = setTimeout(markStale, 3000, standIn, "loading");
+    const { start } = await load("block");
+    clearTimeout(late);
+    start(core);
+    markStale(standIn);
+  }
+
+  // A block lies between two comments, which may stand where no element can, as in a table.
+  const findBlock = (nodes) => {
+    for (const node of nodes) {
+      const comments = document.createNodeIterator(node, NodeFilter.SHOW_COMMENT);
+      for (let comment; (comment = comments.nextNode()); ) {
+        if (!comment.data.startsWith("dref-block ")) continue;
+        finder.disconnect();
+        return startBlocks();
+      }
+    }
+  };
+  const finder = new MutationObserver((records) => findBlock(records.flatMap(({ addedNodes }) => [...addedNodes])));
+  finder.observe(document, { childList: true, subtree: true });
+  findBlock([document]);
 }

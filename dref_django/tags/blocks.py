@@ -1,0 +1,125 @@
+"""The tag `dref_block`: a part of a page that is rendered again when one of its refs changes.
+
+It writes two comments around its content; `dref-block.js` says what is in them.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from django import template
+from django.db.models import Model
+from django.template import Context
+from django.template.base import FilterExpression, Parser, Token, token_kwargs
+from django.utils.safestring import SafeString
+
+from dref_django.core.clock import clock
+from dref_django.core.requests import Served, served
+from dref_django.live import changed
+from dref_django.refs.in_templates import value_of
+from dref_django.refs.ref import DRef
+
+from .elements import RefArgument, as_ref, carried
+
+CLOCK_SKEW: Final = 60.0
+"""Seconds by which the back end's clock may be behind this host's."""
+
+_IN_COMMENT: Final = {ord("<"): r"\u003c", ord(">"): r"\u003e"}
+
+
+def dref_block(parser: Parser, token: Token) -> BlockNode:
+    """Renders its content again, by a request to the page's own view, when one of the refs has changed.
+
+    `key` tells the blocks of a loop apart, where the loop is not over rows. `url` is the path that renders the block;
+    the default is that of the current request.
+    """
+    _, *bits = token.split_contents()
+    refs = []
+    while bits and not token_kwargs(bits[:1], parser):
+        refs.append(RefArgument(parser.compile_filter(bits.pop(0))))
+    options = token_kwargs(bits, parser)
+    if not refs or bits or options.keys() - {"key", "url"}:
+        raise template.TemplateSyntaxError("dref_block takes one or more refs or their names, and then key= or url=.")
+    number = parser.extra_data["dref_blocks"] = parser.extra_data.get("dref_blocks", 0) + 1
+    content = parser.parse(("enddref_block",))
+    parser.delete_first_token()
+    return BlockNode(refs, options, number, content)
+
+
+class BlockNode(template.Node):
+    def __init__(
+        self,
+        refs: Sequence[RefArgument],
+        options: Mapping[str, FilterExpression],
+        number: int,
+        content: template.NodeList,
+    ) -> None:
+        self._refs, self._options, self._number = refs, options, number
+        self.nodelist = content
+
+    def render(self, context: Context) -> SafeString:
+        refs = [as_ref(each.resolve(context)) for each in self._refs]
+        if not all(ref.name for ref in refs):
+            raise template.TemplateSyntaxError(
+                "dref_block got an empty name. Is its variable missing from the context?"
+            )
+        options = {name: each.resolve(context) for name, each in self._options.items()}
+        request, serving = getattr(context, "request", None) or context.get("request"), served()
+        refresh = serving.refresh if serving else ""
+        if hasattr(request, "META"):
+            _prepare(request, is_refresh=bool(refresh))
+        keys = [options["key"]] if "key" in options else list(_rows_of_loops(context))
+        identity = [self.origin.template_name, self._number, *keys]
+        state = {
+            "id": hashlib.sha256(json.dumps(identity, default=str).encode()).hexdigest()[:12],
+            "url": _checked(options["url"]) if "url" in options else _url_of(request, serving),
+            "refs": [{**carried(ref, prefix=changed.PREFIX), "seen": _version_before(ref, serving)} for ref in refs],
+            "refresh": refresh,
+        }
+        text = json.dumps(state, separators=(",", ":")).translate(_IN_COMMENT)
+        return SafeString(f"<!--dref-block {text}-->{self.nodelist.render(context)}<!--/dref-block-->")
+
+
+def _prepare(request: Any, *, is_refresh: bool) -> None:
+    """A tag does not see the response, so it speaks to Django's middleware through the request."""
+    request._cache_update_cache = False  # a cached page would answer every refresh with the same rows
+    if is_refresh and hasattr(request, "_messages"):
+        request._messages.update = lambda response: None  # the messages wait for a page that the visitor sees
+
+
+def _rows_of_loops(context: Context) -> Iterator[object]:
+    """The rows that the surrounding loops are at."""
+    for level in context.dicts:
+        if "forloop" in level:
+            values: Any = level.values() if isinstance(level, dict) else ()
+            yield from ((row._meta.label, row.pk) for row in values if isinstance(row, Model))
+
+
+def _checked(url: object) -> str:
+    if not isinstance(url, str) or not url.startswith("/"):
+        raise template.TemplateSyntaxError(f"dref_block: url must be a path of this site, such as '/orders/': {url!r}.")
+    return url
+
+
+def _url_of(request: Any, serving: Served | None) -> str | None:
+    """None for the answer to a POST: it must not be sent again, and a GET may show something else."""
+    if hasattr(request, "get_full_path"):
+        return str(request.get_full_path()) if request.method in {"GET", "HEAD"} else None
+    return "" if serving is None or serving.is_get else None
+
+
+def _version_before(ref: DRef[Any], serving: Served | None) -> int | None:
+    """A version that the ref had before the request began. None if this process knows none: the page then refreshes.
+
+    The current version would not do. The view may have read its rows before a commit that has raised it since.
+    """
+    value_of(ref)  # fills the near cache
+    near = ref._bind().hub.copy_of(ref.name)
+    if near is None or serving is None:
+        return None
+    is_old = near.version / 1e6 < time.time() - (clock() - serving.started) - CLOCK_SKEW  # a version is a time
+    return near.version if is_old or near.checked < serving.started else None

@@ -1,0 +1,137 @@
+"""What `{% dref_block %}` writes, and what it does to the request. tests/browser/test_blocks.py has the page."""
+
+import json
+import re
+
+import pytest
+from django.http import HttpResponse
+from django.template import TemplateSyntaxError, engines
+from django.urls import re_path
+from django.views.decorators.cache import cache_page
+
+import dref_django
+from dref_django import Counter, DRef, is_refresh
+from dref_django.live.changed import ChangeSource
+from dref_django.testing import isolate
+from tests.support.patience import PATIENCE
+from tests.support.processes import wait_until
+
+BLOCK = "{% dref_block 'changed' %}{{ text }}{% enddref_block %}"
+REFRESH = {"DRef-Refresh": "abc"}
+
+
+@pytest.fixture(autouse=True)
+def _own_back_end():
+    with isolate():
+        yield
+
+
+@pytest.fixture
+def serve(settings):
+    def served(view):
+        settings.ROOT_URLCONF = type("Urls", (), {"urlpatterns": [re_path("", view)]})
+
+    return served
+
+
+def render(source, request=None, **context):
+    return engines["django"].from_string("{% load dref %}" + source).render(context, request)
+
+
+def states(html):
+    return [json.loads(text) for text in re.findall(r"<!--dref-block ([^<>]*)-->", html)]
+
+
+def test_content_is_escaped_and_no_name_ends_the_comment():
+    html = render("{% dref_block name %}{{ text }}{% enddref_block %}", name="--><script>", text="<b>")
+    assert html.endswith("-->&lt;b&gt;<!--/dref-block-->")
+    assert states(html)[0]["refs"][0]["name"] == "dref.changed:--><script>"
+
+
+@pytest.mark.parametrize("arguments", ["", "key=1", "'a' keys=1", "key=1 'a'", "misspelt", "7", "'a' url='https://x/'"])
+def test_wrong_arguments_are_refused(arguments):
+    with pytest.raises(TemplateSyntaxError):
+        render("{% dref_block " + arguments + " %}{% enddref_block %}")
+
+
+def test_id_follows_the_key_not_the_position():
+    loop = "{% for each in keys %}{% dref_block 'changed' key=each %}{% enddref_block %}{% endfor %}" + BLOCK
+    first, second = ([each["id"] for each in states(render(loop, keys=keys))] for keys in ("ab", "ba"))
+    assert len(set(first)) == 3
+    assert second == [first[1], first[0], first[2]]
+
+
+def test_only_a_version_from_before_the_request_counts_as_seen(client, serve):
+    changed = Counter("changed")
+
+    def view(request):
+        if "write" in request.GET:
+            changed.increment()
+        return HttpResponse(render(BLOCK, request))
+
+    def seen(path):
+        return states(client.get(path).text)[0]["refs"][0]["seen"]
+
+    serve(view)
+    assert seen("/") == 0
+    assert seen("/?write") is None
+    wait_until(lambda: seen("/") == changed.version(), "the version to be known", PATIENCE)
+
+
+def test_page_with_a_block_is_not_stored_by_the_cache(client, serve):
+    texts = iter(["first", "second"])
+    serve(cache_page(600)(lambda request: HttpResponse(render(BLOCK, request, text=next(texts)))))
+    assert "first" in client.get("/uncached-block/").text
+    assert "second" in client.get("/uncached-block/").text
+
+
+def test_only_a_get_with_the_header_is_a_refresh(client, serve):
+    serve(lambda request: HttpResponse(str(is_refresh())))
+    answers = [client.get("/"), client.post("/", headers=REFRESH), client.get("/", headers={"DRef-Refresh": "-->"})]
+    assert [each.text for each in answers] == ["False"] * 3
+    assert client.get("/", headers=REFRESH).text == "True"
+    assert not is_refresh()
+
+
+@pytest.mark.parametrize("way", ["set", "transaction", "buffered"])
+def test_pages_are_told_which_changes_a_refresh_made(any_backend, client, serve, way):
+    ref, told = DRef("changed", default=0), []
+
+    class Pages:
+        outboxes = ()
+
+        def opened(self, future):
+            future.result()
+
+        def push(self, raw):
+            told.append(DRef("any")._decode("any", raw.data))
+
+    def view(request):
+        if way == "buffered":
+            Counter("changed", flush_interval=PATIENCE).increment()
+        elif way == "set":
+            ref.set(ref.get() + 1)
+        else:
+            with dref_django.transaction():
+                ref.set(ref.get() + 1)
+        return HttpResponse()
+
+    def hear(cause):
+        expected = {"version": ref.version(), "cause": cause, "pages": 0}
+        wait_until(lambda: told[-1:] == [expected], f"{expected} in {told}", PATIENCE)
+
+    serve(view)
+    source = ChangeSource("dref.changed:changed", any_backend)
+    source.open(Pages())
+    try:
+        hear(0)
+        ref.set(5)
+        cause = ref.version()
+        client.get("/", headers=REFRESH)
+        client.get("/", headers=REFRESH)
+        assert ref.get() == 7
+        hear(cause)
+        ref.set(8)
+        hear(ref.version())
+    finally:
+        source.close()

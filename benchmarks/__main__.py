@@ -35,6 +35,7 @@ BENCHMARKS: Final = (
     "fields",
     "mirror",
     "hot_counters",
+    "series",
     "raft",
     "etcd",
     "raft_costs",

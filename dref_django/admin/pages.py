@@ -13,7 +13,7 @@ from django.urls import URLPattern, path, reverse
 from dref_django.backends import settings as conf
 from dref_django.exceptions import DRefError
 
-from . import flags, health, locks, presence, ref, refs, rights, schedules, settings
+from . import flags, health, locks, presence, ref, refs, rights, schedules, series, settings
 from .frame import Frame
 
 View = Callable[..., HttpResponse]
@@ -36,6 +36,8 @@ class RefAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
             page("elections/", locks.elections, "elections"),
             page("presence/", presence.presence, "presence"),
             page("schedules/", schedules.listing, "schedules"),
+            page("series/", series.listing, "series"),
+            page("series/chart/", series.one, "one_series"),
             page("health/", health.health, "health"),
             page("health/accept/", health.accept_store, "accept"),
             page("<path:object_id>/change/", ref.one, "change"),

@@ -1,4 +1,4 @@
-"""The history of a number as a line, for the page of one ref."""
+"""Numbers as a small line: the history of a ref, or the points of a series."""
 
 from __future__ import annotations
 
@@ -41,7 +41,6 @@ def sparkline(records: Sequence[Record]) -> Sparkline | None:
     if len(numbers) < 2:
         return None
     least, most = min(numbers), max(numbers)
-    points = [_point(place, len(values), height, least, most) for place, height in enumerate(heights)]
     known = [str(value) for value, height in zip(values, heights, strict=True) if height is not None]
     text = ngettext(
         "%(count)d change: from %(first)s to %(last)s, between %(least)s and %(most)s",
@@ -49,11 +48,18 @@ def sparkline(records: Sequence[Record]) -> Sparkline | None:
         len(records),
     )
     bounds = {"least": known[numbers.index(least)], "most": known[numbers.index(most)]}
-    return Sparkline(
-        line=_path(points),
-        end=f"M{points[-1]}h0" if points[-1] else "",
-        text=text % {"count": len(records), "first": known[0], "last": known[-1], **bounds},
-    )
+    return line_of(values, text % {"count": len(records), "first": known[0], "last": known[-1], **bounds})
+
+
+def line_of(values: Sequence[Any], text: str) -> Sparkline | None:
+    """Plots values that are equally far apart. None if there is only one, or none is a number."""
+    heights = [_number(value) for value in values]
+    numbers = [height for height in heights if height is not None]
+    if len(values) < 2 or not numbers:
+        return None
+    least, most = min(numbers), max(numbers)
+    points = [_point(place, len(values), height, least, most) for place, height in enumerate(heights)]
+    return Sparkline(_path(points), f"M{points[-1]}h0" if points[-1] else "", text)
 
 
 def _number(value: Any) -> float | None:

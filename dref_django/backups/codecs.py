@@ -10,6 +10,7 @@ from dref_django.core.codecs import get_codec
 from dref_django.core.commands import Data
 from dref_django.core.names import HISTORY_SUFFIX
 from dref_django.refs.catalog import label
+from dref_django.series.pages import series_of
 
 from .entries import FIELD_RECORDS, Refused, declaration
 
@@ -25,7 +26,7 @@ class CodecCheck:
         """Raises `Refused`. Integers need no codec, and refs with a `codec=` of their own ignore the setting."""
         if not self.is_needed or not isinstance(data, bytes):
             return
-        if name.startswith(FIELD_RECORDS) or _is_history_of_integers(name, data):
+        if name.startswith(FIELD_RECORDS) or series_of(name) is not None or _is_history_of_integers(name, data):
             return
         own = name.removesuffix(HISTORY_SUFFIX)
         ref = declaration(own, self._target.alias, self._using)

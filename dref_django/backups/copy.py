@@ -8,12 +8,14 @@ from typing import Final, cast
 from dref_django.backends import Backend
 from dref_django.backends.contents import MARKERS
 from dref_django.backends.identity import marks
-from dref_django.backends.recipes import new_idempotency_key
+from dref_django.backends.recipes import drive, new_idempotency_key
 from dref_django.core.commands import INT_MAX, Add, Data, Delete, Expire, Read, Row, Status, Write, in_batches
 from dref_django.core.names import grouped, is_reserved
 from dref_django.exceptions import CounterOverflow, OutcomeUnknown
 from dref_django.refs.counter import BufferedCounter, Counter
 from dref_django.schedules import states
+from dref_django.series import copying
+from dref_django.series.pages import series_of
 
 from .codecs import CodecCheck
 from .entries import (
@@ -43,9 +45,9 @@ def no_progress(done: str, count: int) -> None:
 class Copier:
     """Keeps the refs of `target` in sync with those of `source`.
 
-    Counters are copied as differences: workers of a new release may be counting in the target while those of the old
-    release still count in the source. For other values the last change wins. With `overwrite`, the first pass replaces
-    counters, too. A move that an earlier Copier has begun goes on where that one stopped.
+    Counters and series are copied as differences: workers of a new release may be counting in the target while those of
+    the old release still count in the source. For other values the last change wins. With `overwrite`, the first pass
+    replaces counters and series, too. A move that an earlier Copier has begun goes on where that one stopped.
     """
 
     def __init__(self, source: Backend, target: Backend, *, overwrite: bool = False) -> None:
@@ -140,7 +142,14 @@ class Copier:
 
     def _copy(self, rows: dict[str, Row]) -> None:
         read_at = self._now()
-        changes = [self._addition(row) or self._write(row, read_at) for row in rows.values()]
+        changes = []
+        for row in rows.values():
+            if (series := series_of(row.name)) is None:
+                changes.append(self._addition(row) or self._write(row, read_at))
+            else:
+                replaces = self._receipts.overwrites and row.name not in self.copied
+                drive(self._target, copying.merge(series, row, overwrite=replaces))
+                self._receipts.send([], {row.name: _as_copied(row, read_at)})
         for batch in batches(self._target, changes):
             after: dict[str, Copied | None] = {each.name: _as_copied(rows[each.name], read_at) for each in batch}
             added = [rows[command.name] for command in batch if isinstance(command, Add)]
@@ -193,7 +202,9 @@ class Copier:
     def _delete(self, names: set[str]) -> None:
         """What has expired in the source expires in the target by itself, unless a new worker has set it again."""
         for batch in batches(self._target, (Delete(name, op=new_idempotency_key()) for name in sorted(names))):
-            deletions = (each for each in batch if not self.copied[each.name].has_expired(self._now()))
+            deletions = [each for each in batch if not self.copied[each.name].has_expired(self._now())]
+            of_series = [each.name + copying.COPIED for each in deletions if series_of(each.name) is not None]
+            deletions += [Delete(name, op=new_idempotency_key()) for name in of_series]
             self._receipts.send([*deletions], {each.name: None for each in batch})
 
     def _ttl(self, row: Row, read_at: float) -> int | None:

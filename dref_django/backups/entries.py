@@ -18,6 +18,7 @@ from dref_django.locks import election, partitions, presence_publisher
 from dref_django.refs.base import BaseRef
 from dref_django.refs.declared import known_ref
 from dref_django.schedules import states
+from dref_django.series.copying import is_copied_page
 
 C = TypeVar("C", bound=Add | Delete | Write)
 Progress: TypeAlias = Callable[[str, int], None]
@@ -48,7 +49,7 @@ class EmptySource(Refused):
 
 
 def is_portable(name: str) -> bool:
-    is_local = name.startswith((*_LOCAL, _OWNERS)) or name.endswith(RECEIPT_SUFFIX)
+    is_local = name.startswith((*_LOCAL, _OWNERS)) or name.endswith(RECEIPT_SUFFIX) or is_copied_page(name)
     return not (is_local or name == _INTERVENTIONS or marks.is_mark(name))
 
 

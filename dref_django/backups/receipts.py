@@ -17,6 +17,7 @@ from dref_django.backends.identity import marks
 from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core.commands import ABSENT, Add, Delete, Read, Row, Status, Write
 from dref_django.core.names import RESERVED, grouped, is_reserved
+from dref_django.series.copying import is_copied_page
 
 from .entries import RECEIPT_SUFFIX, Refused, apply, batches
 
@@ -132,9 +133,11 @@ def forget(target: Backend) -> int:
     """Deletes the record of a move, and returns the number of its receipts."""
     apply(target, [Delete(MOVE, op=new_idempotency_key())])
     count = 0
-    for batch in batches(target, (Delete(row.name, op=new_idempotency_key()) for row in _rows(target, values=False))):
+    names = (row.name for row in all_rows(target.execute, values=False))
+    records = (name for name in names if name.endswith(RECEIPT_SUFFIX) or is_copied_page(name))
+    for batch in batches(target, (Delete(name, op=new_idempotency_key()) for name in records)):
         apply(target, batch)
-        count += len(batch)
+        count += sum(each.name.endswith(RECEIPT_SUFFIX) for each in batch)
     return count
 
 

@@ -20,6 +20,7 @@ from dref_django.refs.ref import DRef
 from . import policy as policies
 from . import refusals, tickets, wire, writes
 from .changed import changed_of
+from .charts import series_of
 from .database import in_thread
 from .flags import VisitorFlags, flag_of
 from .limits import Limits
@@ -241,10 +242,14 @@ class Connection:
         return ""
 
     async def _watchable(self, user: Any, keys: Iterable[str]) -> set[str]:
-        """Returns the keys that the user may watch: refs, their changes, flag results and member lists of rooms."""
+        """Returns the keys that the user may watch: refs, their changes, flag results, series and members of rooms."""
         names = {key: wire.split_key(key)[0] for key in keys}
         rooms = {key: room for key, name in names.items() if (room := room_of(name)) is not None}
-        refs = {key: flag_of(name) or changed_of(name) or name for key, name in names.items() if key not in rooms}
+        refs = {
+            key: flag_of(name) or changed_of(name) or series_of(name) or name
+            for key, name in names.items()
+            if key not in rooms
+        }
         seen = await policies.allowed(self._policy.allows, user, set(rooms.values()), PRESENCE)
         watchable = await policies.allowed(self._policy.allows, user, set(refs.values()), WATCH)
         return {key for key in rooms if rooms[key] in seen} | {key for key in refs if refs[key] in watchable}

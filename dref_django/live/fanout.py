@@ -28,6 +28,7 @@ from dref_django.streams.change import RawChange
 from dref_django.streams.hub import FeedStatus, Hub, get_hub
 
 from .changed import ChangeSource, changed_of
+from .charts import Points, series_of
 from .frames import Entry
 from .outbox import Outbox
 from .page_counts import tallies
@@ -45,8 +46,8 @@ CATCHING_UP: Final = 5
 class Subscription:
     """The subscription to a name or prefix for all pages that watch it, open until `close`.
 
-    The name of a room subscribes to the room's members, that of a block to a `ChangeSource`.
-    `push` and `end` are called on the background loop.
+    The name of a room subscribes to the room's members, that of a block to a `ChangeSource`, that of a chart to
+    `Points`. `push` and `end` are called on the background loop.
     """
 
     every = False
@@ -56,9 +57,10 @@ class Subscription:
         self.outboxes: set[Outbox] = set()
         self._fanout, self._hub = fanout, hub
         self._what = prefix + "*" if name is None else name
-        self._source: MemberList | ChangeSource | None = None
+        self._source: MemberList | ChangeSource | Points | None = None
         if name is not None and not _is_ref(name):
-            self._source = (ChangeSource if room_of(name) is None else MemberList)(name, hub.backend)
+            kind = MemberList if room_of(name) else Points if series_of(name) else ChangeSource
+            self._source = kind(name, hub.backend)
             self._source.open(self)
         else:
             hub.add(self, name=name, prefix=prefix).add_done_callback(self.opened)
@@ -261,7 +263,7 @@ def prefixes_including(name: str, prefixes: Collection[str]) -> list[str]:
 
 
 def _is_ref(name: str) -> bool:
-    return room_of(name) is None and changed_of(name) is None
+    return room_of(name) is None and changed_of(name) is None and series_of(name) is None
 
 
 def _is_change(raw: RawChange) -> bool:

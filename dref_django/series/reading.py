@@ -5,8 +5,11 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Collection, Sequence
 from datetime import date, datetime, time, tzinfo
-from itertools import pairwise
+from itertools import pairwise, repeat
 from typing import Any, Final, NamedTuple
+
+from django.conf import settings
+from django.utils import timezone
 
 from dref_django.backends.recipes import Flow
 from dref_django.core.commands import Read, Reply
@@ -29,6 +32,8 @@ class Query(NamedTuple):
     """Where days begin."""
     most: int | None = None
     """Without a `step`: take a round one that makes no more points than this."""
+    largest: int | None = None
+    """The number of stored buckets that may be read."""
 
 
 class Plan(NamedTuple):
@@ -41,6 +46,11 @@ class Plan(NamedTuple):
 class Reading(NamedTuple):
     plan: Plan
     buckets: list[Bucket | None]
+
+    def times(self) -> list[datetime]:
+        """The start of each point, in the current time zone."""
+        zone = timezone.get_current_timezone() if settings.USE_TZ else None
+        return list(map(datetime.fromtimestamp, self.plan.edges[:-1], repeat(zone)))
 
     def values(self, of: Statistic) -> list[Any]:
         """None for the time before a resolution was added: nothing is known of it, not even that it was empty."""
@@ -98,6 +108,11 @@ def plan_for(series: str, kept: Sequence[Kept], declared: Collection[Resolution]
         (each for each in fitting if step % each.step == 0),
         key=lambda each: (lack(each), step % DAY == 0 and offset % each.step != 0, -each.step),
     )
+    if query.largest is not None and query.window // source.step > query.largest:
+        raise ValueError(
+            f"a chart of {spelt(query.window)} would read over {query.largest:,} buckets of the series {series!r}. "
+            f"Add a longer step than {spelt(source.step)} to its keep"
+        )
     count = -(-query.window // step)
     edges: Sequence[int]
     if step % DAY == 0 and source.step < DAY:

@@ -168,21 +168,17 @@ class Series:
             raise DRefError(f"{self!r} is written apart from any transaction. Call {what}() after join_transaction().")
         return backend
 
-    def _read(self, window: Span, step: Span | None) -> Flow[reading.Reading]:
-        every = None if step is None else span("step", step)
-        query = reading.Query(span("window", window), every, timezone.get_current_timezone())
+    def _read(self, query: reading.Query) -> Flow[reading.Reading]:
         return reading.read(self.name, self.resolutions, query, now_of(backends.get_backend(self.using)))
 
     def _points(self, window: Span, of: Statistic, step: Span | None) -> Flow[list[Point]]:
         checked_statistic(of)
-        found = yield from self._read(window, step)
-        zone = timezone.get_current_timezone() if settings.USE_TZ else None
-        times = map(datetime.fromtimestamp, found.plan.edges, itertools.repeat(zone))
-        return list(map(Point._make, zip(times, found.values(of), strict=False)))
+        found = yield from self._read(_query(window, step))
+        return list(map(Point._make, zip(found.times(), found.values(of), strict=True)))
 
     def _total(self, window: Span, of: Statistic, step: Span | None) -> Flow[Any]:
         checked_statistic(of)
-        return (yield from self._read(window, step)).total(of)
+        return (yield from self._read(_query(window, step))).total(of)
 
     def _delete(self) -> Flow[None]:
         rows: list[Row] = []
@@ -214,6 +210,19 @@ class SeriesOnCommit:
             yield from ()  # a flow without a step
 
         after_commit(series, flow(), self._using, self._robust)
+
+
+def _query(window: Span, step: Span | None) -> reading.Query:
+    every = None if step is None else span("step", step)
+    return reading.Query(span("window", window), every, timezone.get_current_timezone())
+
+
+def undeclared(name: str, using: str) -> Series:
+    """A series for reading only, with whatever resolutions are stored."""
+    series = Series.__new__(Series)
+    series.name = series.label = checked_name(name)
+    series.using, series.resolutions = using, frozenset()
+    return series
 
 
 def checked_name(name: str) -> str:

@@ -2,22 +2,57 @@
 
 from __future__ import annotations
 
-from typing import Any
+import re
+from typing import Any, Final
 
+from django import template
 from django.utils.safestring import SafeString
 
+from dref_django.backends import settings as conf
+from dref_django.refs.declared import known_ref
 from dref_django.refs.ref import DRef
+from dref_django.series.series import Series, declared_series
 
-from .elements import shown
+from .elements import shown, warn_once
+from .series_charts import series_chart
+
+_WINDOW: Final = re.compile(r"\s*(?=[\d.]*[1-9])\d+(\.\d+)?\s*(ms|[smhdwy]|)\s*")
+"""What `seconds` of dref-chart.js understands."""
+_OF_SERIES: Final = ("kind", "of", "step")
 
 
-def dref_chart(
+def dref_chart(ref: DRef[Any] | Series | str, *more: Any, **options: Any) -> SafeString:
+    """A chart of one or several series, or of a ref.
+
+    Of series it shows the last `window` ("24h") from the start, as `kind="lines"` or `"bars"`; `of` and `step` are as
+    in `Series.points`. The line of a ref starts when the page opens, and takes `field` and `window` ("60s").
+
+    `label` names the chart. Without JavaScript the tag shows the totals of the series, or the ref's value.
+    """
+    using = options.get("using", conf.DEFAULT_ALIAS)
+    first = _series_or_same(ref, using)
+    if not isinstance(first, Series):
+        if any(isinstance(each, Series) for each in more):
+            raise template.TemplateSyntaxError(f"dref_chart draws one ref or several series, but {ref!r} is no series.")
+        return _ref_chart(first, *more, **options)
+    series = [first, *(_series_or_same(each, using) for each in more)]
+    options.pop("using", None)
+    if others := [each for each in series if not isinstance(each, Series)]:
+        raise template.TemplateSyntaxError(f"dref_chart draws one ref or several series: {others[0]!r} is no series.")
+    return series_chart(series, options.pop("window", "24h"), options.pop("label", ""), options)
+
+
+def _series_or_same(given: Any, using: str) -> Any:
+    is_free_name = isinstance(given, str) and known_ref(given, using) is None
+    return declared_series(using).get(given, given) if is_free_name else given
+
+
+def _ref_chart(
     ref: DRef[Any] | str, field: str = "", window: str = "60s", label: str = "", **options: Any
 ) -> SafeString:
-    """A line chart of the ref's values in the last `window` ("90s", "5m", "1h"). It starts when the page opens.
-
-    `label` names the chart; the default is the ref's name. Without JavaScript the tag shows the current value, using
-    `format`, `on`, `off` and `empty` as `dref` does.
-    """
+    if not _WINDOW.fullmatch(str(window)):
+        warn_once(f'the chart of {ref!r} shows a minute: window={window!r} is not like "90s", "5m" or "1d"')
+    if unused := [option for option in _OF_SERIES if option in options]:
+        warn_once(f"the chart of {ref!r} ignores {unused[0]}=, since that is no declared series")
     own = {"window": window, **({"label": label} if label else {})}
     return shown("dref-chart", ref, field, own, options)

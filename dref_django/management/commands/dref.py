@@ -34,6 +34,7 @@ from dref_django.management.dref import (
     rollouts,
     run,
     schedules,
+    series,
     upgrade,
 )
 from dref_django.management.dref.terminal import Output, printable, printable_style, reporting_silence
@@ -45,6 +46,7 @@ SUBCOMMANDS: Final[dict[str, type[BaseCommand]]] = {
     "add": refs.Add,
     "rollout": rollouts.Rollout,
     "watch": refs.Watch,
+    "series": series.Series,
     "locks": locks.Locks,
     "break": locks.Break,
     "leader": locks.Leader,

@@ -2,7 +2,7 @@
 
 import uPlot from "./vendor/uplot/uPlot.js";
 
-const UNITS = { "": 1, ms: 0.001, s: 1, m: 60, h: 3600 };
+const UNITS = { "": 1, ms: 0.001, s: 1, m: 60, h: 3600, d: 86400, w: 604800, y: 31536000 };
 const POINTS = 600; // the window is cut into so many pieces; of the changes within one the last counts
 const TICK = 1000; // milliseconds after which time itself moves the chart
 const SOONEST = 100; // milliseconds from one drawing to the next
@@ -35,36 +35,33 @@ SHEET.replaceSync(`
   output:empty { display: none; }
 `);
 
-/** "90", "90s", "5m", "1h" as seconds; a minute for anything else. */
+/** "90", "90s", "5m", "1h", "1d" as seconds; a minute for anything else, of which the tag warns. */
 export function seconds(text) {
-  const [, number, unit] = /^\s*(\d+(?:\.\d+)?)\s*(ms|s|m|h|)\s*$/.exec(text || "") || [];
+  const [, number, unit] = /^\s*(\d+(?:\.\d+)?)\s*(ms|[smhdwy]|)\s*$/.exec(text || "") || [];
   return Number(number) * UNITS[unit] || 60;
 }
 
-const scale = (value) => (typeof value === "boolean" ? Number(value) : value);
-const language = () => document.documentElement.lang || undefined;
-const now = () => Date.now() / 1000;
-
-function number(value) {
-  const far = Math.abs(value) >= 1e6 ? { notation: "compact", maximumFractionDigits: 2 } : { maximumFractionDigits: 2 };
-  return new Intl.NumberFormat(language(), far).format(value);
+/** A value as a finite number, or null. Decimals and very large integers come as text. */
+export function numeric(value) {
+  const isNumber = typeof value === "string" ? /^-?\d+(\.\d+)?(E[+-]?\d+)?$/i.test(value) : ["number", "boolean"].includes(typeof value);
+  return isNumber && Number.isFinite(Number(value)) ? Number(value) : null;
 }
 
-const clock = (at) => new Intl.DateTimeFormat(language(), { timeStyle: "medium" }).format(at * 1000);
+const now = () => Date.now() / 1000;
 
 /**
- * The values of one ref over the last seconds, as steps: a value holds until the next. While the page had no
- * connection there is a hole. At most twice `POINTS` values are kept; what is out of the window is forgotten.
+ * What all charts have: the canvas with its axes, colours, the keyboard, and texts for screen readers.
+ * A subclass has `data()`, which sets `times`, `numbers` and `range`; `seriesOptions(ink)`, `ticks(plot)` and
+ * `tickText(time)`; `isKnown`, `heightAt` and `textAt` for an index of `times`; and `inWords()`.
  */
-export class Chart {
-  constructor(host, status) {
+export class Figure {
+  constructor(host, core) {
     this.host = host;
-    this.status = status;
+    this.core = core;
     this.times = [];
-    this.values = []; // null: not known
+    this.numbers = []; // a list for each line; null: not known
     this.selected = null; // the time at the keyboard's cursor
     this.listeners = [
-      [document, "dref:status", () => this.connection()],
       [document, "visibilitychange", () => this.soon()],
       [matchMedia("(prefers-color-scheme: dark)"), "change", () => this.recolour()],
       [host, "keydown", (event) => this.key(event)],
@@ -76,25 +73,18 @@ export class Chart {
   }
 
   build() {
-    const root = this.host.attachShadow({ mode: "open" });
-    root.adoptedStyleSheets = [SHEET];
-    const part = (tag, className) => {
-      const element = document.createElement(tag);
-      element.className = className;
-      root.append(element);
-      return element;
-    };
-    this.frame = part("div", "frame");
+    this.host.attachShadow({ mode: "open" }).adoptedStyleSheets = [SHEET];
+    this.frame = this.part("div", "frame");
     this.frame.setAttribute("aria-hidden", "true");
-    this.inks = { line: part("i", "line"), fill: part("i", "fill"), grid: part("i", "grid") };
-    this.summary = part("p", "unseen");
-    this.readout = part("output", "");
+    this.inks = Object.fromEntries(["line", "fill", "grid"].map((name) => [name, this.part("i", name)]));
+    this.summary = this.part("p", "unseen");
+    this.readout = this.part("output", "");
     this.readout.part = "readout";
     this.sizes = new ResizeObserver(() => this.resize());
   }
 
-  get window() {
-    return seconds(this.host.getAttribute("window"));
+  part(tag, className) {
+    return this.host.shadowRoot.appendChild(Object.assign(document.createElement(tag), { className }));
   }
 
   /** Makes the element a figure with a name, which the keyboard reaches. */
@@ -110,7 +100,7 @@ export class Chart {
     this.setRole();
     for (const [target, type, listener] of this.listeners) target.addEventListener(type, listener);
     this.sizes.observe(host);
-    this.timer = setInterval(() => this.soon(), TICK);
+    this.timer = setInterval(() => this.everySecond(), TICK);
     this.recolour();
   }
 
@@ -124,10 +114,148 @@ export class Chart {
     this.plot = null;
   }
 
+  /** A page with a switch between light and dark tells nobody when it is used. */
+  everySecond() {
+    if (this.plot && !document.hidden && getComputedStyle(this.host).color !== this.textColour) this.recolour();
+  }
+
+  soon() {
+    if (this.drawing || !this.plot || document.hidden) return;
+    this.drawing = setTimeout(() => {
+      this.drawing = 0;
+      this.draw();
+    }, Math.max(0, SOONEST - (performance.now() - (this.drawn || 0))));
+  }
+
+  draw() {
+    if (!this.plot) return;
+    this.drawn = performance.now();
+    this.plot.setData(this.data());
+    const text = this.inWords();
+    if (this.summary.textContent !== text) this.summary.textContent = text;
+    this.point();
+  }
+
+  number(value, options) {
+    const size = Math.abs(value);
+    const digits = size > 0 && size < 1 ? { maximumSignificantDigits: 3 } : { maximumFractionDigits: 2 };
+    return new Intl.NumberFormat(this.core.language(), { notation: size >= 1e6 ? "compact" : "standard", ...digits, ...options }).format(value);
+  }
+
+  resize() {
+    const { clientWidth: width, clientHeight: height } = this.frame;
+    if (this.plot && width && height) this.plot.setSize({ width, height });
+    else if (width && height) this.recolour();
+  }
+
+  /** Colours come from the page's style sheet, so that a change between light and dark needs another canvas. */
+  recolour() {
+    const { clientWidth: width, clientHeight: height } = this.frame;
+    if (this.plot) this.plot.destroy();
+    this.plot = null;
+    if (!width || !height) return;
+    this.plot = new uPlot(this.options(width, height), this.data(), this.frame);
+    this.draw();
+  }
+
+  options(width, height) {
+    const ink = (name) => getComputedStyle(this.inks[name]).color;
+    const text = (this.textColour = getComputedStyle(this.host).color);
+    const font = `11px ${getComputedStyle(this.host).fontFamily}`;
+    const grid = { stroke: ink("grid"), width: 1 };
+    const axis = { stroke: text, font, ticks: { show: false } };
+    return {
+      width,
+      height,
+      padding: [10, 14, 0, 0],
+      legend: { show: false },
+      cursor: { drag: { x: false, y: false }, y: false, points: { size: 7 } },
+      hooks: { setCursor: [() => this.read()] },
+      scales: { x: { time: false, range: () => this.range }, y: { range: (_, low, high) => this.heights(low, high) } },
+      axes: [
+        { ...axis, grid: { show: false }, size: 22, splits: (plot) => this.ticks(plot), values: (_, at) => at.map(this.tickText, this) },
+        { ...axis, grid, size: wide, gap: 6, space: 28, incrs: () => this.steps(), values: (_, ticks) => ticks.map((tick) => this.number(tick)) },
+      ],
+      series: [{}, ...this.seriesOptions(ink)],
+    };
+  }
+
+  heights(low, high) {
+    return around(low, high);
+  }
+
+  /** No half visits: whole numbers are drawn against whole numbers. */
+  steps() {
+    return this.numbers.flat().every((value) => value === null || Number.isInteger(value)) ? STEPS.filter(Number.isInteger) : STEPS;
+  }
+
+  /** Left and right go from change to change, Home and End to the first and last; Escape lets go. */
+  key(event) {
+    const known = this.times.filter((time, index) => time > this.range[0] && this.isKnown(index));
+    const here = this.selected === null ? known.length : known.findLastIndex((time) => time <= this.selected);
+    const steps = { ArrowLeft: here - 1, ArrowRight: here + 1, Home: 0, End: known.length - 1 };
+    if (event.key === "Escape") return this.select(null);
+    if (!(event.key in steps)) return;
+    event.preventDefault();
+    if (known.length) this.select(known[Math.min(Math.max(steps[event.key], 0), known.length - 1)]);
+  }
+
+  select(time) {
+    this.selected = time;
+    if (time !== null) return this.point();
+    if (this.plot) this.plot.setCursor({ left: -10, top: -10 }, false); // or the next drawing reads what is under it
+    this.readout.textContent = "";
+  }
+
+  point() {
+    if (this.selected === null || !this.plot) return;
+    const index = this.times.findLastIndex((time) => time <= this.selected);
+    if (index < 0 || this.selected < this.range[0]) return this.select(null);
+    const left = this.plot.valToPos(this.selected, "x") + 0.5;
+    this.plot.setCursor({ left, top: this.plot.valToPos(this.heightAt(index) ?? 0, "y") }, false);
+    this.tell(index);
+  }
+
+  /** The mouse has moved. */
+  read() {
+    if (this.selected !== null || !this.plot) return;
+    const { left, idx } = this.plot.cursor;
+    const index = left >= 0 && idx !== null ? Math.min(idx, this.times.length - 1) : -1;
+    if (index < 0) this.readout.textContent = "";
+    else this.tell(index);
+  }
+
+  tell(index) {
+    const text = this.textAt(index);
+    if (this.readout.textContent !== text) this.readout.textContent = text;
+  }
+}
+
+/**
+ * The values of one ref over the last seconds, as steps: a value holds until the next. While the page had no
+ * connection there is a hole. At most twice `POINTS` values are kept; what is out of the window is forgotten.
+ */
+export class Chart extends Figure {
+  constructor(host, status, core) {
+    super(host, core);
+    this.status = status;
+    this.values = []; // null: not known
+    this.numbers = [this.values];
+    this.listeners.push([document, "dref:status", () => this.connection()]);
+  }
+
+  get window() {
+    return seconds(this.host.getAttribute("window"));
+  }
+
+  everySecond() {
+    super.everySecond();
+    this.soon();
+  }
+
   /** Another value from now on. What is no number leaves a hole. */
   add(value) {
-    value = scale(value);
-    this.push(typeof value === "number" && Number.isFinite(value) ? value : null);
+    this.push(numeric(value));
     this.soon();
   }
 
@@ -166,137 +294,53 @@ export class Chart {
     this.soon();
   }
 
-  soon() {
-    if (this.drawing || !this.plot || document.hidden) return;
-    this.drawing = setTimeout(() => {
-      this.drawing = 0;
-      this.draw();
-    }, Math.max(0, SOONEST - (performance.now() - (this.drawn || 0))));
-  }
-
-  draw() {
+  data() {
     const at = now();
-    this.drawn = performance.now();
     this.forget(at);
     this.range = [at - this.window, at];
     const times = this.times.map((time) => Math.max(time, this.range[0]));
-    this.plot.setData([[...times, at], [...this.values, this.values.at(-1) ?? null]]);
-    this.describe();
-    this.point();
+    return [[...times, at], [...this.values, this.values.at(-1) ?? null]];
   }
 
-  describe() {
-    const known = this.values.filter((value) => value !== null);
-    const text = known.length
-      ? `now ${this.host.textContent}, lowest ${number(Math.min(...known))}, highest ${number(Math.max(...known))}`
-      : "no values yet";
-    if (this.summary.textContent !== text) this.summary.textContent = text;
+  seriesOptions(ink) {
+    return [{ stroke: ink("line"), fill: ink("fill"), width: 2, paths: uPlot.paths.stepped({ align: 1 }), points: { show: false } }];
   }
 
-  resize() {
-    const { clientWidth: width, clientHeight: height } = this.frame;
-    if (this.plot && width && height) this.plot.setSize({ width, height });
-    else if (width && height) this.recolour();
-  }
-
-  /** Colours come from the page's style sheet, so that a change between light and dark needs another canvas. */
-  recolour() {
-    const { clientWidth: width, clientHeight: height } = this.frame;
-    if (this.plot) this.plot.destroy();
-    this.plot = null;
-    if (!width || !height) return;
-    this.range = [now() - this.window, now()];
-    this.plot = new uPlot(this.options(width, height), [[], []], this.frame);
-    this.draw();
-  }
-
-  options(width, height) {
-    const ink = (name) => getComputedStyle(this.inks[name]).color;
-    const text = getComputedStyle(this.host).color;
-    const font = `11px ${getComputedStyle(this.host).fontFamily}`;
-    const grid = { stroke: ink("grid"), width: 1 };
-    const axis = { stroke: text, font, ticks: { show: false } };
-    return {
-      width,
-      height,
-      padding: [10, 14, 0, 0],
-      legend: { show: false },
-      cursor: { drag: { x: false, y: false }, y: false, points: { size: 7 } },
-      hooks: { setCursor: [() => this.read()] },
-      scales: { x: { time: false, range: () => this.range }, y: { range: (_, low, high) => around(low, high) } },
-      axes: [
-        { ...axis, grid: { show: false }, size: 22, splits: () => this.fractions(), values: (_, at) => at.map(this.ago, this) },
-        { ...axis, grid, size: wide, gap: 6, space: 28, incrs: () => this.steps(), values: (_, ticks) => ticks.map(number) },
-      ],
-      series: [
-        {},
-        { stroke: ink("line"), fill: ink("fill"), width: 2, paths: uPlot.paths.stepped({ align: 1 }), points: { show: false } },
-      ],
-    };
-  }
-
-  /** No half visits: whole numbers are drawn against whole numbers. */
-  steps() {
-    return this.values.every((value) => value === null || Number.isInteger(value)) ? STEPS.filter(Number.isInteger) : STEPS;
-  }
-
-  fractions() {
+  ticks() {
     const [from, to] = this.range;
     return [from, (from + to) / 2, to];
   }
 
-  ago(at) {
+  tickText(at) {
     const past = Math.round(this.range[1] - at);
     if (past <= 0) return "now";
-    const [value, unit] = past >= 120 ? [past / 60, "minute"] : [past, "second"];
+    const [unit, size] = Object.entries({ day: 86400, hour: 3600, minute: 60 }).find(([, each]) => past >= 2 * each) ?? ["second", 1];
     const style = { style: "unit", unit, unitDisplay: "narrow", maximumFractionDigits: 1 };
-    return `\u2212${new Intl.NumberFormat(language(), style).format(value)}`;
+    return `\u2212${new Intl.NumberFormat(this.core.language(), style).format(past / size)}`;
   }
 
-  /** Left and right go from change to change, Home and End to the first and last; Escape lets go. */
-  key(event) {
-    const known = this.times.filter((time, index) => time > this.range[0] && this.values[index] !== null);
-    const here = this.selected === null ? known.length : known.findLastIndex((time) => time <= this.selected);
-    const steps = { ArrowLeft: here - 1, ArrowRight: here + 1, Home: 0, End: known.length - 1 };
-    if (event.key === "Escape") return this.select(null);
-    if (!(event.key in steps)) return;
-    event.preventDefault();
-    if (known.length) this.select(known[Math.min(Math.max(steps[event.key], 0), known.length - 1)]);
+  isKnown(index) {
+    return this.values[index] !== null;
   }
 
-  select(time) {
-    this.selected = time;
-    if (time !== null) return this.point();
-    if (this.plot) this.plot.setCursor({ left: -10, top: -10 }, false); // or the next drawing reads what is under it
-    this.readout.textContent = "";
+  heightAt(index) {
+    return this.values[index];
   }
 
-  point() {
-    if (this.selected === null || !this.plot) return;
-    const index = this.times.findLastIndex((time) => time <= this.selected);
-    if (index < 0 || this.selected < this.range[0]) return this.select(null);
-    const left = this.plot.valToPos(this.selected, "x") + 0.5;
-    this.plot.setCursor({ left, top: this.plot.valToPos(this.values[index] ?? 0, "y") }, false);
-    this.tell(this.selected, this.values[index]);
+  textAt(index) {
+    const clock = new Intl.DateTimeFormat(this.core.language(), { timeStyle: "medium" });
+    return this.isKnown(index) ? `${this.number(this.values[index])}, ${clock.format(this.times[index] * 1000)}` : "";
   }
 
-  /** The mouse has moved. */
-  read() {
-    if (this.selected !== null || !this.plot) return;
-    const { left, idx } = this.plot.cursor;
-    const index = left >= 0 && idx !== null ? Math.min(idx, this.times.length - 1) : -1;
-    if (index < 0) this.readout.textContent = "";
-    else this.tell(this.times[index], this.values[index]);
-  }
-
-  tell(time, value) {
-    const text = value === null || value === undefined ? "" : `${number(value)}, ${clock(time)}`;
-    if (this.readout.textContent !== text) this.readout.textContent = text;
+  inWords() {
+    const known = this.values.filter((value) => value !== null);
+    if (!known.length) return "no values yet";
+    return `now ${this.host.textContent}, lowest ${this.number(Math.min(...known))}, highest ${this.number(Math.max(...known))}`;
   }
 }
 
 /** From the lowest to the highest value with some room; a constant is drawn in the middle. */
-function around(low, high) {
+export function around(low, high) {
   if (low === null || low === undefined) return [0, 1];
   if (low === high) return low === 0 ? [0, 1] : [low - Math.abs(low) * 0.1 - 1, high + Math.abs(high) * 0.1 + 1];
   return uPlot.rangeNum(low, high, { min: { pad: 0.1, soft: 0, mode: 3 }, max: { pad: 0.1, soft: 0, mode: 3 } });

@@ -144,15 +144,15 @@ export function define(core, OPTIONS) {
   /**
    * <dref-chart name="visits" window="60s" label="Visits">42</dref-chart>
    * What draws is in a module of its own, which only a page with a chart loads. Until then, and without it, the text
-   * inside is kept current.
+   * inside is kept current. With the attribute `series` it has no name: see dref-series.js.
    */
   class DRefChart extends DRefValue {
     connectedCallback() {
       super.connectedCallback();
       this.chart?.start();
-      this.loading ??= load("chart")
-        .then(({ Chart }) => {
-          this.chart = new Chart(this, statusOf(this), core);
+      this.loading ??= Promise.all([load("chart"), this.hasAttribute("series") && load("series")])
+        .then(([chart, series]) => {
+          this.chart = series ? new (series.define(chart))(this, core) : new chart.Chart(this, statusOf(this), core);
           this.restore();
           if (this.isConnected) this.chart.start();
         })

@@ -1,0 +1,98 @@
+"""The admin's pages of series: their list, and the chart of one."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from django.http import Http404, HttpRequest, HttpResponse
+from django.utils import timezone
+from django.utils.translation import gettext as _
+
+from dref_django.exceptions import InvalidName, InvalidValue
+from dref_django.live.charts import MOST_BUCKETS
+from dref_django.series import catalog
+from dref_django.series.buckets import STATISTICS, Statistic
+from dref_django.series.reading import Query, Reading
+from dref_django.series.spans import DAY, span, spelt
+
+from . import rights
+from .frame import Frame
+from .sparkline import Sparkline, line_of
+
+PAGE: Final = 25
+"""Series per page; the last day of each is read."""
+POINTS: Final = 100
+WINDOWS: Final = (3600, DAY, 7 * DAY, 30 * DAY, 90 * DAY, 365 * DAY)
+
+
+def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
+    rights.demand(rights.may_see_refs(request))
+    prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
+    sizes = [(name, size) for name, size in catalog.sizes(prefix, frame.using).items() if name > after]
+    context = {
+        "title": _("Series"),
+        "prefix": prefix,
+        "rows": [_row(frame, name, size) for name, size in sizes[:PAGE]],
+        "first": frame.url("series", q=prefix) if after else "",
+        "following": frame.url("series", q=prefix, after=sizes[PAGE - 1][0]) if len(sizes) > PAGE else "",
+    }
+    return frame.render("series_list.html", context)
+
+
+def _row(frame: Frame, name: str, size: int) -> dict[str, Any]:
+    row: dict[str, Any] = {"name": name, "size": size, "url": frame.url("one_series", name=name)}
+    try:
+        listed = catalog.listed(name, frame.using)
+        found = _read(listed, listed.usual_window)
+    except (InvalidValue, ValueError) as error:
+        return row | {"problem": str(error)}
+    figures = {"window": spelt(listed.usual_window), "count": found.total("count"), "sum": found.total("sum")}
+    return row | figures | {"keep": listed.keep, "line": _line(found.values("sum"))}
+
+
+def one(frame: Frame, request: HttpRequest) -> HttpResponse:
+    rights.demand(rights.may_see_refs(request))
+    name = request.GET.get("name", "")
+    of: Statistic = next((each for each in STATISTICS if each == request.GET.get("of")), "sum")
+    try:
+        listed = catalog.listed(name, frame.using)
+        window = span("window", request.GET.get("window") or listed.usual_window)
+        found = _read(listed, window)
+    except (InvalidName, ValueError) as error:
+        raise Http404(str(error)) from error
+    windows = {each for each in (*WINDOWS, listed.longest) if _can_draw(listed, each)} | {window}
+    titles = {"sum": _("Sum"), "count": _("Count"), "mean": _("Mean"), "min": _("Minimum"), "max": _("Maximum")}
+
+    def url(window: int, of: str) -> str:
+        return frame.url("one_series", name=name, window=spelt(window), of=of)
+
+    context = {
+        "title": listed.series.label,
+        "listed": listed,
+        "window": spelt(window),
+        "step": spelt(found.plan.step),
+        "of": of,
+        "kind": "bars" if of in ("sum", "count") else "lines",
+        "line": _line(found.values(of)),
+        "windows": [(spelt(each), url(each, of), each == window) for each in sorted(windows)],
+        "statistics": [(titles[each], url(window, each), each == of) for each in STATISTICS],
+        "totals": [(titles[each], found.total(each)) for each in STATISTICS],
+        "points": [*zip(found.times(), *map(found.values, STATISTICS), strict=True)][::-1],
+    }
+    return frame.render("series.html", context)
+
+
+def _can_draw(listed: catalog.Listed, window: int) -> bool:
+    return any(step < window <= min(keep, listed.longest, step * MOST_BUCKETS) for step, keep in listed.resolutions)
+
+
+def _read(listed: catalog.Listed, window: int) -> Reading:
+    query = Query(window, None, timezone.get_current_timezone(), POINTS, MOST_BUCKETS)
+    return listed.series._run(listed.series._read(query))
+
+
+def _line(values: Sequence[Any]) -> Sparkline | None:
+    known = [value for value in values if value is not None]
+    bounds = {"least": min(known, default=""), "most": max(known, default="")}
+    return line_of(values, _("Between %(least)s and %(most)s") % bounds)

@@ -1,0 +1,192 @@
+"""Series on live pages: serves the points of a chart as a value.
+
+Pages watch a name such as "dref.series:revenue?window=24h&step=5m", like a ref. The server reads the points again when
+the series is written and when a step ends, once for all its pages. So a page needs neither a clock nor a past.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from datetime import UTC, timedelta, timezone, tzinfo
+from functools import partial
+from typing import Any, Final, NamedTuple
+from urllib.parse import parse_qsl, urlencode
+from zoneinfo import ZoneInfo
+
+from dref_django.backends.base import Backend
+from dref_django.backends.recipes import Flow, adrive
+from dref_django.core import event_loop
+from dref_django.core.backoff import RETRY
+from dref_django.core.codecs import get_codec
+from dref_django.core.futures import Future
+from dref_django.core.supervisor import Supervisor
+from dref_django.core.waker import Waker
+from dref_django.exceptions import DRefError
+from dref_django.locks.lease import new_owner
+from dref_django.series import reading
+from dref_django.series.buckets import Statistic, checked_statistic
+from dref_django.series.catalog import series_for
+from dref_django.series.head import head_name
+from dref_django.series.pending import now_of
+from dref_django.series.series import Series
+from dref_django.series.spans import DAY, span, spelt
+from dref_django.streams.change import RawChange
+from dref_django.streams.hub import get_hub
+
+from .view import view_of
+
+logger = logging.getLogger("dref_django")
+
+PREFIX: Final = "dref.series:"
+USUAL_POINTS: Final = 300
+MOST_POINTS: Final = 2000
+MOST_BUCKETS: Final = 100_000
+"""That are read for the points of one chart."""
+SOONEST: Final = 0.25
+"""Seconds from one read to the next, at least."""
+SHARE: Final = 20
+"""The pause after a read is also this many times as long as the read was, so that large charts take little time."""
+
+
+def series_of(name: str) -> str | None:
+    """Returns the name of the series in "dref.series:<name>?<options>"; None for any other name."""
+    return (name.removeprefix(PREFIX).rpartition("?")[0] or None) if name.startswith(PREFIX) else None
+
+
+class Chart(NamedTuple):
+    """What a page watches of one series."""
+
+    series: Series
+    query: reading.Query
+    of: Statistic
+
+    @classmethod
+    def named(cls, name: str, alias: str) -> Chart:
+        """Raises ValueError."""
+        series, options = series_of(name) or "", dict(parse_qsl(name.rpartition("?")[2]))
+        step = span("step", options["step"]) if "step" in options else None
+        query = reading.Query(span("window", options.get("window")), step, _zone(options.get("tz")), USUAL_POINTS)
+        return cls(series_for(series, alias), query, checked_statistic(options.get("of", "sum")))
+
+    @property
+    def name(self) -> str:
+        """Without what makes no difference, so that more pages share it."""
+        window, step, zone = self.query[:3]
+        options = {
+            "window": spelt(window),
+            "step": step and spelt(step),
+            "of": self.of != "sum" and self.of,
+            "tz": (step or DAY) % DAY == 0 and zone_name(zone),
+        }
+        query = urlencode({key: value for key, value in options.items() if value}, safe="/:")
+        return f"{PREFIX}{self.series.name}?{query}"
+
+    def value(self) -> Flow[dict[str, Any]]:
+        """As docs/protocol.md describes it. What changes most often comes last, which keeps splices short."""
+        if self.query.step and self.query.window > MOST_POINTS * self.query.step:
+            raise ValueError(f"a chart may have {MOST_POINTS:,} points: give it a longer step, or none")
+        found = yield from self.series._read(self.query._replace(largest=MOST_BUCKETS))
+        step, edges = found.plan.step, found.plan.edges
+        numbers = [*found.values(self.of), found.total(self.of)]
+        if self.of == "mean":
+            numbers = [number if number is None else float(number) for number in numbers]
+        *values, total = view_of(numbers)
+        times = {"start": edges[0]} if isinstance(edges, range) else {"edges": edges}
+        return {"step": step, **times, "values": values, "total": total}
+
+
+def zone_name(zone: tzinfo) -> str:
+    """As browsers name it: "Europe/Berlin", or "+05:30" for a zone without a key."""
+    minutes = int((zone.utcoffset(None) or timedelta()).total_seconds()) // 60
+    offset = f"{'-' if minutes < 0 else '+'}{abs(minutes) // 60:02}:{abs(minutes) % 60:02}"
+    return getattr(zone, "key", None) or (offset if minutes else "UTC")
+
+
+def _zone(name: str | None) -> tzinfo:
+    if name is None:
+        return UTC
+    try:
+        if name[0] in "+-":
+            return timezone(timedelta(hours=int(name[:3]), minutes=int(name[0] + name[4:])))
+        return ZoneInfo(name)
+    except (KeyError, ValueError, OSError):
+        raise ValueError(f"there is no time zone {name!r}") from None
+
+
+class Points:
+    """The points of one chart as the versions of a value. Watched on the background loop from `open` to `close`."""
+
+    every = False
+
+    def __init__(self, name: str, backend: Backend) -> None:
+        self._name, self._backend = name, backend
+        self._codec = get_codec(backend.params.codec)
+        # Each process counts its own versions, so versions from another process are not comparable with them.
+        self._epoch = new_owner(backend)
+        self._version = 0
+        self._sent: dict[str, Any] = {}
+        self._changed = Waker()
+        self._is_ended = False
+
+    def open(self, receiver: Any) -> None:
+        """Calls the receiver's `push` with each version, and `end` when the back end is out of use."""
+        supervisor = Supervisor("watching a series for pages", self._backend.params.alias)
+        self._future: Future[None] = event_loop.submit(supervisor.arun(partial(self._run, receiver)))
+
+    def close(self) -> None:
+        self._future.cancel()
+
+    def push(self, raw: RawChange) -> None:
+        self._changed.set()
+
+    def end(self) -> None:
+        self._is_ended = True
+        self._changed.set()
+
+    async def _run(self, receiver: Any) -> None:
+        try:
+            chart = Chart.named(self._name, self._backend.params.alias)
+        except ValueError as error:
+            self._fail(receiver, error)
+            return
+        backend = self._backend
+        backend.clock.on_move(self._changed.set)
+        hub = get_hub(backend)
+        subscribed = hub.add(self, name=head_name(chart.series.name))
+        try:
+            while not self._is_ended:
+                self._changed.clear()
+                began = time.thread_time()
+                wait = await self._read(receiver, chart, backend)
+                await asyncio.sleep(min(wait, max(SOONEST, SHARE * (time.thread_time() - began))))
+                await self._changed.await_(max(wait - SOONEST, 0))
+        finally:
+            subscribed.cancel()
+            hub.remove(self)
+        receiver.end()
+
+    async def _read(self, receiver: Any, chart: Chart, backend: Backend) -> float:
+        """Sends the points if they have changed. Returns the seconds after which to read them anyway."""
+        try:
+            value = await adrive(backend, chart.value())
+        except (DRefError, ValueError) as error:
+            self._fail(receiver, error)
+            return backend.params.heartbeat if isinstance(error, ValueError) else RETRY
+        self._send(receiver, value)
+        end: int = value["edges"][-1] if "edges" in value else value["start"] + value["step"] * len(value["values"])
+        return min(max(end - now_of(backend), SOONEST), backend.params.heartbeat)
+
+    def _fail(self, receiver: Any, error: Exception) -> None:
+        """Pages keep the last points, marked as stale."""
+        problem = "invalid-chart" if isinstance(error, ValueError) else "back-end"
+        if self._sent.get("problem") != problem:
+            logger.warning("dref: a chart of the series %r is not current: %s", series_of(self._name), error)
+        self._send(receiver, {**self._sent, "problem": problem})
+
+    def _send(self, receiver: Any, value: dict[str, Any]) -> None:
+        if value != self._sent:
+            base, self._version = self._version, max(self._version + 1, time.time_ns() // 1000)
+            self._sent, data = value, self._codec.encode(value)
+            receiver.push(RawChange(self._name, self._version, base, data, False, base == 0, self._epoch))

@@ -1,0 +1,69 @@
+"""`manage.py dref series` lists the series, or prints the points of one."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from django.core.management.base import BaseCommand, CommandError, CommandParser
+from django.utils import timezone
+
+from dref_django.exceptions import InvalidValue
+from dref_django.series import catalog
+from dref_django.series.buckets import STATISTICS
+from dref_django.series.reading import Query
+from dref_django.series.spans import span, spelt
+
+from . import exits
+from .arguments import add_json, add_using
+from .printing import write_json, write_table
+
+POINTS: Final = 48
+"""At most, if no step is given."""
+
+
+class Series(BaseCommand):
+    help = "Lists the series, or prints the points of one."
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        parser.add_argument("name", nargs="?", help="the series to print")
+        parser.add_argument("--window", help="how far back: 90m, 24h, 30d (default: a day)")
+        parser.add_argument("--step", help=f"the time of one line (default: a round one, for up to {POINTS} lines)")
+        add_using(parser)
+        add_json(parser)
+
+    def handle(self, *args: Any, **options: Any) -> None:
+        if options["name"] is None:
+            return self._list(options["using"], options["json"])
+        listed = catalog.listed(options["name"], options["using"])
+        if not listed.resolutions:
+            raise CommandError(f"The series {options['name']!r} is neither declared nor stored.", returncode=exits.NO)
+        try:
+            window = span("--window", options["window"] or listed.usual_window)
+            step = options["step"] and span("--step", options["step"])
+            query = Query(window, step, timezone.get_current_timezone(), POINTS)
+            found = listed.series._run(listed.series._read(query))
+        except ValueError as error:
+            raise CommandError(str(error), returncode=exits.USAGE) from error
+        rows = list(zip(found.times(), *map(found.values, STATISTICS), strict=True))
+        if options["json"]:
+            for row in rows:
+                write_json(self.stdout, dict(zip(("time", *STATISTICS), row, strict=True)))
+            return None
+        heads = (f"TIME ({timezone.get_current_timezone_name()})", *map(str.upper, STATISTICS))
+        rows.append(("all", *map(found.total, STATISTICS)))
+        return write_table(self.stdout, heads, [(*row[:3], row[3] and f"{row[3]:.8g}", *row[4:]) for row in rows])
+
+    def _list(self, using: str, as_json: bool) -> None:
+        rows = []
+        for name, size in catalog.sizes(using=using).items():
+            record: dict[str, Any] = {"name": name, "size": size}
+            try:
+                listed = catalog.listed(name, using)
+                record["keep"], keeps = {spelt(step): spelt(keep) for step, keep in listed.resolutions}, listed.keep
+            except InvalidValue as error:
+                record["error"], keeps = str(error), "<damaged>"
+            rows.append((name, keeps, size))
+            if as_json:
+                write_json(self.stdout, record)
+        if not as_json:
+            write_table(self.stdout, ("NAME", "KEEPS", "BYTES"), rows)

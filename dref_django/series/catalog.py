@@ -1,0 +1,57 @@
+"""Finds series by their names, for the admin, the shell and pages."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from dref_django import backends
+from dref_django.backends import settings as conf
+from dref_django.backends.recipes import pages
+from dref_django.core.commands import Read, Scan
+
+from .head import Head, head_name
+from .pages import PREFIX, series_of
+from .series import Series, declared_series, undeclared
+from .spans import DAY, Resolution, spelt
+
+
+class Listed(NamedTuple):
+    series: Series
+    resolutions: list[Resolution]
+    """Those that are stored, else those that are declared. Empty for a name that is neither."""
+
+    @property
+    def keep(self) -> str:
+        return ", ".join(f"{spelt(step)} for {spelt(keep)}" for step, keep in self.resolutions)
+
+    @property
+    def longest(self) -> int:
+        return max((keep for _, keep in self.series.resolutions or self.resolutions), default=DAY)
+
+    @property
+    def usual_window(self) -> int:
+        """A day, or longer if that would have few points, or as long as the series is kept."""
+        finest = min((step for step, keep in self.resolutions if keep >= min(DAY, self.longest)), default=1)
+        return min(max(DAY, 24 * finest), self.longest)
+
+
+def series_for(name: str, using: str = conf.DEFAULT_ALIAS) -> Series:
+    """The declared series of that name, or one that can only read what is stored."""
+    return declared_series(using).get(name) or undeclared(name, using)
+
+
+def listed(name: str, using: str = conf.DEFAULT_ALIAS) -> Listed:
+    series = series_for(name, using)
+    (reply,) = backends.get_backend(using).execute([Read(head_name(name))])
+    stored = Head.of(name, reply.data).steps()
+    return Listed(series, [Resolution(*each) for each in stored.items()] or sorted(series.resolutions))
+
+
+def sizes(prefix: str = "", using: str = conf.DEFAULT_ALIAS) -> dict[str, int]:
+    """The stored bytes of each series that is declared or stored, in the order of their names."""
+    found = {name: 0 for name in declared_series(using) if name.startswith(prefix)}
+    for rows in pages(backends.get_backend(using), Scan(PREFIX + prefix, limit=1000)):
+        for row in rows:
+            if (name := series_of(row.name)) is not None:
+                found[name] = found.get(name, 0) + row.size
+    return dict(sorted(found.items()))

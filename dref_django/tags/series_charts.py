@@ -1,0 +1,107 @@
+"""What the tag `dref_chart` renders for series: an element that has all its points from the start."""
+
+from __future__ import annotations
+
+import concurrent.futures
+import logging
+import math
+import time
+from collections.abc import Mapping, Sequence
+from decimal import Decimal
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+from django import template
+from django.template.defaultfilters import floatformat
+from django.utils import timezone
+from django.utils.formats import number_format
+from django.utils.html import format_html
+from django.utils.safestring import SafeString
+
+from dref_django import backends
+from dref_django.backends.base import Backend
+from dref_django.backends.recipes import adrive
+from dref_django.core import event_loop
+from dref_django.core.commands import check_name
+from dref_django.exceptions import DRefError
+from dref_django.live.charts import PREFIX, USUAL_POINTS, Chart, zone_name
+from dref_django.live.render import EMPTY
+from dref_django.live.view import to_json
+from dref_django.refs.base import LONGEST_BLOCK, undeclared
+from dref_django.refs.ref import DRef
+from dref_django.series.buckets import checked_statistic
+from dref_django.series.reading import Query
+from dref_django.series.series import Series
+from dref_django.series.spans import span
+
+from .elements import attributes_of, carried
+
+logger = logging.getLogger("dref_django")
+
+MOST_POINTS: Final = {"lines": USUAL_POINTS, "bars": 60}
+"""By the kind of a chart, if it is given no step."""
+REST: Final = 5.0
+"""Seconds for which pages do not wait for a back end again after it has failed one."""
+
+_failed_at: Final[WeakKeyDictionary[Backend, float]] = WeakKeyDictionary()
+
+
+def series_chart(series: Sequence[Series], window: Any, label: str, options: Mapping[str, Any]) -> SafeString:
+    others = dict(options)
+    kind, of, step = others.pop("kind", "lines"), others.pop("of", "sum"), others.pop("step", None) or None
+    zone = timezone.get_current_timezone()
+    try:
+        if kind not in MOST_POINTS:
+            raise ValueError(f"kind must be 'lines' or 'bars', not {kind!r}")
+        query = Query(span("window", window), step and span("step", step), zone, MOST_POINTS[kind])
+        charts, values = _in_one_step([Chart(each, query, checked_statistic(of)) for each in series])
+        watched = [_carried(chart) for chart in charts]
+    except ValueError as error:
+        raise template.TemplateSyntaxError(f"dref_chart: {error}.") from error
+    labels = [str(label)] if label and len(series) == 1 else [str(each.label) for each in series]
+    lines = [{**each, "label": own, "value": value} for each, own, value in zip(watched, labels, values, strict=True)]
+    own = {
+        "label": str(label) or ", ".join(labels),
+        "window": str(window),
+        "kind": kind,
+        "of": of,
+        "time-zone": zone_name(zone),
+        "series": to_json(lines),
+    }
+    text = ", ".join(f"{own}: {_total(value)}" for own, value in zip(labels, values, strict=True))
+    return format_html("<dref-chart{}>{}</dref-chart>", attributes_of(own, others), text)
+
+
+def _carried(chart: Chart) -> dict[str, str]:
+    """To a page, the points are a ref on the back end of their series."""
+    name = check_name(chart.name).removeprefix(PREFIX)
+    return carried(undeclared(DRef[Any](using=chart.series.using), name), prefix=PREFIX)
+
+
+def _in_one_step(charts: list[Chart]) -> tuple[list[Chart], list[dict[str, Any] | None]]:
+    """Reads the charts. Their steps depend on what each series keeps, and must be equal, now and later."""
+    values = [_value(chart) for chart in charts]
+    if steps := {value["step"] for value in values if value}:
+        charts = [chart._replace(query=chart.query._replace(step=math.lcm(*steps))) for chart in charts]
+    return charts, [_value(chart) for chart in charts] if len(steps) > 1 else values
+
+
+def _value(chart: Chart) -> dict[str, Any] | None:
+    """Also works in a running event loop. A page must neither fail nor hang while the back end is down."""
+    backend = backends.get_backend(chart.series.using)
+    if time.monotonic() - _failed_at.get(backend, -math.inf) < REST:
+        return None
+    try:
+        return event_loop.submit(adrive(backend, chart.value())).result(LONGEST_BLOCK)
+    except (DRefError, concurrent.futures.TimeoutError) as error:
+        _failed_at[backend] = time.monotonic()
+        reason = str(error) or f"reading them took longer than {LONGEST_BLOCK:g} s"
+        logger.warning("dref: a page shows %r without its points: %s", chart.series, reason)
+        return None
+
+
+def _total(value: Mapping[str, Any] | None) -> str:
+    total = value["total"] if value else None
+    if total is None:
+        return EMPTY
+    return floatformat(total, "-3g") if isinstance(total, float) else number_format(Decimal(total), force_grouping=True)

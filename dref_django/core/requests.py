@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from contextvars import ContextVar
-from typing import Any, Final, NamedTuple
+from dataclasses import dataclass
+from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from asgiref.sync import SyncToAsync
@@ -15,7 +16,8 @@ from .clock import clock
 _TOKEN: Final = re.compile(r"[a-z0-9]{1,32}")
 
 
-class Served(NamedTuple):
+@dataclass
+class Served:
     started: float
     """When the request began, by `clock`."""
     is_get: bool
@@ -55,6 +57,8 @@ def begin(*, environ: Mapping[str, Any] | None = None, scope: Mapping[str, Any] 
 
 def end(**_: object) -> None:
     """The receiver of `request_finished`."""
+    if (request := served()) is not None:
+        request.refresh = ""  # tasks that the request has started keep its context
     _under_wsgi.set(None)
 
 

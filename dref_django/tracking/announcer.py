@@ -63,7 +63,7 @@ class Announcer:
         self._stopping = Waker()
 
     def announce(self, counter: Counter, may_block: bool) -> None:
-        if may_block and not self._owed:
+        if may_block and not self._owed and not self._backend.is_joined():  # a joined transaction may roll back
             try:
                 with unit_of_work.outside():  # the database has committed, even if a transaction() of refs fails
                     drive(_Hurried(self._backend), counter._add(1))

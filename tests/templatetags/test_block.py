@@ -1,5 +1,6 @@
 """What `{% dref_block %}` writes, and what it does to the request. tests/browser/test_blocks.py has the page."""
 
+import contextvars
 import json
 import re
 
@@ -91,6 +92,13 @@ def test_only_a_get_with_the_header_is_a_refresh(client, serve):
     assert [each.text for each in answers] == ["False"] * 3
     assert client.get("/", headers=REFRESH).text == "True"
     assert not is_refresh()
+
+
+def test_work_that_outlives_a_refresh_is_no_part_of_it(client, serve):
+    contexts = []
+    serve(lambda request: HttpResponse(contexts.append(contextvars.copy_context())))
+    client.get("/", headers=REFRESH)
+    assert not contexts[0].run(is_refresh)
 
 
 @pytest.mark.parametrize("way", ["set", "transaction", "buffered"])

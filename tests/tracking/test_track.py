@@ -16,7 +16,7 @@ from dref_django.fields import DRefQuerySet
 from dref_django.testing import isolate
 from dref_django.tracking import announcer
 from tests.fields.shop.models import Article
-from tests.support.kinds import installed
+from tests.support.kinds import installed, make
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 from tests.support.proxy import TcpProxy
@@ -173,6 +173,15 @@ def test_each_database_counts_at_its_own_commit(changed):
         assert changed.get() == 1
         raise Undo
     assert changed.get() == 1
+
+
+@pytest.mark.django_db(transaction=True, databases=["default", "pg"], available_apps=APPS)
+def test_rollback_of_another_database_that_the_back_end_has_joined_does_not_undo_it(changed, request):
+    with installed(make("postgres", request, options={"DATABASE_ALIAS": "pg"})):
+        with suppress(Undo), transaction.atomic("pg"), dref_django.join_transaction():
+            Order.objects.create()
+            raise Undo
+        wait_until(lambda: changed.get() == 1, "the change to be announced", PATIENCE)
 
 
 @commits

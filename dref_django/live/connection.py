@@ -74,7 +74,7 @@ class Connection:
 
     def _make_flags(self, alias: str, suffix: str) -> VisitorFlags:
         def reply(message: str) -> None:
-            self._reply(wire.with_suffix(message, suffix) if suffix else message)
+            self._outbox.put(*wire.with_suffix(message, suffix))
 
         return VisitorFlags(alias, self._scope, self._user, self.spawn, reply, self._restart)
 

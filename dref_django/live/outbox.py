@@ -47,6 +47,8 @@ class Outbox:
         self._work = asyncio.Event()
         self._replies: deque[str] = deque()
         self._pending: dict[str, Entry] = {}
+        self._own: dict[str, str] = {}
+        """By name, the newest message that was made for this page alone."""
         self._sent: dict[str, int] = {}
         """The serial of the frame that the page holds, by name; negative if another process made its text."""
         self._resume: dict[str, wire.Position] = {}
@@ -70,6 +72,11 @@ class Outbox:
         self._replies.append(message)
         self._work.set()
 
+    def put(self, name: str, message: str) -> None:
+        """Queues a whole value that is this page's own, such as a flag's result. It replaces one that waits."""
+        self._own[name] = message
+        self._work.set()
+
     def resume(self, name: str, position: wire.Position) -> None:
         """The page already holds this version: it need not be sent."""
         self._resume[name] = position
@@ -80,7 +87,7 @@ class Outbox:
         self.mark(entry)
 
     def forget(self, name: str) -> None:
-        for kept in (self._pending, self._sent, self._resume):
+        for kept in (self._pending, self._own, self._sent, self._resume):
             kept.pop(name, None)
 
     def holds(self, name: str) -> bool:
@@ -146,6 +153,8 @@ class Outbox:
             return self._replies.popleft()
         if self._ping_due is not None or self._characters - self._pinged > self._limits.window // 4:
             return self._ping()
+        if self._own and not self.is_full:
+            return self._own.pop(next(iter(self._own)))
         while self._pending and not self.is_full:
             name = next(iter(self._pending))
             if (message := self._message(self._pending.pop(name))) is not None:

@@ -44,11 +44,16 @@ class Policy:
     `DREF_LIVE["RECHECK"]` seconds (60); then the user is reloaded and the policy is called again.
     """
 
+    login_required: bool | None = None
+    """Whether `LoginRequiredMiddleware` keeps anonymous visitors from the event stream and OFREP. None: yes, with a
+    warning."""
+
     def allows(self, user: Any, ref_name: str, action: str) -> bool:
         """Whether the user (perhaps anonymous) may do `action` with that ref.
 
         Actions: "watch", asked once and then every minute; "increment", "set", "compare_and_set", asked with every
         such message; "presence" and "join", where `ref_name` is that of a room whose members are seen or joined.
+        For a chart of a series, `ref_name` is the name of the series.
         """
         return self._has_permission(user, action)
 
@@ -76,6 +81,8 @@ class Policy:
 
 class AsyncPolicy:
     """As `Policy`, with coroutine functions, which run in the server's event loop."""
+
+    login_required: bool | None = None
 
     async def allows(self, user: Any, ref_name: str, action: str) -> bool:
         return await in_thread(_DEFAULT.allows, user, ref_name, action)

@@ -184,12 +184,11 @@ def current(name: str, position: Position) -> str:
     return _message("current", name=name, epoch=position[0], version=position[1])
 
 
-def with_suffix(message: str, suffix: str) -> str:
-    """A snapshot or an error, with the suffix that makes its names keys of another back end."""
+def with_suffix(message: str, suffix: str) -> tuple[str, str]:
+    """Takes a snapshot or an error about one name. Returns its key in the suffix's back end, and the message for it."""
     fields = json.loads(message)
-    if "name" in fields:
-        return to_json(fields | {"name": fields["name"] + suffix})
-    return to_json(fields | {"names": [name + suffix for name in fields["names"]]})
+    key = (fields.get("name") or fields["names"][0]) + suffix
+    return key, to_json(fields | ({"name": key} if "name" in fields else {"names": [key]}))
 
 
 _DELETED: Final[tuple[dict[str, bool], ...]] = ({}, {"deleted": True})

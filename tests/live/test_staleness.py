@@ -6,9 +6,12 @@ import pytest
 from django.contrib.auth.models import AnonymousUser
 
 from dref_django.live import fanout, refusals
+from dref_django.live.outbox import REPLIES
 from dref_django.live.policy import Policy
 from dref_django.live.refusals import RefusalLog
 from tests.live.client import Client, Person
+from tests.live.test_fanout import eventually
+from tests.live.test_slow_clients import Carrier
 from tests.support.patience import FOR_EVER
 
 pytestmark = pytest.mark.asyncio
@@ -90,3 +93,14 @@ class Gone(Person):
         class default_manager:  # noqa: N801
             filter = staticmethod(lambda **_: Gone._meta.default_manager)
             first = staticmethod(lambda: None)
+
+
+async def test_page_with_hundreds_of_flags_gets_them_all(hub):
+    names = [f"dref.flag:test.{number}" for number in range(2 * REPLIES)]
+    async with Carrier() as page:
+        page.gate.clear()
+        await page.say("watch", names=names)
+        await eventually(lambda: all(hub.copy_of(name.removeprefix("dref.flag:")) for name in names), "the flags")
+        page.gate.set()
+        await eventually(lambda: sum("text" in each for each in page.sent) == len(names), "all results")
+        assert not page.closed.done()

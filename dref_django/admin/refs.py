@@ -13,6 +13,8 @@ from dref_django.live import render
 from dref_django.live.parts import classes_at
 from dref_django.refs import catalog
 from dref_django.refs.declared import known_ref
+from dref_django.refs.ref import ref_for
+from dref_django.tags.elements import carried
 
 from . import rights
 from .frame import Frame
@@ -51,13 +53,17 @@ def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
 def _row(frame: Frame, ref: catalog.StoredRef) -> dict[str, Any]:
     is_large = ref.size > SHOWN
     shown, attributes = ("", {}) if is_large else _shown(frame, ref)
+    is_live = not is_large and not ref.group
+    if is_live:
+        attributes |= carried(ref_for(ref.name, frame.using), "")
+        del attributes["name"]  # the template writes it
     return {
         "ref": ref,
         "url": frame.url("change", object_id=ref.name),
         "is_large": is_large,
         "shown": shown,
         "attributes": flatatt(attributes),
-        "live": not is_large and not ref.group,
+        "live": is_live,
     }
 
 

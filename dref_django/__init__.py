@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from .rollouts.flag import Flag
     from .schedules.background import start_schedules
     from .schedules.declared import schedule
-    from .schedules.scheduler import current_run
+    from .schedules.running import current_run
     from .series.series import Series
     from .streams.callbacks import start
     from .streams.change import Change
@@ -88,7 +88,7 @@ _HOMES = {
     "refs.transactions": ("join_transaction", "transaction"),
     "schedules.background": ("start_schedules",),
     "schedules.declared": ("schedule",),
-    "schedules.scheduler": ("current_run",),
+    "schedules.running": ("current_run",),
 }
 _HOME_OF = {name: home for home, names in _HOMES.items() for name in names}
 

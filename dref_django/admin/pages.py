@@ -13,7 +13,7 @@ from django.urls import URLPattern, path, reverse
 from dref_django.backends import settings as conf
 from dref_django.exceptions import DRefError
 
-from . import flags, health, locks, presence, ref, refs, rights, schedules, series, settings
+from . import flags, health, locks, presence, ref, refs, rights, schedule_times, schedules, series, settings
 from .frame import Frame
 
 View = Callable[..., HttpResponse]
@@ -36,6 +36,7 @@ class RefAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
             page("elections/", locks.elections, "elections"),
             page("presence/", presence.presence, "presence"),
             page("schedules/", schedules.listing, "schedules"),
+            page("schedules/times/", schedule_times.form, "schedule_times"),
             page("series/", series.listing, "series"),
             page("series/chart/", series.one, "one_series"),
             page("health/", health.health, "health"),

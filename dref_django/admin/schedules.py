@@ -1,4 +1,4 @@
-"""The admin's page of schedules: when each is due and how its runs ended; pausing, resuming and running them."""
+"""The admin's page of schedules: when each is due and how its runs ended; the buttons that change them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
-from dref_django.schedules import records
+from dref_django.schedules import leftovers, records
 from dref_django.schedules.rules import Run
 
 from . import rights
@@ -45,28 +45,43 @@ ACTIONS: Final = {
         gettext_noop("The schedule %(name)s will run as soon as a scheduler is free."),
         gettext_noop("The schedule %(name)s is paused, or about to run already. Nothing was done."),
     ),
+    "reset": Action(
+        records.reset_times,
+        "It was given its declared times.",
+        gettext_noop("The schedule %(name)s has its declared times again."),
+        gettext_noop("The schedule %(name)s has its declared times already. Nothing was done."),
+    ),
 }
 
 
 def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
+    if request.method == "POST" and request.POST.get("action") == "forget":
+        rights.demand(rights.may(request, rights.DELETE))
+        return _forget(frame, request)
     if request.method == "POST":
         rights.demand(rights.may(request, rights.CHANGE))
         return _act(frame, request)
     prefix = request.GET.get("q", "")
     try:
-        rows = [_row(each) for each in records.statuses(frame.using) if each.schedule.name.startswith(prefix)]
+        rows = [_row(frame, each) for each in records.statuses(frame.using) if each.schedule.name.startswith(prefix)]
     except (ImportError, ValueError) as error:  # an invalid timetable, which `manage.py check` reports as well
         return frame.error_page(error)
     schedulers = [f"{info.host} pid {info.pid}" for info in records.schedulers(frame.using)]
-    context = {"title": _("Schedules"), "prefix": prefix, "rows": rows, "hosts": schedulers}
+    left = [each for each in leftovers.find(frame.using) if each.name.startswith(prefix)]
+    context = {"title": _("Schedules"), "prefix": prefix, "rows": rows, "hosts": schedulers, "leftovers": left}
     return frame.render("schedules.html", context)
 
 
-def _row(status: records.Status) -> dict[str, Any]:
-    newest_first = [(run, _seconds(run)) for run in reversed(status.state.runs)]
-    when = status.schedule.timetable.words
-    return {"status": status, "when": when, "last": newest_first[:1], "earlier": newest_first[1:]}
+def _row(frame: Frame, status: records.Status) -> dict[str, Any]:
+    last = status.last
+    return {
+        "status": status,
+        "when": status.schedule.timetable.words,
+        "times_url": frame.url("schedule_times", name=status.schedule.name),
+        "last": [] if last is None else [(last, _seconds(last))],
+        "others": [run for run in reversed(status.state.runs) if run is not last],
+    }
 
 
 def _seconds(run: Run) -> float | None:
@@ -82,8 +97,23 @@ def _act(frame: Frame, request: HttpRequest) -> HttpResponse:
             if not action.act(name, request.user.get_username()):
                 raise NothingDone
         messages.success(request, _(action.done) % {"name": name})
+        if action.act is records.run_now and (run := records.holding_up(name)) is not None:
+            messages.warning(request, _("It waits for the run on %(host)s to end.") % {"host": run.host})
     except NothingDone:
         messages.warning(request, _(action.refused) % {"name": name})
     except LookupError as error:
         raise Http404(str(error)) from error
+    return HttpResponseRedirect(frame.url("schedules", q=request.GET.get("q", "")))
+
+
+def _forget(frame: Frame, request: HttpRequest) -> HttpResponse:
+    name = request.POST.get("name", "")
+    try:
+        with recorded(request, f"schedule {name}", "It was forgotten."):
+            if not leftovers.forget(name, request.user.get_username(), frame.using):
+                raise NothingDone
+        messages.success(request, _("The schedule %(name)s was forgotten.") % {"name": name})
+    except NothingDone:
+        refused = _("The schedule %(name)s is declared, or forgotten already. Nothing was done.")
+        messages.warning(request, refused % {"name": name})
     return HttpResponseRedirect(frame.url("schedules", q=request.GET.get("q", "")))

@@ -25,7 +25,7 @@ class BackgroundServices:
 
     def __init__(self) -> None:
         self._make: Callable[[], Mapping[str, Service]] | None = None
-        self._running: list[tuple[Service, threading.Thread | None]] = []
+        self._running: dict[str, tuple[Service, threading.Thread | None]] = {}
         self._stop_timeout = 0.0
         self._mutex = threading.Lock()
         register(Stage.FIELDS, after_fork=self._forget)
@@ -41,6 +41,13 @@ class BackgroundServices:
         request_started.connect(self._start_threads)
         self._start_threads()
 
+    def start_more(self) -> None:
+        """Calls `make` again, if `start` was called. It must return only services that do not run yet."""
+        self._start_threads(more=True)
+
+    def runs(self, name: str) -> bool:
+        return name in self._running
+
     def stop(self) -> None:
         with self._mutex:
             self._make = None
@@ -49,19 +56,19 @@ class BackgroundServices:
         for thread in threads:
             thread.join(max(deadline - clock(), 0))
 
-    def _start_threads(self, **_: object) -> None:
+    def _start_threads(self, *, more: bool = False, **_: object) -> None:
         current_pid()  # in a process that was forked by C code, this runs `_forget`
         with self._mutex:
-            if self._make is not None and not self._running:
-                self._running = [(each, start_thread(each.run, name)) for name, each in self._make().items()]
-                if any(thread is None for _, thread in self._running):  # the next request tries again
+            if self._make is not None and (more or not self._running):
+                self._running |= {name: (each, start_thread(each.run, name)) for name, each in self._make().items()}
+                if any(thread is None for _, thread in self._running.values()):  # the next request tries again
                     self._end()
 
     def _end(self) -> list[threading.Thread]:
-        running, self._running = self._running, []
+        running, self._running = self._running.values(), {}
         for service, _ in running:
             service.stop()
         return [thread for _, thread in running if thread is not None]
 
     def _forget(self) -> None:
-        self._mutex, self._running = threading.Lock(), []
+        self._mutex, self._running = threading.Lock(), {}

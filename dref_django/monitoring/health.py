@@ -2,7 +2,7 @@
 
 - READY: the back end answers, and watched values are up to date.
 - STALE: it answers, but this process's listener is disconnected or catching up: `peek` and pages may show old values.
-- LATE: it answers, but scheduled functions are not started at their times, on any host.
+- LATE: it answers, but scheduled functions are not started at their times, on any host, or a run is stuck.
 - DEGRADED: it answers, but something needs an operator, such as a lost store or background work that fails.
 - DOWN: it does not answer, or its tables do not fit this release: changes fail, and locks cannot be taken. Also a new
   host of the embedded cluster, until its node has taken its place.
@@ -140,10 +140,17 @@ def why_late(backend: Backend) -> tuple[str, ...]:
     late = [each.schedule.name for each in active if each.is_late]
     unknown = [each.schedule.name for each in active if is_shared and not each.state.timetable]
     reasons = [f"{_listed(late)} should have been started"] if late else []
+    stuck = [f"{each.schedule.name} on {each.stuck.host}" for each in active if each.stuck is not None]
+    if stuck:
+        reasons.append(f"the run of {_listed(stuck)} is stuck")
+    if not_enqueued := [each.schedule.name for each in active if each.is_not_enqueued]:
+        reasons.append(f"the task of {_listed(not_enqueued)} could not be enqueued")
     if nobody_runs:
         reasons.append("no host runs `manage.py dref schedule` or start_schedules()")
     elif unknown:
-        reasons.append(f"no running scheduler knows {_listed(unknown)}: they have an older release")
+        reasons.append(
+            f"no running scheduler knows {_listed(unknown)}: they have an older release, or do not import it"
+        )
     return tuple(reasons)
 
 

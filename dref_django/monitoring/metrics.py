@@ -30,7 +30,6 @@ from dref_django.live.page_counts import counts
 from dref_django.locks import renewal
 from dref_django.schedules import records
 from dref_django.schedules.declared import schedules
-from dref_django.schedules.rules import Outcome
 from dref_django.streams.hub import FeedStatus, get_hub
 
 from .health import ping
@@ -179,6 +178,7 @@ def _schedules() -> Iterator[Metric]:
     """These gauges cover all hosts, so it is enough to scrape one process. An unreachable back end is skipped."""
     running = GaugeMetricFamily("dref_schedulers", "Processes that start schedules, on all hosts.", labels=["alias"])
     late = GaugeMetricFamily("dref_schedules_late", "Schedules that were not started in time.", labels=["alias"])
+    stuck = GaugeMetricFamily("dref_schedules_stuck", "Schedules with a run that is stuck.", labels=["alias"])
     failed = GaugeMetricFamily("dref_schedules_failed", "Schedules whose last run failed.", labels=["alias"])
     for alias in sorted({schedule.using for schedule in schedules()}):
         try:
@@ -188,9 +188,9 @@ def _schedules() -> Iterator[Metric]:
             continue
         running.add_metric([alias], running_now)
         late.add_metric([alias], sum(each.is_late for each in found))
-        last = [each.last.outcome for each in found if each.last is not None]
-        failed.add_metric([alias], sum(outcome in (Outcome.FAILED, Outcome.LOST) for outcome in last))
-    yield from (running, late, failed)
+        stuck.add_metric([alias], sum(each.stuck is not None for each in found))
+        failed.add_metric([alias], sum(each.has_failed for each in found))
+    yield from (running, late, stuck, failed)
 
 
 def _remember(times: dict[str, float], owner: str, moment: float) -> None:

@@ -3,14 +3,22 @@
 from __future__ import annotations
 
 import atexit
+import logging
 import threading
+from importlib import import_module
+
+from django.apps import apps
+from django.conf import settings
 
 from dref_django.core.background import BackgroundServices
 from dref_django.core.clock import Duration, any_seconds
 from dref_django.core.lifecycle import Stage, register
 
-from .declared import schedules
+from .declared import Schedule, schedule_declared, schedules
+from .loading import is_brief, loading_command
 from .scheduler import STOP_WITHIN, THREADS, Scheduler
+
+logger = logging.getLogger("dref_django")
 
 _services = BackgroundServices()
 
@@ -19,14 +27,27 @@ def start_schedules(*, threads: int = THREADS, stop_within: Duration = STOP_WITH
     """Runs due schedules in this process, with up to `threads` functions at once per back end.
 
     Call it in `asgi.py` or `wsgi.py`, or run `manage.py dref schedule` instead. A process that is forked afterwards
-    starts threads of its own with its first request. Calling it again does nothing. When the process exits, running
-    functions have `stop_within` seconds to end.
+    starts threads of its own with its first request. Calling it again does nothing, and so does a call while `migrate`,
+    `shell` or a like command loads the project. When the process exits, running functions have `stop_within` seconds
+    to end.
     """
     grace = any_seconds("stop_within", stop_within)
+    if command := loading_command():
+        if is_brief(command):
+            return
+        if not command[0].startswith("runserver"):
+            logger.warning(
+                "dref: `manage.py %s` runs schedules, since start_schedules() is called while the project is loaded."
+                " Call it in wsgi.py or asgi.py, or in the handle() of a command that is meant to run them",
+                command[0],
+            )
+    elif apps.ready:
+        _import_urls()
 
     def make() -> dict[str, Scheduler]:
         used = sorted({schedule.using for schedule in schedules()})
-        return {f"dref-schedules-{using}": Scheduler(using, threads=threads, stop_within=grace) for using in used}
+        missing = [using for using in used if not _services.runs(_thread_name(using))]
+        return {_thread_name(using): Scheduler(using, threads=threads, stop_within=grace) for using in missing}
 
     _services.start(make, grace + 1)
 
@@ -36,6 +57,25 @@ def stop_schedules() -> None:
     _services.stop()
 
 
+def _import_urls() -> None:
+    """Declares the schedules that the URLs import, as the checks of a command do, without waiting for a request."""
+    if isinstance(urls := getattr(settings, "ROOT_URLCONF", None), str):
+        try:
+            import_module(urls)
+        except Exception as error:  # the first request imports them again
+            logger.warning("dref: schedules that %s imports are not known yet: %r", urls, error)
+
+
+def _thread_name(using: str) -> str:
+    return f"dref-schedules-{using}"
+
+
+def _serve_its_back_end(sender: Schedule, **_: object) -> None:
+    if not _services.runs(_thread_name(sender.using)):
+        _services.start_more()
+
+
+schedule_declared.connect(_serve_its_back_end)
 register(Stage.FIELDS, at_exit=stop_schedules)
 # At exit Python first waits for the threads of all executors, which take no new work then, and calls `atexit` hooks
 # after that. A scheduler that went on meanwhile would claim async functions that fail at their first database call.

@@ -14,18 +14,18 @@ from django.core.exceptions import ImproperlyConfigured
 from dref_django.backends import settings as conf
 
 from .declared import Schedule, schedules
-from .tasks import enqueuer
+from .tasks import enqueuer, tells_ends
 from .timetable import Cron
 
 
 def check_schedules(**_: Any) -> list[checks.CheckMessage]:
     """Errors for schedules that cannot start; warnings for those that start, but not as they were meant to."""
     declared = schedules()
-    each_check = (_check_timetable, _check_job, _check_using)
+    each_check = (_check_timetable, _check_job, _check_overlap, _check_using)
     found = [message for schedule in declared for check in each_check for message in check(schedule)]
-    for name, count in Counter(schedule.name for schedule in declared).items():
+    for name, count in Counter(name for schedule in declared for name in schedule.names).items():
         if count > 1:
-            hint = "Give one of them a name of its own: schedule(..., name=...)."
+            hint = "Give one of them a name of its own: schedule(..., name=...). A name in formerly= counts, too."
             found.append(checks.Error(f"{count} schedules are called {name!r}.", hint=hint, id="dref.E092"))
     return found
 
@@ -81,6 +81,15 @@ def _call_of(job: Any) -> tuple[Any, tuple[Any, ...], Mapping[str, Any]]:
     function = next((getattr(job, name) for name in ("func", "fn", "run") if hasattr(job, name)), None)
     has_context = getattr(job, "takes_context", False) or getattr(job, "pass_context", False)
     return job if inspect.isfunction(job) else function, (None,) if has_context else (), {}
+
+
+def _check_overlap(schedule: Schedule) -> Iterator[checks.CheckMessage]:
+    if schedule.follows_tasks and not tells_ends(schedule.job):
+        message = f"{schedule!r}: overlap={schedule.overlap!r} is ignored, as its queue does not tell when a task ends."
+        hint = (
+            "That needs stored results, of Celery or django.tasks. Or take a lock() in the task, and remove overlap=."
+        )
+        yield checks.Warning(message, hint=hint, id="dref.W093")
 
 
 def _check_using(schedule: Schedule) -> Iterator[checks.CheckMessage]:

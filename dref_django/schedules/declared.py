@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import tzinfo
 from functools import cached_property
-from typing import Any, Final, Literal, TypeVar, get_args
+from typing import Any, Final, Literal, TypeVar, cast, get_args
+
+from django.dispatch import Signal
 
 from dref_django.backends import settings as conf
 from dref_django.core.clock import Duration, seconds
@@ -14,6 +16,7 @@ from dref_django.core.commands import check_name
 from dref_django.core.user_functions import refuse_generator
 
 from .crontab import Crontab, is_crontab, pin_app
+from .tasks import enqueuer
 from .timetable import SHORTEST, Timetable, read_timetable
 
 F = TypeVar("F")
@@ -22,6 +25,16 @@ Overlap = Literal["skip", "wait", "allow"]
 
 GRACE: Final = 60.0
 """Seconds after which an occurrence that was not started counts as late."""
+
+
+class _Default(str):
+    """Equal to its text, but not the same: it shows that the caller has not given the option."""
+
+
+_SKIP: Final = cast("Overlap", _Default("skip"))
+
+schedule_declared = Signal()
+"""Tells running schedulers of a new schedule, which is the sender."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -34,10 +47,14 @@ class Schedule:
     every: float | None = None
     timezone: str | tzinfo | None = None
     missed: Missed = "once"
-    overlap: Overlap = "skip"
+    overlap: Overlap = _SKIP
     retry: bool = False
     grace: float = GRACE
     using: str = conf.DEFAULT_ALIAS
+    time_limit: float | None = None
+    formerly: tuple[str, ...] = ()
+    declared: Schedule | None = None
+    """If this is a schedule at changed times: the one that was declared."""
 
     def __repr__(self) -> str:
         return f"<schedule {self.name!r}>"
@@ -46,6 +63,20 @@ class Schedule:
     def timetable(self) -> Timetable:
         """Raises ValueError for a wrong expression or time zone, ImportError without cronsim."""
         return read_timetable(self.expression, every=self.every, timezone=self.timezone)
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """All names under which its state is stored."""
+        return tuple(dict.fromkeys((self.name, *self.formerly)))
+
+    @cached_property
+    def is_task(self) -> bool:
+        return enqueuer(self.job) is not None
+
+    @property
+    def follows_tasks(self) -> bool:
+        """Whether `overlap` applies to the tasks in the queue. Only if it is given: most queues keep no results."""
+        return self.overlap is not _SKIP and self.overlap != "allow" and self.is_task
 
 
 DECLARED: Final[list[Schedule]] = []
@@ -68,10 +99,12 @@ def schedule(
     timezone: str | tzinfo | None = None,
     name: str | None = None,
     missed: Missed = "once",
-    overlap: Overlap = "skip",
+    overlap: Overlap = _SKIP,
     retry: bool = False,
     grace: Duration = GRACE,
     using: str = conf.DEFAULT_ALIAS,
+    time_limit: Duration | None = None,
+    formerly: str | Sequence[str] = (),
 ) -> Callable[[F], F]:
     """Starts a function or task at the scheduled times, on one host of the cluster.
 
@@ -84,12 +117,16 @@ def schedule(
       It needs `dref-django[schedules]`. `timezone`: an IANA name or a ZoneInfo, by default the setting TIME_ZONE. Or
       `every`: a timedelta or seconds, 1 or more, counted from 1970 in UTC.
     - `name`: the schedule's state is stored under this name. The default is the function's module and name.
+      `formerly`: its name before it was moved or renamed, or several. It keeps its state, also beside older releases.
     - `missed`: what happens to occurrences that no host started in time. "once" runs the newest; "skip" runs the newest
       only within `grace`; "all" runs up to 100, the oldest first.
     - `overlap`: what happens to an occurrence while the one before still runs: it is left out ("skip"), starts
-      afterwards ("wait"), or starts at once ("allow").
+      afterwards ("wait"), or starts at once ("allow"). If it is given for a task, it applies to the task in the queue.
     - `retry`: restarts a function if its host died, so it may run twice. Without `retry`, such a run is lost.
-    - `grace`: seconds after which an occurrence that was not started counts as late.
+    - `grace`: seconds after which an occurrence that was not started counts as late. A task that cannot be enqueued is
+      tried again for so long.
+    - `time_limit`: seconds after which a run counts as stuck, and is reported; it is not ended. By default a run is
+      stuck when it has held up the next occurrence for `grace`.
 
     A task of django.tasks, Celery, Dramatiq, RQ or Procrastinate is enqueued. Returns the function or task unchanged.
     """
@@ -102,12 +139,16 @@ def schedule(
             raise ValueError(f"{option} must be one of {', '.join(map(repr, get_args(known)))}, not {value!r}")
     step = None if every is None else seconds("every", every, SHORTEST)
     longest = seconds("grace", grace, 0)
+    limit = None if time_limit is None else seconds("time_limit", time_limit, 0.001)
+    former = tuple(map(check_name, [formerly] if isinstance(formerly, str) else formerly))
 
     def declare(job: F) -> F:
         if not hasattr(type(job), "_get_current_object"):  # inspecting Celery's proxy would load its task too early
             refuse_generator("schedule", job)
         called = check_name(name or _name_of(job))
-        DECLARED.append(Schedule(called, job, expression, step, timezone, missed, overlap, retry, longest, using))
+        new = Schedule(called, job, expression, step, timezone, missed, overlap, retry, longest, using, limit, former)
+        DECLARED.append(new)
+        schedule_declared.send_robust(new)
         return job
 
     return declare

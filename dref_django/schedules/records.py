@@ -6,37 +6,59 @@ import logging
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Final
 
 from dref_django import backends
-from dref_django.locks.inspection import LockInfo, lock_info, locks
 from dref_django.refs.ref import values_of
 from dref_django.refs.transactions import transaction
 
 from . import rules
 from .clock import BackendClock
 from .declared import Schedule, find_schedule, schedules
-from .rules import Request, Run, State, is_late, wake_at
-from .states import interventions, state_of
+from .rules import Outcome, Request, Run, State, is_late, stuck_run, wake_at
+from .sessions import SESSION as SESSION
+from .sessions import older_schedulers
+from .sessions import schedulers as schedulers
+from .states import changed_times, copies_of, interventions, newest, state_of
+from .times import Times, read_times, times_of, with_times
 
 logger = logging.getLogger("dref_django")
-
-SESSION: Final = "scheduler"
-"""The kind of the lease that each running scheduler holds."""
 
 
 @dataclass(frozen=True)
 class Status:
-    """A schedule's status, for display. `next`: its next due time, None while paused or waiting for a run to end."""
+    """A schedule's status, for display."""
 
     schedule: Schedule
+    """With the times that count."""
     state: State
     next: datetime | None
+    """Its next due time; None while it is paused or waits for a run to end."""
     is_late: bool
+    stuck: Run | None = None
+    times: Times | None = None
+    """What an operator has changed its times to."""
 
     @property
     def last(self) -> Run | None:
-        return self.state.runs[-1] if self.state.runs else None
+        """The stuck run, or else the newest. A run is not hidden by the occurrences that it has held up."""
+        runs = [run for run in self.state.runs if run.outcome is not Outcome.OVERLAPPED] or self.state.runs
+        return self.stuck or (runs[-1] if runs else None)
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the newest run that has ended failed or was lost."""
+        ended = [run.outcome for run in self.state.runs if run.outcome in (Outcome.OK, Outcome.FAILED, Outcome.LOST)]
+        return bool(ended) and ended[-1] is not Outcome.OK
+
+    @property
+    def is_not_enqueued(self) -> bool:
+        """Whether the newest task did not reach its queue."""
+        return self.last is not None and self.last.outcome is Outcome.FAILED and self.schedule.is_task
+
+    @property
+    def times_wait(self) -> bool:
+        """Whether changed times do not count yet, because a scheduler of an earlier release runs."""
+        return self.times is not None and self.schedule.declared is None
 
 
 def statuses(using: str | None = None) -> list[Status]:
@@ -44,31 +66,30 @@ def statuses(using: str | None = None) -> list[Status]:
     found = []
     for alias in {schedule.using for schedule in schedules(using)}:
         now = BackendClock(backends.get_backend(alias)).now()
-        declared = schedules(alias)
+        declared, changes = schedules(alias), changed_times(alias).get()
+        all_times = [times_of(schedule, changes) for schedule in declared]
+        is_mixed = any(all_times) and bool(older_schedulers(alias))
         states = values_of([state_of(schedule) for schedule in declared])
-        found += [_status(schedule, state, now) for schedule, state in zip(declared, states, strict=True)]
+        for schedule, state, times in zip(declared, states, all_times, strict=True):
+            current = with_times(schedule, None if is_mixed else times)
+            found.append(_status(current, _stored(schedule) if schedule.formerly else state, times, now))
     return sorted(found, key=lambda status: status.schedule.name)
 
 
-def _status(schedule: Schedule, state: State, now: datetime) -> Status:
+def _status(schedule: Schedule, state: State, times: Times | None, now: datetime) -> Status:
     if not state.timetable:  # no scheduler has adopted it yet
-        return Status(schedule, state, None, is_late=False)
-    return Status(schedule, state, wake_at(schedule, state), is_late(schedule, state, now))
+        return Status(schedule, state, None, is_late=False, times=times)
+    late, stuck = is_late(schedule, state, now), stuck_run(schedule, state, now)
+    return Status(schedule, state, wake_at(schedule, state), late, stuck, times)
 
 
-def schedulers(using: str) -> list[LockInfo]:
-    """The schedulers that run now, on all hosts."""
-    return [info for info in locks(kind=SESSION, using=using) if info.held]
-
-
-def has_ended(session: str, using: str) -> bool:
-    """Whether the session's lease is free: its scheduler has stopped, died, or been disconnected for too long."""
-    return lock_info(session, kind=SESSION, using=using) is None
+def _stored(schedule: Schedule) -> State:
+    return newest((ref.get(), ref.version()) for ref in copies_of(schedule))
 
 
 def pause(name: str, actor: str) -> bool:
     """No occurrence starts until `resume`; running ones go on. Returns whether it was not paused before."""
-    return _act(name, actor, "paused", lambda state, _: None if state.paused_by else replace(state, paused_by=actor))
+    return _act(name, actor, "paused", lambda state, _: rules.pause(state, actor))
 
 
 def resume(name: str, actor: str) -> bool:
@@ -86,21 +107,66 @@ def run_now(name: str, actor: str) -> bool:
     return _act(name, actor, "asked to run", ask)
 
 
-def _act(name: str, actor: str, what: str, function: Callable[[State, datetime], State | None]) -> bool:
-    """Raises LookupError for a schedule that this process has not declared, ValueError without an actor."""
+def holding_up(name: str) -> Run | None:
+    """The run for whose end a requested one has to wait."""
+    schedule = _declared(name)
+    state = _stored(schedule)
+    return state.running[0] if state.requests and state.running and schedule.overlap != "allow" else None
+
+
+def change_times(name: str, actor: str, expression: str, timezone: str = "") -> bool:
+    """From now on the schedule is due at these times, on all hosts, until `reset_times`.
+
+    `timezone` is by default the setting TIME_ZONE. Returns False if it has these times already. Raises ValueError if
+    they cannot be read, or are never due.
+    """
+    words = read_times(expression, timezone).words
+    return _set_times(name, actor, expression, timezone, f"given the times {words!r}")
+
+
+def reset_times(name: str, actor: str) -> bool:
+    """From now on the schedule is due at its declared times. Returns whether its times were changed."""
+    return _set_times(name, actor, "", "", "given its declared times")
+
+
+def _set_times(name: str, actor: str, expression: str, timezone: str, what: str) -> bool:
+    schedule = _declared(name)
+    ref, is_mixed = changed_times(schedule.using), bool(older_schedulers(schedule.using))
+
+    def change(state: State, now: datetime) -> State | None:
+        changes = ref.get()
+        before = times_of(schedule, changes)
+        if (expression, timezone) == (("", "") if before is None else (before.expression, before.timezone)):
+            return None
+        ref.set(changes | dict.fromkeys(schedule.names, Times(expression, timezone, actor, now)))
+        try:
+            return rules.leave_times(with_times(schedule, None if is_mixed else before), state, now)
+        except (ImportError, ValueError):  # times that cannot be read here must not block the way back
+            return replace(state, after=max(now, state.after))
+
+    return _act(name, actor, what, change)
+
+
+def _declared(name: str) -> Schedule:
     schedule = find_schedule(name)
     if schedule is None:
         raise LookupError(f"there is no schedule {name!r}")
+    return schedule
+
+
+def _act(name: str, actor: str, what: str, function: Callable[[State, datetime], State | None]) -> bool:
+    """Raises LookupError for a schedule that this process has not declared, ValueError without an actor."""
+    schedule = _declared(name)
     if not actor:
         raise ValueError("actor must not be empty: name who makes the change")
     now = BackendClock(backends.get_backend(schedule.using)).now()
-    ref = state_of(schedule)
 
     @transaction(using=schedule.using)
     def change() -> bool:
-        new = function(ref.get(), now)
+        new = function(_stored(schedule), now)
         if new is not None:
-            ref.set(new)
+            for ref in copies_of(schedule):
+                ref.set(new)
             interventions(schedule.using).increment()
         return new is not None
 

@@ -9,6 +9,9 @@ before the run does, the run counts as lost.
     due --claim--> RUNNING --finish--> OK | FAILED         skipped at once: MISSED, OVERLAPPED
                       |--session ends--> LOST, or with `retry` RETRIED: it waits to be claimed again
                       |--give_back--> it was never started, and waits to be claimed again
+
+Schedulers of earlier releases read and write the same states. They refuse an unknown `Outcome`, and drop unknown fields
+when they write. So what must last, such as changed times, is stored elsewhere.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 
 from .declared import Schedule
-from .timetable import EPOCH
+from .timetable import EPOCH, Timetable
 
 KEPT_RUNS: Final = 5
 """How many ended runs are kept per schedule. Each claim writes them all again."""
@@ -81,6 +84,14 @@ class Request:
 
 
 @dataclass(frozen=True)
+class Queued:
+    """What a run has put into a task queue: the ids of the results, and when."""
+
+    ids: tuple[str, ...]
+    since: datetime
+
+
+@dataclass(frozen=True)
 class State:
     """The state of a schedule that all hosts share."""
 
@@ -93,6 +104,8 @@ class State:
     requests: tuple[Request, ...] = ()
     runs: tuple[Run, ...] = ()
     """The newest last."""
+    queued: Queued | None = None
+    """The newest task, if `overlap` applies to the tasks of this schedule."""
 
     @property
     def running(self) -> list[Run]:
@@ -116,15 +129,65 @@ class Step(NamedTuple):
 
 def adopt(schedule: Schedule, state: State, now: datetime) -> State | None:
     """Makes a new or changed timetable apply from now on, when a scheduler starts. Returns None if it is unchanged."""
-    key = schedule.timetable.key
-    return None if state.timetable == key else replace(state, timetable=key, after=max(now, state.after))
+    key = _declared_key(schedule)
+    if state.timetable == key:
+        return None
+    is_overridden = schedule.declared is not None and bool(state.timetable)
+    return replace(state, timetable=key, after=state.after if is_overridden else max(now, state.after))
+
+
+def _declared_key(schedule: Schedule) -> str:
+    """Not that of changed times: after a rollback the timetable would count as new, and a due occurrence be lost."""
+    return (schedule.declared or schedule).timetable.key
+
+
+def leave_times(schedule: Schedule, state: State, now: datetime) -> State:
+    """Prepares for other times, which apply from now on. What is due by the present times will still be started."""
+    due: list[Request] = []
+    first = first_due(schedule, state) if state.timetable and not state.paused_by else None
+    while first is not None and first <= now:
+        planned = _decided(schedule, first, now)
+        if not _is_missed(schedule, planned, now) and not _is_overlapped(schedule, state, planned):
+            due.append(Request(planned))
+        first = schedule.timetable.next(planned)
+    return replace(state, after=max(now, state.after), requests=(*state.requests, *due))
+
+
+def first_due(schedule: Schedule, state: State) -> datetime | None:
+    """The first occurrence that is not handled. A changed one is, if an earlier release ran it at its declared time."""
+    after, timetable = state.after, schedule.timetable
+    if schedule.declared is not None and any(run.planned == after for run in state.runs):
+        after = max(after, _counterpart(after, schedule.declared.timetable, timetable) or after)
+    return timetable.next(after)
+
+
+def replaced_at(schedule: Schedule, state: State) -> datetime | None:
+    """The declared occurrence that the last changed one has replaced, if it comes later.
+
+    `State.after` has to pass it. Else an earlier release would take it for missed, and run the job a second time.
+    """
+    if schedule.declared is None or (last := schedule.timetable.last(state.after)) is None:
+        return None
+    replaced = _counterpart(last, schedule.timetable, schedule.declared.timetable)
+    return replaced if replaced is not None and replaced > state.after else None
+
+
+def _counterpart(moment: datetime, own: Timetable, other: Timetable) -> datetime | None:
+    """The occurrence of `other` that corresponds to this one of `own`: each is the nearest to the other."""
+    found = _nearest(other, moment)
+    return found if found is not None and _nearest(own, found) == moment else None
+
+
+def _nearest(timetable: Timetable, moment: datetime) -> datetime | None:
+    around = [each for each in (timetable.last(moment), timetable.next(moment)) if each is not None]
+    return min(around, key=lambda each: abs(each - moment), default=None)
 
 
 def wake_at(schedule: Schedule, state: State) -> datetime | None:
     """Returns when the schedule is next due. None: never, unless the state changes or a run is lost."""
     if not state.timetable:
         return EPOCH  # it is new, or the back end has lost it
-    planned = state.requests[0].planned if state.requests else schedule.timetable.next(state.after)
+    planned = state.requests[0].planned if state.requests else first_due(schedule, state)
     return None if planned is None or state.paused_by or _must_wait(schedule, state, planned) else planned
 
 
@@ -132,7 +195,12 @@ def _must_wait(schedule: Schedule, state: State, planned: datetime) -> bool:
     """Whether the occurrence waits for the current run. With "skip" it does if requested, or due before that run."""
     if schedule.overlap == "allow" or not state.running:
         return False
-    return bool(state.requests) or schedule.overlap == "wait" or planned < state.running[-1].started
+    return bool(state.requests) or not _skips(schedule) or planned < state.running[-1].started
+
+
+def _skips(schedule: Schedule) -> bool:
+    """A task's run only enqueues it. If that takes long, the queue is away, and later occurrences must not be lost."""
+    return schedule.overlap == "skip" and not schedule.is_task
 
 
 def claim(
@@ -140,9 +208,11 @@ def claim(
 ) -> Step | None:
     """Records lost runs, and claims or skips the next due occurrence. Returns None if there is nothing to do."""
     if not state.timetable:
-        return Step(replace(state, timetable=schedule.timetable.key, after=now))
+        return Step(replace(state, timetable=_declared_key(schedule), after=now))
     known = _without_lost_runs(schedule, state, now, ended_sessions)
     step = None if state.paused_by else _next_step(schedule, known, now, claimant)
+    if step is None and (replaced := replaced_at(schedule, known)) is not None and replaced <= now:
+        return Step(replace(known, after=replaced))
     return step or (None if known is state else Step(known))
 
 
@@ -166,11 +236,19 @@ def _next_step(schedule: Schedule, state: State, now: datetime, claimant: Claima
         return _started(replace(state, requests=tuple(others)), request, now, claimant)
     planned = _decided(schedule, first, now)
     decided = replace(state, after=planned)
-    if schedule.overlap == "skip" and any(_ran_at(run, planned) for run in state.runs):
+    if _is_overlapped(schedule, state, planned):
         return Step(_left_out(decided, planned, now, Outcome.OVERLAPPED))
-    if schedule.missed == "skip" and now - planned > timedelta(seconds=schedule.grace):
+    if _is_missed(schedule, planned, now):
         return Step(_left_out(decided, planned, now, Outcome.MISSED))
     return _started(decided, Request(planned), now, claimant)
+
+
+def _is_overlapped(schedule: Schedule, state: State, planned: datetime) -> bool:
+    return any(_ran_at(run, planned) for run in state.runs) and _skips(schedule)
+
+
+def _is_missed(schedule: Schedule, planned: datetime, now: datetime) -> bool:
+    return schedule.missed == "skip" and now - planned > timedelta(seconds=schedule.grace)
 
 
 def _ran_at(run: Run, moment: datetime) -> bool:
@@ -217,12 +295,15 @@ def _replaced(state: State, new: Run) -> State:
     return replace(state, runs=tuple(new if run.key == new.key else run for run in state.runs))
 
 
-def finish(state: State, run: Run, now: datetime, outcome: Outcome, error: str = "") -> State | None:
+def finish(
+    state: State, run: Run, now: datetime, outcome: Outcome, error: str = "", queued: Queued | None = None
+) -> State | None:
     """Records the end of a run. Returns None if the state no longer has the run, or it is already finished."""
     known = next((each for each in state.runs if each.key == run.key), None)
     if known is None or known.outcome not in (Outcome.RUNNING, Outcome.LOST):
         return None
-    return _replaced(state, replace(known, outcome=outcome, ended=now, error=error[:LONGEST_ERROR]))
+    state = _replaced(state, replace(known, outcome=outcome, ended=now, error=error[:LONGEST_ERROR]))
+    return state if queued is None else replace(state, queued=queued)
 
 
 def give_back(state: State, run: Run) -> State | None:
@@ -238,6 +319,35 @@ def is_late(schedule: Schedule, state: State, now: datetime) -> bool:
     was ahead when the last one started."""
     at = wake_at(schedule, state)
     return at is not None and (now - at > timedelta(seconds=schedule.grace) or state.after - now > CLOCK_ERROR)
+
+
+def stuck_at(schedule: Schedule, run: Run) -> datetime | None:
+    """When the run counts as stuck: after `time_limit`, or else when it has held up an occurrence for `grace`."""
+    if schedule.time_limit is not None:
+        return run.started + timedelta(seconds=schedule.time_limit)
+    following = None if schedule.overlap == "allow" else schedule.timetable.next(run.started)
+    return None if following is None else following + timedelta(seconds=schedule.grace)
+
+
+def stuck_run(schedule: Schedule, state: State, now: datetime) -> Run | None:
+    """The oldest run that counts as stuck."""
+    return next((run for run in state.running if (at := stuck_at(schedule, run)) is not None and now > at), None)
+
+
+def pause(state: State, actor: str) -> State | None:
+    """Returns None if it is paused already. The token is set above 0 for `keep_pause`."""
+    return None if state.paused_by else replace(state, paused_by=actor, token=max(state.token, 1))
+
+
+def keep_pause(before: State, state: State) -> State | None:
+    """Pauses the schedule again if the back end has lost the state `before`. Returns None if it has not.
+
+    Another scheduler may have begun a new state already. That is known by its token, which otherwise never falls.
+    """
+    is_lost = state.token == 0 and (before.token > 0 or not state.timetable)
+    if is_lost and before.paused_by and not state.paused_by:
+        return replace(state, paused_by=before.paused_by, token=max(before.token, 1))
+    return None
 
 
 def resume(state: State, now: datetime) -> State | None:

@@ -7,21 +7,14 @@ thread for, and leaves the rest to other hosts.
 
 from __future__ import annotations
 
-import asyncio
-import inspect
 import logging
 import secrets
-from collections import deque
-from collections.abc import Awaitable, Callable, Collection
-from contextvars import ContextVar
-from copy import copy
 from datetime import datetime, timedelta
 from functools import partial
 from itertools import islice
-from typing import Any, Final, TypeAlias
+from typing import Final
 
-from asgiref.sync import ThreadSensitiveContext, sync_to_async
-from django.db import DEFAULT_DB_ALIAS, connections, transaction
+from django.db import DEFAULT_DB_ALIAS
 
 from dref_django import backends
 from dref_django.core.arguments import bare
@@ -29,22 +22,22 @@ from dref_django.core.backoff import RETRY
 from dref_django.core.chance import chance
 from dref_django.core.clock import clock as monotonic
 from dref_django.core.supervisor import Supervisor
-from dref_django.core.threads import job_queue, start_thread
 from dref_django.core.waker import Waker
 from dref_django.exceptions import Conflict, DRefError
 from dref_django.locks.handle import LockHandle
 from dref_django.locks.inspection import this_holder
-from dref_django.locks.lock import Lock
 from dref_django.refs.ref import AT_ONCE
-from dref_django.refs.transactions import join_transaction
 
+from . import leftovers, reports
 from .clock import MEASURE_EVERY, BackendClock
-from .declared import Schedule, schedules
-from .records import SESSION, has_ended
-from .rules import Claimant, Outcome, Run, State, Step, claim, finish, give_back, wake_at
-from .states import KnownState, adopt_all, interventions, read, write
-from .tasks import database_of, enqueuer
+from .declared import Schedule, schedule_declared, schedules
+from .rules import Claimant, State, Step, claim, give_back, replaced_at, wake_at
+from .running import Change, Runner
+from .sessions import FreeLeases, Session, new_session_name, older_schedulers
+from .states import KnownState, KnownTimes, adopt_all, interventions, mend, read, write
+from .tasks import database_of
 from .timetable import EPOCH
+from .workers import Workers
 
 logger = logging.getLogger("dref_django")
 
@@ -64,36 +57,6 @@ REACQUIRE_GRACE: Final = 4.0
 end all leases may be free, and live hosts need time to acquire theirs again."""
 
 
-class _Session(Lock[Any]):
-    kind = SESSION
-
-
-class CurrentRun:
-    """The run that a scheduled function is called for; see `current_run`. It can be passed to `fence()`."""
-
-    def __init__(self, run: Run, session: LockHandle) -> None:
-        self.planned = run.planned
-        self.attempt = run.attempt
-        self.token = run.token
-        self._session = session
-
-    def check(self) -> None:
-        """Raises `LockLost` if other hosts may believe that this one has died, and start the function again."""
-        self._session.check()
-
-
-_current: ContextVar[CurrentRun | None] = ContextVar("dref_current_run", default=None)
-
-
-def current_run() -> CurrentRun | None:
-    """Returns the current run (planned time, fencing token, `check()`), or None outside a scheduled function."""
-    return _current.get()
-
-
-Change: TypeAlias = Callable[[State], State | None]
-"""Records a run's result in a state. Returns None if the state needs no change."""
-
-
 class Scheduler:
     """Starts the declared schedules whose state is on the back end `using`. `run()` returns after `stop()`.
 
@@ -103,32 +66,28 @@ class Scheduler:
     def __init__(self, using: str, *, threads: int = THREADS, stop_within: float = STOP_WITHIN) -> None:
         self._using = using
         self._backend = backends.get_backend(using)
-        usable = [schedule for schedule in schedules(using) if _is_usable(schedule)]
-        chance.shuffle(usable)  # hosts that claim in different orders rarely conflict
-        self._known = {schedule.name: KnownState(schedule) for schedule in usable}
-        self._looks = dict.fromkeys(self._known, EPOCH)
+        self._known: dict[str, KnownState] = {}
+        self._times = KnownTimes(using)
+        self._looks = dict.fromkeys((schedule.name for schedule in schedules(using)), EPOCH)
         """When to check each schedule next, by name."""
-        self._name = f"{this_holder()['host']}.{secrets.token_hex(8)}"
+        self._has_new_schedules = True
+        self._suspended: set[str] = set()
+        """Schedules whose changed times do not count, because a scheduler of an earlier release runs."""
+        self._name = new_session_name()
         self._session: LockHandle | None = None
         self._clock: BackendClock | None = None
-        self._free: dict[str, float] = {}
-        """Sessions that have unfinished runs but no lease, and when this was first seen."""
+        self._free_leases = FreeLeases(using)
         self._stop_within = stop_within
-        self._stopping = False
+        self._stopping = Waker()
         self._wakes = Waker()
         self._supervisor = Supervisor("starting schedules", using)
-        self._most_threads = threads
-        self._threads = 0
-        self._busy = 0
-        """Threads that have a function to call."""
-        self._jobs = job_queue()
+        self._workers = Workers(threads, self._wakes.set)
         self._interventions = interventions(using)
         self._interventions_seen = -1
-        self._ended: deque[tuple[str, Change | None]] = deque()
-        """Results from the worker threads, as (schedule name, change). A change of None: check the schedule again."""
         self._unwritten: dict[str, list[Change]] = {}
         self._join_failed: set[str] = set()
         """Schedules whose task could not be enqueued in one transaction with the claim."""
+        schedule_declared.connect(self._note_declaration)
         self._backend.clock.on_move(self._wakes.set)
 
     # --- the loop -------------------------------------------------------------------------------------------------
@@ -137,7 +96,7 @@ class Scheduler:
         try:
             self._supervisor.run(self._follow)
             deadline, pause = monotonic() + self._stop_within, 0.0
-            while (self._busy or self._unwritten) and (left := deadline - monotonic()) > 0:
+            while (self._workers.busy or self._unwritten) and (left := deadline - monotonic()) > 0:
                 self._sleep(min(pause, left))
                 pause = self._step()
         finally:
@@ -145,14 +104,19 @@ class Scheduler:
             self._leave()
 
     def _follow(self) -> None:
-        if not self._stopping:
+        if not self._stopping.is_set():
             with self._interventions.on_change(lambda _: self._wakes.set()):
-                while not self._stopping:
+                while not self._stopping.is_set():
                     self._sleep(self._step())
 
     def stop(self) -> None:
         """Stops starting new runs. Running functions have `stop_within` seconds to end."""
-        self._stopping = True
+        self._stopping.set()
+        self._wakes.set()
+
+    def _note_declaration(self, **_: object) -> None:
+        """A module that declares schedules may be imported after the start, for example with the first request."""
+        self._has_new_schedules = True
         self._wakes.set()
 
     def _sleep(self, pause: float) -> None:
@@ -175,15 +139,30 @@ class Scheduler:
         """Returns a valid session lease, which shows that this host is alive, and the back end's clock."""
         if self._session is None or self._session.lost:
             # The name stays the same, because this host's unfinished runs refer to it.
-            self._session = _Session(self._name, ttl=TTL, using=self._using).acquire(TTL)
+            self._session = Session(self._name, ttl=TTL, using=self._using).acquire(TTL)
             self._session.when_lost(self._wakes.set)
         if self._clock is None:
-            clock = BackendClock(self._backend)
-            adopt_all(list(self._known.values()), clock.now())
-            self._clock = clock
+            self._clock = BackendClock(self._backend)
         elif self._clock.is_old():
             self._clock.measure()
+        if self._has_new_schedules:
+            self._has_new_schedules = False  # first, or a declaration in between would be overlooked
+            try:
+                self._adopt_new_schedules(self._clock.now())
+            except BaseException:
+                self._has_new_schedules = True
+                raise
         return self._session, self._clock
+
+    def _adopt_new_schedules(self, now: datetime) -> None:
+        new = [each for each in schedules(self._using) if each.name not in self._known and _is_usable(each)]
+        chance.shuffle(new)  # hosts that claim in different orders rarely conflict
+        known = {schedule.name: KnownState(schedule, self._times) for schedule in new}
+        adopt_all(list(known.values()), now)
+        if not self._known:
+            leftovers.report(self._using)
+        self._known |= known
+        self._looks = {name: self._looks.get(name, EPOCH) for name in self._known}
 
     def _look(self, session: LockHandle, clock: BackendClock) -> float:
         """Claims due schedules if threads are free. Otherwise, or if many results are pending, writes run results."""
@@ -193,19 +172,22 @@ class Scheduler:
         if due and free and len(self._unwritten) < AT_ONCE:
             some = [self._known[name] for name in due[:AT_ONCE]]
             read(some)
+            mend(some)
+            self._follow_times(some)
             claims = ((known, step) for known in some if (step := self._claim(known, now)) is not None)
             steps = dict(islice(claims, free))
         else:
             some = [self._known[name] for name in islice(self._unwritten, AT_ONCE)]
             steps = {known: Step(state) for known in some if (state := self._state_of(known)) is not None}
         self._carry_out(steps, now, session, clock)
+        limits = self._workers.report_stuck(now)
         later = [at for at in self._looks.values() if at > now]
         is_due = len(later) < len(self._looks)
         if is_due and self._free_threads():
             return 0
         if self._unwritten:
             return RESULT_DELAY if is_due else 0
-        return max((min([now + timedelta(seconds=MEASURE_EVERY), *later]) - clock.now()).total_seconds(), 0)
+        return max((min([now + timedelta(seconds=MEASURE_EVERY), *later, *limits]) - clock.now()).total_seconds(), 0)
 
     def _collect_events(self) -> None:
         if (count := self._interventions.peek()) != self._interventions_seen:
@@ -213,13 +195,23 @@ class Scheduler:
                 self._interventions.set_if_absent(1)
             self._interventions_seen = count or -1
             self._looks = dict.fromkeys(self._known, EPOCH)
-        while self._ended:
-            name, change = self._ended.popleft()
-            self._busy -= 1
-            if change is None:
+        for name, change in self._workers.results():
+            if change is None:  # nothing to record: check the schedule again
                 self._looks[name] = EPOCH
             else:
                 self._unwritten.setdefault(name, []).append(change)
+
+    def _follow_times(self, some: list[KnownState]) -> None:
+        """Lets changed times count, unless an older scheduler would start the schedules at the declared ones, too."""
+        is_mixed = any(known.changed_times for known in some) and bool(older_schedulers(self._using))
+        for known in some:
+            name, times = known.schedule.name, known.changed_times
+            if times is None or not is_mixed:
+                self._suspended.discard(name)
+            elif name not in self._suspended:
+                self._suspended.add(name)
+                logger.warning("dref: schedule %r keeps its declared times while an older release starts it", name)
+            known.follow(None if is_mixed else times)
 
     def _state_of(self, known: KnownState) -> State | None:
         """Returns the known state with the unwritten run results applied."""
@@ -234,14 +226,15 @@ class Scheduler:
     def _claim(self, known: KnownState, now: datetime) -> Step | None:
         """Returns the schedule's next step. If there is none, sets the time of the next check."""
         schedule, state = known.schedule, self._state_of(known)
-        if state is None:
+        if state is None or not _is_usable(schedule):  # this host may be unable to read changed times
             self._looks[schedule.name] = now + timedelta(seconds=IDLE_CHECK)
             return None
-        free = self._free_leases({run.session for run in state.running} - {self._name})
+        free = self._free_leases.among({run.session for run in state.running} - {self._name})
+        dead = [session for session, seconds in free.items() if seconds > REACQUIRE_GRACE]
         step = None
-        if schedule.overlap == "allow" or all(free.values()):  # else wait to see whether the previous run is lost
+        if schedule.overlap == "allow" or len(dead) == len(free):  # else wait to see whether the last run is lost
             claimant = Claimant(self._name, this_holder()["host"], secrets.token_hex(8))
-            step = claim(schedule, state, now, claimant, [session for session, is_lost in free.items() if is_lost])
+            step = claim(schedule, state, now, claimant, dead)
         if step is None:
             at = self._next_check(schedule, state, now)
             self._looks[schedule.name] = at if at > now else now + timedelta(seconds=RETRY)
@@ -249,20 +242,9 @@ class Scheduler:
 
     def _next_check(self, schedule: Schedule, state: State, now: datetime) -> datetime:
         """Returns the next due time, or an earlier time to check for dead hosts or lost state."""
-        is_elsewhere = any(run.session != self._name for run in state.running)
-        latest = now + timedelta(seconds=LIVENESS_CHECK if is_elsewhere else IDLE_CHECK)
-        return min(wake_at(schedule, state) or latest, latest)
-
-    def _free_leases(self, sessions: Collection[str]) -> dict[str, bool]:
-        """Maps each session without a lease to whether the lease has been free long enough to count as dead."""
-        now = monotonic()
-        free = {session for session in sessions if has_ended(session, self._using)}
-        for session in sessions:
-            if session in free:
-                self._free.setdefault(session, now)
-            else:
-                self._free.pop(session, None)
-        return {session: now - self._free[session] > REACQUIRE_GRACE for session in free}
+        needs_others = schedule.name in self._suspended or any(run.session != self._name for run in state.running)
+        latest = now + timedelta(seconds=LIVENESS_CHECK if needs_others else IDLE_CHECK)
+        return min(wake_at(schedule, state) or latest, replaced_at(schedule, state) or latest, latest)
 
     def _carry_out(
         self, steps: dict[KnownState, Step], now: datetime, session: LockHandle, clock: BackendClock
@@ -272,9 +254,10 @@ class Scheduler:
             if run is not None and self._is_joinable(known.schedule):
                 del steps[known]
                 self._looks[known.schedule.name] = now + timedelta(seconds=IDLE_CHECK)
-                ended = finish(state, run, now, Outcome.OK) or state
-                # A copy, since another thread writes it, and may have to roll back.
-                self._submit(known.schedule, partial(self._enqueue, copy(known), ended))
+                runner = Runner(known.schedule, run, state, session, clock, self._stopping)
+                # Detached, since another thread writes it, and may have to roll back.
+                self._workers.submit(known.schedule, run, partial(self._claim_and_enqueue, runner, known.detached()))
+        before = {known: known.state or State() for known in steps}
         try:
             written = write({known: step.state for known, step in steps.items()})
         except Exception:
@@ -286,41 +269,25 @@ class Scheduler:
         for known in written:
             schedule, (state, run) = known.schedule, steps[known]
             self._unwritten.pop(schedule.name, None)
-            self._looks[schedule.name] = self._next_check(schedule, state, now)
             if run is not None:
                 self._join_failed.discard(schedule.name)
-                self._submit(schedule, partial(_perform, schedule, run, session, clock))
+                runner = Runner(schedule, run, state, session, clock, self._stopping)
+                self._workers.submit(schedule, run, runner.perform)
+            self._looks[schedule.name] = self._next_check(schedule, state, now)
+            reports.step(schedule, before[known], state)
 
     def _leave(self) -> None:
         """Stops the workers and releases the session. If functions still run, the process releases it at exit."""
-        for _ in range(self._threads):
-            self._jobs.put(None)
-        if self._busy:
-            logger.warning("dref: %d scheduled functions did not end within %g s", self._busy, self._stop_within)
+        self._workers.close()
+        if busy := self._workers.busy:
+            logger.warning("dref: %d scheduled functions did not end within %g s", busy, self._stop_within)
         elif self._session is not None:
             self._session.release_soon()
 
-    # --- threads that call the functions --------------------------------------------------------------------------
-
     def _free_threads(self) -> int:
-        return 0 if self._stopping else self._most_threads - self._busy
+        return 0 if self._stopping.is_set() else self._workers.most - self._workers.busy
 
-    def _submit(self, schedule: Schedule, function: Callable[[], Change | None]) -> None:
-        self._busy += 1
-        self._jobs.put((schedule.name, function))
-        if self._threads < self._busy and start_thread(self._work, "dref-schedule") is not None:
-            self._threads += 1
-
-    def _work(self) -> None:
-        while (job := self._jobs.get()) is not None:
-            (name, function), change = job, None
-            try:
-                change = function()
-                connections.close_all()
-            except BaseException:  # this thread must go on
-                logger.exception("dref: schedule %r failed", name)
-            self._ended.append((name, change))
-            self._wakes.set()
+    # --- tasks in the database that has the states ------------------------------------------------------------------
 
     def _is_joinable(self, schedule: Schedule) -> bool:
         """Whether the task is a row in the database that also has the state of the schedule."""
@@ -329,37 +296,15 @@ class Scheduler:
         database = bare(self._backend.params.options.get("DATABASE_ALIAS", DEFAULT_DB_ALIAS))
         return bool(database_of(schedule.job) == database)
 
-    def _enqueue(self, known: KnownState, new: State) -> None:
-        """Claims and enqueues in one transaction, so the task is enqueued exactly once."""
-        schedule = known.schedule
+    def _claim_and_enqueue(self, runner: Runner, known: KnownState) -> None:
+        """Runs on a worker thread."""
         try:
-            with transaction.atomic(using=database_of(schedule.job)):
-                with join_transaction(self._using):
-                    is_first = bool(write({known: new}))
-                if is_first:
-                    _call(schedule.job)
+            runner.claim_and_enqueue(known)
         except Conflict:
             pass  # another host was first
         except Exception as error:
-            logger.warning("dref: schedule %r is enqueued without a transaction: %s", schedule.name, error)
-            self._join_failed.add(schedule.name)
-
-
-def _perform(schedule: Schedule, run: Run, session: LockHandle, clock: BackendClock) -> Change:
-    """Calls the function, or enqueues the task. Returns the change that records the result."""
-    if session.lost:  # this process was frozen since the claim
-        return partial(give_back, run=run)
-    outcome, error = Outcome.OK, ""
-    reset = _current.set(CurrentRun(run, session))
-    try:
-        _call(schedule.job)
-    except BaseException as raised:
-        outcome, error = Outcome.FAILED, _text_of(raised)
-        extra = {"dref_event": "schedule_failed", "dref_name": schedule.name}
-        logger.exception("dref: schedule %r failed", schedule.name, extra=extra)
-    finally:
-        _current.reset(reset)
-    return partial(finish, run=run, now=clock.now(), outcome=outcome, error=error)
+            logger.warning("dref: schedule %r is enqueued without a transaction: %s", known.schedule.name, error)
+            self._join_failed.add(known.schedule.name)
 
 
 def _is_usable(schedule: Schedule) -> bool:
@@ -368,26 +313,3 @@ def _is_usable(schedule: Schedule) -> bool:
     except (ImportError, ValueError) as error:
         logger.error("dref: schedule %r is never started: %s", schedule.name, error)
         return False
-
-
-def _text_of(error: BaseException) -> str:
-    try:
-        text = str(error)
-    except Exception:
-        text = "(its text cannot be read)"
-    return f"{type(error).__name__}: {text}".encode(errors="backslashreplace").decode()  # no codec takes surrogates
-
-
-def _call(job: Any) -> None:
-    result = (enqueuer(job) or job)()
-    if inspect.isawaitable(result):  # iscoroutinefunction() would miss an async function inside a sync decorator
-        asyncio.run(_await(result))  # not async_to_sync(): the process could not end before the job
-
-
-async def _await(job: Awaitable[Any]) -> None:
-    """Awaits the job. Its database calls run on one thread, which no other job shares."""
-    async with ThreadSensitiveContext():
-        try:
-            await job
-        finally:
-            await sync_to_async(connections.close_all)()

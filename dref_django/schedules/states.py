@@ -1,11 +1,17 @@
-"""The states of schedules, which all hosts share. A scheduler reads and replaces many of them at once."""
+"""The states of schedules, which all hosts share. A scheduler reads and replaces many of them at once.
+
+A schedule with former names has a copy of its state under each name. All copies are replaced in one compare-and-set, so
+hosts that know only one of the names claim against the same state as those that know all.
+"""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from copy import copy
 from datetime import datetime
-from typing import Final
+from functools import partial
+from typing import Any, Final, Generic, TypeVar
 
 from dref_django import backends
 from dref_django.backends.recipes import new_idempotency_key
@@ -16,64 +22,152 @@ from dref_django.refs.base import undeclared
 from dref_django.refs.counter import Counter
 from dref_django.refs.ref import AT_ONCE, DRef, expected_version
 
+from . import reports
 from .declared import Schedule
-from .rules import State, adopt
+from .rules import State, adopt, keep_pause
+from .times import AllTimes, Times, times_of, under_all_names, with_times
 
 logger = logging.getLogger("dref_django")
 
+T = TypeVar("T")
+
 GROUP: Final = "dref.schedules"
+TIMES: Final = f"{GROUP}.times"
+
+
+def stored_under(name: str, using: str) -> DRef[State]:
+    return undeclared(DRef[State](None, State(), type=State, using=using), grouped(name, GROUP))
 
 
 def state_of(schedule: Schedule) -> DRef[State]:
-    return undeclared(DRef[State](None, State(), type=State, using=schedule.using), grouped(schedule.name, GROUP))
+    return stored_under(schedule.name, schedule.using)
+
+
+def copies_of(schedule: Schedule) -> list[DRef[State]]:
+    return [stored_under(name, schedule.using) for name in schedule.names]
+
+
+def newest(copies: Iterable[tuple[State, int]]) -> State:
+    """Of the copies of a state, each with its version, the one that is furthest ahead."""
+    return max(copies, key=lambda each: (each[0].token, each[0].after, each[1]))[0]
 
 
 def interventions(using: str) -> Counter:
-    """How often somebody has paused, resumed or run a schedule. Schedulers watch this instead of every state."""
+    """How often somebody has changed a schedule or asked for a run. Schedulers watch this instead of every state."""
     return undeclared(Counter(None, using=using), grouped(GROUP, GROUP))
 
 
-class KnownState:
-    """What this process knows of the state of a schedule."""
+def changed_times(using: str) -> DRef[AllTimes]:
+    return undeclared(DRef[AllTimes](None, {}, type=AllTimes, using=using), grouped(TIMES, GROUP))
 
-    def __init__(self, schedule: Schedule) -> None:
-        self.schedule = schedule
-        self.ref = state_of(schedule)
+
+class Entry(Generic[T]):
+    """What this process has last read or written under one name."""
+
+    def __init__(self, ref: DRef[T], if_unreadable: str) -> None:
+        self.ref = ref
         self.version = ABSENT
         self.data: Data | None = None
-        self.state: State | None = None
+        self.value: T | None = None
         """None: it is not known yet, or cannot be read."""
+        self._if_unreadable = if_unreadable
 
     def take(self, reply: Reply) -> None:
         if reply.status is Status.UNCHANGED:
             return
         self.version, self.data = expected_version(reply), reply.data
         try:
-            self.state = self.ref._decode(self.ref.name, reply.data)
+            self.value = self.ref._decode(self.ref.name, reply.data)
         except InvalidValue as error:
             self.give_up(error)
 
     def give_up(self, error: DRefError) -> None:
-        logger.error("dref: schedule %r is not started, its state cannot be read: %s", self.schedule.name, error)
-        self.state = None
+        logger.error("dref: %s: %s", self._if_unreadable, error)
+        self.value = None
+
+    def encode(self, value: T) -> Data:
+        return self.ref._bind().schema.encode(value, base=self.data)
+
+    def replacement(self, data: Data) -> Write:
+        return Write(self.ref.name, data, self.version, KEEP, new_idempotency_key())
+
+
+class KnownTimes:
+    """What this process knows of the changed times on one back end."""
+
+    def __init__(self, using: str) -> None:
+        self.entry = Entry(changed_times(using), "the changed times of schedules cannot be read")
+        self.all: AllTimes = {}
+
+    def keep(self) -> None:
+        """Call it after a read. The entry is never deleted, so if it is gone, the back end has lost it."""
+        if self.all and self.entry.version == ABSENT and self.entry.value is not None:
+            if self.entry.ref.set_if_absent(self.all):
+                reports.restored("the changed times of schedules")
+        elif self.entry.value is not None:
+            self.all = self.entry.value
+
+
+class KnownState:
+    """What this process knows of the state of a schedule."""
+
+    def __init__(self, schedule: Schedule, times: KnownTimes | None = None) -> None:
+        self.schedule = schedule
+        """With the times that count."""
+        self.times = times or KnownTimes(schedule.using)
+        if_unreadable = f"schedule {schedule.name!r} is not started, its state cannot be read"
+        self.copies = [Entry(ref, if_unreadable) for ref in copies_of(schedule)]
+        self.ref = self.copies[0].ref
+        self.earlier = State()
+        """The state after the read before, to notice that the back end has lost it."""
+        self._followed: Times | None = None
+
+    @property
+    def state(self) -> State | None:
+        """None: it is not known yet, or cannot be read."""
+        if len(self.copies) == 1:
+            return self.copies[0].value
+        readable = [(each.value, each.version) for each in self.copies if each.value is not None]
+        return newest(readable) if len(readable) == len(self.copies) else None
+
+    @property
+    def changed_times(self) -> Times | None:
+        return times_of(self.schedule, self.times.all)
+
+    def follow(self, times: Times | None) -> None:
+        """Lets these times count, or with None the declared ones."""
+        if times != self._followed:
+            self.schedule, self._followed = with_times(self.schedule, times), times
+
+    def detached(self) -> KnownState:
+        """A copy for another thread."""
+        other = copy(self)
+        other.copies = [copy(each) for each in self.copies]
+        return other
 
 
 def read(some: Sequence[KnownState]) -> None:
-    """Refreshes the states in one round trip. A damaged state does not prevent reading the others."""
-    commands = [Read(known.ref.name, known.version or None) for known in some]
+    """Refreshes the states and the changed times in one round trip, so that they are of one moment."""
+    _read([*(each for known in some for each in known.copies), some[0].times.entry])
+    some[0].times.keep()
+
+
+def _read(entries: Sequence[Entry[Any]]) -> None:
+    """A damaged entry does not prevent reading the others."""
+    commands = [Read(entry.ref.name, entry.version or None) for entry in entries]
     try:
-        replies = backends.get_backend(some[0].ref.using).execute(commands)
+        replies = backends.get_backend(entries[0].ref.using).execute(commands)
     except Unavailable:
         raise
     except DRefError as error:
-        if len(some) == 1:
-            some[0].version = ABSENT  # or the next read would answer UNCHANGED
-            return some[0].give_up(error)
-        for known in some:
-            read([known])
+        if len(entries) == 1:
+            entries[0].version = ABSENT  # or the next read would answer UNCHANGED
+            return entries[0].give_up(error)
+        for entry in entries:
+            _read([entry])
     else:
-        for known, reply in zip(some, replies, strict=True):
-            known.take(reply)
+        for entry, reply in zip(entries, replies, strict=True):
+            entry.take(reply)
 
 
 def write(states: Mapping[KnownState, State]) -> list[KnownState]:
@@ -81,30 +175,53 @@ def write(states: Mapping[KnownState, State]) -> list[KnownState]:
 
     It takes one round trip unless there are conflicts. After an error, any of the states may have been written.
     """
-    data = {known: known.ref._bind().schema.encode(state, base=known.data) for known, state in states.items()}
-    writes = {known: Write(known.ref.name, data[known], known.version, KEEP, new_idempotency_key()) for known in data}
-    while writes:
-        replies = backends.get_backend(next(iter(writes)).ref.using).execute(list(writes.values()))
-        answered = dict(zip(writes, replies, strict=True))
-        refused = [known for known, reply in answered.items() if reply.status is Status.CONFLICT]
-        for known in refused:  # the others were not written either
-            known.take(answered[known])
-            del writes[known]
+    left = dict(states)
+    data = {entry: entry.encode(state) for known, state in left.items() for entry in known.copies}
+    writes = {entry: entry.replacement(data[entry]) for entry in data}
+    while entries := [entry for known in left for entry in known.copies]:
+        replies = backends.get_backend(entries[0].ref.using).execute([writes[entry] for entry in entries])
+        answered = dict(zip(entries, replies, strict=True))
+        refused = {entry for entry, reply in answered.items() if reply.status is Status.CONFLICT}
         if not refused:
-            for known, reply in answered.items():
-                known.version, known.data, known.state = reply.version, data[known], states[known]
+            for known, state in left.items():
+                for entry in known.copies:
+                    entry.version, entry.data, entry.value = answered[entry].version, data[entry], state
             break
-    return list(writes)
+        for entry in refused:  # the others were not written either
+            entry.take(answered[entry])
+        left = {known: state for known, state in left.items() if refused.isdisjoint(known.copies)}
+    return list(left)
+
+
+def mend(some: Sequence[KnownState]) -> None:
+    """Call it after a read. Stores a pause again that the back end has lost, and makes the copies of a state equal."""
+
+    def mended(known: KnownState, state: State) -> State | None:
+        return keep_pause(known.earlier, state) or (state if any(c.value != state for c in known.copies) else None)
+
+    lost = [known for known in some if known.state is not None and keep_pause(known.earlier, known.state)]
+    _change(some, mended)
+    for known in lost:
+        reports.restored(f"the pause of schedule {known.schedule.name!r}")
+    for known in some:
+        known.earlier = known.state or known.earlier
+        if known.schedule.formerly and under_all_names(known.schedule, known.times.all) != known.times.all:
+            known.times.entry.ref.update(partial(under_all_names, known.schedule))
 
 
 def adopt_all(all_known: Sequence[KnownState], now: datetime) -> None:
-    """Makes new or changed timetables apply from now on. Called when a scheduler starts."""
+    """Makes new or changed timetables apply from now on. Called when a scheduler first knows the schedules."""
+
+    def adopted(known: KnownState, state: State) -> State | None:
+        return adopt(with_times(known.schedule, known.changed_times), state, now)
+
     for start in range(0, len(all_known), AT_ONCE):
         some = all_known[start : start + AT_ONCE]
         read(some)
-        while new := {known: state for known in some if (state := _adopted(known, now)) is not None}:
-            write(new)
+        _change(some, adopted)
 
 
-def _adopted(known: KnownState, now: datetime) -> State | None:
-    return None if known.state is None else adopt(known.schedule, known.state, now)
+def _change(some: Sequence[KnownState], function: Callable[[KnownState, State], State | None]) -> None:
+    """Writes what `function` returns, until it returns None for all."""
+    while new := {known: state for known in some if known.state and (state := function(known, known.state))}:
+        write(new)

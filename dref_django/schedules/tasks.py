@@ -1,8 +1,8 @@
-"""Recognises tasks of task queues, which a schedule enqueues instead of running them."""
+"""Talks to task queues: a schedule enqueues their tasks instead of running them."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 from django.apps import apps
@@ -10,12 +10,84 @@ from django.db import router
 
 ENQUEUE: Final = ("enqueue", "delay", "send", "defer")
 """The name of the enqueue method in: django.tasks; Celery and RQ; Dramatiq; Procrastinate."""
+MOST_IDS: Final = 100
+"""Of a group of tasks, the last so many are asked whether they have ended."""
+MISTAKES: Final = (TypeError, ValueError, LookupError, AttributeError, ImportError, AssertionError)
+"""Errors that waiting does not cure."""
+CUT_OFF: Final = (TimeoutError, ConnectionResetError, ConnectionAbortedError)
+"""Errors after which the queue may have the task."""
 
 
 def enqueuer(job: Any) -> Callable[[], Any] | None:
     """The method that enqueues the job, if it is a task."""
     found = (getattr(job, name, None) for name in ENQUEUE)
     return next((method for method in found if callable(method)), None)
+
+
+def enqueue(job: Any) -> Any:
+    """Returns what the queue returns."""
+    if _is_signature(job):
+        job = job.clone()  # Celery notes the ids of a chain's tasks in the signature, and would use them again
+    return (enqueuer(job) or job)()
+
+
+def may_try_again(job: Any, error: BaseException, *, may_double: bool) -> bool:
+    """Whether to enqueue again after this error. `may_double`: also if the queue may have got the task."""
+    if isinstance(error, MISTAKES) or (_is_celery(job) and job.app.conf.task_always_eager):  # eager: the task failed
+        return False
+    causes = list(_causes(error))
+    was_refused = any(isinstance(each, ConnectionRefusedError) for each in causes)
+    return may_double or was_refused or not any(isinstance(each, CUT_OFF) for each in causes)
+
+
+def _causes(error: BaseException | None) -> Iterator[BaseException]:
+    seen = set()
+    while error is not None and id(error) not in seen:
+        seen.add(id(error))
+        yield error
+        error = error.__cause__ or error.__context__
+
+
+def tells_ends(job: Any) -> bool:
+    """Whether any host can ask the queue if a task of this job has ended."""
+    if hasattr(job, "get_backend"):
+        return bool(job.get_backend().supports_get_result)
+    if not _is_celery(job):
+        return False
+    app = job.app
+    if _is_signature(job):
+        by_task = getattr(app.tasks.get(job["task"]), "ignore_result", app.conf.task_ignore_result)
+        is_ignored = job.options.get("ignore_result", by_task)
+    else:
+        is_ignored = job.ignore_result
+    return not is_ignored and type(app.backend).__name__ not in ("DisabledBackend", "RPCBackend")
+
+
+def ids_of(result: Any) -> tuple[str, ...]:
+    """The ids of what `enqueue` has returned, for a job that `tells_ends`."""
+    members = getattr(result, "results", None)  # of a group of Celery
+    if members is None:
+        return (str(result.id),)
+    return tuple(each for member in members for each in ids_of(member))[-MOST_IDS:]
+
+
+def have_ended(job: Any, ids: Sequence[str]) -> bool:
+    if hasattr(job, "get_backend"):
+        try:
+            return all(job.get_result(each).is_finished for each in ids)
+        except Exception as error:
+            if type(error).__name__ == "TaskResultDoesNotExist":  # of django.tasks or its backport: it was pruned
+                return True
+            raise
+    return all(job.app.AsyncResult(each).ready() for each in ids)
+
+
+def _is_celery(job: Any) -> bool:
+    return hasattr(job, "apply_async") and hasattr(job, "app")
+
+
+def _is_signature(job: Any) -> bool:
+    return isinstance(job, dict) and _is_celery(job)
 
 
 def database_of(job: Any) -> str | None:

@@ -11,15 +11,17 @@ from django.contrib.admin.models import LogEntry
 from django.test import Client
 
 from dref_django import schedule
-from dref_django.schedules import records
+from dref_django.schedules import declared, leftovers, records
 from dref_django.schedules.scheduler import Scheduler
 from tests.admin.conftest import ROOT, ClientOf
 from tests.admin.test_refs import text_of
+from tests.schedules.test_trouble import hanging
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("any_backend", "own_schedules")]
 PAGE = f"{ROOT}schedules/"
+FORM = f"{PAGE}times/?name=billing"
 YEAR = 365 * 86400
 
 
@@ -95,3 +97,68 @@ def test_timetable_that_nobody_can_read_is_said_to_be(superuser: Client) -> None
     schedule("a b c d e", name="billing")(print)
     answer = superuser.get(PAGE)
     assert (answer.status_code, "is not a valid cron expression" in text_of(answer)) == (503, True)
+
+
+def test_stuck_run_is_shown(superuser: Client) -> None:
+    with hanging(every=YEAR, time_limit=0.01):
+        wait_until(lambda: records.statuses()[0].stuck is not None, "the time limit", PATIENCE)
+        assert "STUCK" in text_of(superuser.get(PAGE))
+        assert "It waits for the run on" in press(superuser, "sync", "run")
+
+
+def test_stored_schedule_that_is_not_declared_is_shown_and_forgotten(client_of: ClientOf) -> None:
+    schedule(every=YEAR, name="jobs.charge")(print)
+    records.pause("jobs.charge", "ann")
+    superuser, changer = client_of("superuser"), client_of("changer")
+    assert "Nothing was done" in press(superuser, "jobs.charge", "forget")
+    declared.DECLARED.clear()
+    assert "paused by ann" in text_of(changer.get(PAGE)).partition("Stored, but not declared")[2]
+    assert changer.post(PAGE, {"name": "jobs.charge", "action": "forget"}).status_code == 403
+    assert "jobs.charge was forgotten" in press(superuser, "jobs.charge", "forget")
+    assert (leftovers.find("default"), LogEntry.objects.get().change_message) == ([], "It was forgotten.")
+
+
+class TestTimes:
+    @pytest.fixture(autouse=True)
+    def _billing(self, own_schedules: None) -> None:
+        schedule("0 3 * * *", timezone="Europe/Berlin", name="billing")(print)
+
+    def previewed(self, client: Client, expression: str) -> dict[str, str]:
+        """What the browser sends for "Save", after the preview."""
+        fields = {"expression": expression, "timezone": "UTC"}
+        shown = client.post(FORM, fields).context
+        assert len(shown["preview"]["runs"]) == 5
+        return {**fields, "seen": shown["seen"], "previewed": shown["preview"]["key"], "save": ""}
+
+    def test_preview_change_and_way_back_with_a_trace(self, client_of: ClientOf) -> None:
+        client = client_of("changer")
+        assert client.get(FORM).context["form"].initial == {"expression": "0 3 * * *", "timezone": "Europe/Berlin"}
+        fields = self.previewed(client, "30 5 * * *")
+        assert records.statuses()[0].times is None
+        page = text_of(client.post(FORM, fields, follow=True))
+        assert ("At 05:30 every day (UTC)" in page, "changed by changer" in page) == (True, True)
+        assert "Go back to the declared times" in text_of(client.get(FORM))
+        assert "At 03:00 every day (Europe/Berlin)" in press(client, "billing", "reset")
+        assert [each.change_message for each in LogEntry.objects.order_by("pk")] == [
+            "It was given the times: At 05:30 every day (UTC).",
+            "It was given its declared times.",
+        ]
+
+    @pytest.mark.parametrize(
+        ("change", "text"),
+        [
+            ({"expression": "* * * * *"}, "Look at the next runs"),
+            ({"expression": "61 * * * *"}, "not a valid cron expression"),
+            ({"timezone": "Europe/Berln"}, "not a known time zone"),
+            ({"seen": "2026-01-01"}, "changed the times meanwhile"),
+        ],
+    )
+    def test_what_is_not_saved(self, superuser: Client, change: dict[str, str], text: str) -> None:
+        assert text in text_of(superuser.post(FORM, self.previewed(superuser, "@daily") | change))
+        assert (records.statuses()[0].times, LogEntry.objects.exists()) == (None, False)
+
+    def test_it_needs_the_permission_to_change(self, client_of: ClientOf) -> None:
+        viewer, fields = client_of("viewer"), self.previewed(client_of("changer"), "@daily")
+        assert "Change times" not in text_of(viewer.get(PAGE))
+        assert (viewer.get(FORM).status_code, viewer.post(FORM, fields).status_code) == (403, 403)
+        assert viewer.post(PAGE, {"name": "billing", "action": "reset"}).status_code == 403

@@ -23,6 +23,8 @@ MIGRATE = """
 from django.core.management import call_command
 from django.db import connections
 call_command("migrate", "django_tasks_database", database=list(connections)[-1], verbosity=0)
+from django_tasks_db.models import DBTaskResult
+DBTaskResult.objects.all().delete()
 say("migrated")
 """
 HOST = """
@@ -64,6 +66,38 @@ def test_task_in_the_database_is_enqueued_exactly_once(request: pytest.FixtureRe
         assert all((later.planned - run.planned).total_seconds() == 1 for run, later in pairwise(runs))
         seconds = (runs[-1].planned - before[0].planned).total_seconds()
         assert rows(postgres_server.url, alias) == seconds + 1
+
+
+FOLLOWING = """
+from django_tasks_db.models import DBTaskResult
+from dref_django.schedules.signals import schedule_finished
+from tests.schedules.mail import send_reminders
+
+schedule_finished.connect(lambda **_: say("enqueued"), weak=False)
+schedule(every=1, overlap="skip", name="mail")(send_reminders)
+start_schedules()
+for _ in orders():
+    DBTaskResult.objects.update(status="SUCCESSFUL")
+"""
+
+
+def test_task_in_the_database_that_has_not_ended_is_not_joined_by_the_next(
+    request: pytest.FixtureRequest, postgres_server: HasUrl
+) -> None:
+    environment = {"DJANGO_SETTINGS_MODULE": "tests.schedules.settings"}
+    with installed(make("postgres", request)) as backend:
+        alias = backend.params.options["DATABASE_ALIAS"]
+        schedule(every=1, name="mail")(print)
+        state = state_of(schedules()[0])
+        with Child(MIGRATE, backend, environment) as child:
+            child.hears("migrated")
+        with Child(FOLLOWING, backend, environment) as host:
+            host.hears("enqueued")
+            wait_until(lambda: state.get().runs[-1].outcome is Outcome.OVERLAPPED, "a skip", PATIENCE)
+            assert rows(postgres_server.url, alias) == 1
+            host.tell("end the task")
+            host.hears("enqueued")
+            assert rows(postgres_server.url, alias) == 2
 
 
 def rows(url: str, database: str) -> int:

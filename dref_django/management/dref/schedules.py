@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import gc
+import logging
 import sys
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from dref_django import backends
+from dref_django.backends import settings as conf
+from dref_django.exceptions import Unavailable
 from dref_django.monitoring.health import why_late
-from dref_django.schedules import records
+from dref_django.schedules import leftovers, records
 from dref_django.schedules.declared import schedules
 from dref_django.schedules.rules import Run
 from dref_django.schedules.scheduler import STOP_WITHIN, THREADS, Scheduler
+from dref_django.schedules.times import Times
 
 from . import exits
 from .arguments import add_json, number, user_name
@@ -26,6 +32,7 @@ ACTIONS: Final[dict[str, Callable[[str, str], bool]]] = {
     "pause": records.pause,
     "resume": records.resume,
     "run": records.run_now,
+    "reset_times": records.reset_times,
 }
 OF_RUN: Final = ("planned", "started", "ended", "outcome", "error", "host", "attempt", "actor")
 """The fields of a run that `--json` prints."""
@@ -56,9 +63,20 @@ class Schedule(BaseCommand):
             raise CommandError(
                 "There are no schedules: declare them in the schedules.py of an app.", returncode=exits.NO
             )
+        _show_runs(options["verbosity"])
         gc.collect()
         gc.freeze()  # else each full collection scans all modules again, which delays due schedules by 50 ms
         run_until_ended([Scheduler(using, threads=options["threads"], stop_within=options["grace"]) for using in used])
+
+
+def _show_runs(verbosity: int) -> None:
+    """Without a handler of the project's, Python would print only warnings."""
+    logger = logging.getLogger("dref_django")
+    if verbosity and not logger.hasHandlers():
+        handler = logging.StreamHandler()
+        handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
+        logger.addHandler(handler)
+        logger.setLevel(logger.level or logging.INFO)
 
 
 class Schedules(BaseCommand):
@@ -69,14 +87,25 @@ class Schedules(BaseCommand):
         do.add_argument("--pause", metavar="NAME", help="start no occurrence of it until --resume")
         do.add_argument("--resume", metavar="NAME", help="start it again from now on")
         do.add_argument("--run", metavar="NAME", help="start it now, on a host that runs `dref schedule`")
+        do.add_argument("--change-times", nargs=2, metavar=("NAME", "TIMES"), help="start it by this cron line instead")
+        do.add_argument("--reset-times", metavar="NAME", help="go back to its declared times")
+        do.add_argument("--forget", metavar="NAME", help="delete what is stored of one that is no longer declared")
         add_json(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
         for action, act in ACTIONS.items():
             if (name := options[action]) is not None:
                 return self._act(act, name)
+        if options["change_times"] is not None:
+            name, expression = options["change_times"]
+            return self._act(partial(records.change_times, expression=expression), name)
+        if options["forget"] is not None:
+            return self._forget(options["forget"])
+        return self._list(as_json=options["json"])
+
+    def _list(self, *, as_json: bool) -> None:
         found = records.statuses()
-        if options["json"]:
+        if as_json:
             for status in found:
                 write_json(self.stdout, _record(status))
         elif found:
@@ -84,6 +113,11 @@ class Schedules(BaseCommand):
         else:
             self.stdout.write("There are no schedules.")
         used = sorted({status.schedule.using for status in found})
+        for status in found:
+            if status.times is not None:
+                self.stderr.write(_changed(status, status.times))
+        for each in _leftovers():
+            self.stderr.write(f"The {each}.")
         reasons = [reason for alias in used for reason in why_late(backends.get_backend(alias))]
         for reason in reasons:
             self.stderr.write(f"Schedules are not started in time: {reason}.")
@@ -95,13 +129,41 @@ class Schedules(BaseCommand):
             is_changed = act(name, user_name())
         except LookupError as error:
             raise CommandError(f"{error.args[0]}; `dref schedules` lists them.", returncode=exits.USAGE) from error
+        except ValueError as error:
+            raise CommandError(f"{error}.", returncode=exits.USAGE) from error
         if not is_changed:
             sys.exit(exits.NO)
+        if act is records.run_now and (run := records.holding_up(name)) is not None:
+            self.stderr.write(f"It waits for the run that started at {run.started:%Y-%m-%d %H:%M:%S} on {run.host}.")
+
+    def _forget(self, name: str) -> None:
+        stored = [each for each in _leftovers() if each.name == name]
+        if not stored:
+            raise CommandError(f"{name!r} is still declared, or nothing is stored of it.", returncode=exits.USAGE)
+        for each in stored:
+            leftovers.forget(name, user_name(), each.using)
+
+
+def _leftovers() -> list[leftovers.Leftover]:
+    """On the back ends that have schedules, and the default one: another may be down, or belong to another site."""
+    used = {conf.DEFAULT_ALIAS, *(schedule.using for schedule in schedules())}
+    found = []
+    for alias in sorted(used.intersection(conf.aliases())):
+        with suppress(Unavailable):  # `statuses` has raised it, if the back end has schedules
+            found += leftovers.find(alias)
+    return found
+
+
+def _changed(status: records.Status, times: Times) -> str:
+    changed = f"{times.actor} has changed the times of {status.schedule.name} to {times.expression!r}"
+    return f"{changed}; they count when no scheduler of an older release runs." if status.times_wait else f"{changed}."
 
 
 def _row(status: records.Status) -> tuple[Any, ...]:
     last = status.last
     shown = ("", "", "never ran", "") if last is None else (last.started, _took(last), _outcome(last), last.host)
+    if status.stuck is not None:
+        shown = (status.stuck.started, "", "STUCK", status.stuck.host)
     paused = f"paused by {status.state.paused_by}" if status.state.paused_by else status.next
     when = status.schedule.timetable.words
     return (status.schedule.name, when, "LATE" if status.is_late else paused, *shown)
@@ -121,6 +183,8 @@ def _record(status: records.Status) -> dict[str, Any]:
         "when": status.schedule.timetable.words,
         "next": status.next,
         "late": status.is_late,
+        "stuck": status.stuck is not None,
+        "times_changed_by": None if status.times is None else status.times.actor,
         "paused_by": status.state.paused_by or None,
         "last": None if status.last is None else {each: getattr(status.last, each) for each in OF_RUN},
     }

@@ -1,0 +1,79 @@
+"""Finds stored schedules that this process does not declare: their functions were moved, renamed or removed."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Final
+
+from dref_django import backends
+from dref_django.backends.recipes import pages
+from dref_django.core.commands import Scan
+from dref_django.core.names import grouped
+from dref_django.exceptions import InvalidValue
+from dref_django.refs.transactions import transaction
+
+from .declared import schedules
+from .rules import State
+from .states import GROUP, TIMES, changed_times, stored_under
+
+logger = logging.getLogger("dref_django")
+
+PAGE: Final = 200
+PREFIX: Final = grouped("", GROUP)
+
+
+@dataclass(frozen=True)
+class Leftover:
+    name: str
+    using: str
+    paused_by: str
+    last: datetime | None
+    """When its last run started."""
+
+    def __str__(self) -> str:
+        paused = f" (paused by {self.paused_by})" if self.paused_by else ""
+        return (
+            f"schedule {self.name!r}{paused} is stored, but not declared. If its function was moved or renamed, give it"
+            f" formerly={self.name!r}; if it is gone, run `manage.py dref schedules --forget {self.name}`"
+        )
+
+
+def find(using: str) -> list[Leftover]:
+    """Sorted by name."""
+    known = {GROUP, TIMES, *(name for schedule in schedules(using) for name in schedule.names)}
+    stored = pages(backends.get_backend(using), Scan(PREFIX, limit=PAGE, values=False))
+    names = {row.name.removeprefix(PREFIX) for page in stored for row in page}
+    return [_leftover(name, using) for name in sorted(names - known)]
+
+
+def _leftover(name: str, using: str) -> Leftover:
+    try:
+        state = stored_under(name, using).get()
+    except InvalidValue:
+        state = State()
+    return Leftover(name, using, state.paused_by, state.runs[-1].started if state.runs else None)
+
+
+def report(using: str) -> None:
+    for each in find(using):
+        logger.warning("dref: %s", each, extra={"dref_event": "schedule_undeclared", "dref_name": each.name})
+
+
+def forget(name: str, actor: str, using: str) -> bool:
+    """Deletes what is stored of a schedule that is not declared. Returns whether there was such a schedule."""
+    if not any(each.name == name for each in find(using)):
+        return False
+
+    @transaction(using=using)
+    def delete() -> None:
+        stored_under(name, using).delete()
+        times = changed_times(using)
+        if name in (changes := times.get()):
+            times.set({other: change for other, change in changes.items() if other != name})
+
+    delete()
+    extra = {"dref_event": "schedule_changed", "dref_name": name, "dref_actor": actor}
+    logger.warning("dref: schedule %r was forgotten by %s", name, actor, extra=extra)
+    return True

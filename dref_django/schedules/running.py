@@ -1,0 +1,237 @@
+"""Carries out one run of a schedule, on a worker thread: calls the function, or enqueues the task."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from enum import Enum, auto
+from functools import partial
+from typing import Any, Final, TypeAlias
+
+from asgiref.sync import ThreadSensitiveContext, sync_to_async
+from django.db import connections, transaction
+
+from dref_django.core.backoff import Backoff
+from dref_django.core.waker import Waker
+from dref_django.locks.handle import LockHandle
+from dref_django.refs.transactions import join_transaction
+
+from . import reports, tasks
+from .clock import BackendClock
+from .declared import Schedule
+from .rules import Outcome, Queued, Run, State, finish, give_back
+from .signals import schedule_finished, schedule_started
+from .states import KnownState, write
+
+TASK_LIMIT: Final = 3600.0
+"""Seconds for which an unfinished task holds up its schedule without `time_limit`. A queue may have lost it."""
+FIRST_PAUSE: Final = 0.25
+LONGEST_PAUSE: Final = 5.0
+"""Seconds between two attempts to enqueue, and between two questions whether a task has ended."""
+
+Change: TypeAlias = Callable[[State], State | None]
+"""Records a run's result in a state. Returns None if the state needs no change."""
+
+
+class CurrentRun:
+    """The run that a scheduled function is called for; see `current_run`. It can be passed to `fence()`."""
+
+    def __init__(self, run: Run, session: LockHandle) -> None:
+        self.planned = run.planned
+        self.attempt = run.attempt
+        self.token = run.token
+        self._session = session
+
+    def check(self) -> None:
+        """Raises `LockLost` if other hosts may believe that this one has died, and start the function again."""
+        self._session.check()
+
+
+_current: ContextVar[CurrentRun | None] = ContextVar("dref_current_run", default=None)
+
+
+def current_run() -> CurrentRun | None:
+    """Returns the current run (planned time, fencing token, `check()`), or None outside a scheduled function."""
+    return _current.get()
+
+
+class _Turn(Enum):
+    START = auto()
+    SKIP = auto()
+    LEAVE = auto()
+    """To another host, since this scheduler stops or has lost its lease."""
+
+
+class _NotEnqueued(Exception):
+    """This scheduler stopped between two attempts. The cause is the error of the last one."""
+
+
+@dataclass
+class Runner:
+    """`state` is the one in which `run` is claimed. `stopping` is set when the scheduler stops."""
+
+    schedule: Schedule
+    run: Run
+    state: State
+    session: LockHandle
+    clock: BackendClock
+    stopping: Waker
+
+    def perform(self) -> Change:
+        """For a claim that is written. Returns the change that records the result."""
+        turn = _Turn.LEAVE if self.session.lost else self._await_turn()  # lost: this process was frozen since the claim
+        if turn is _Turn.LEAVE:
+            return partial(give_back, run=self.run)
+        if turn is _Turn.SKIP:
+            self._report_skip()
+            return self._ending(Outcome.OVERLAPPED)
+        current = CurrentRun(self.run, self.session)
+        reset = _current.set(current)
+        try:
+            self._report_start(current)
+            queued = self._call()
+        except _NotEnqueued as left:
+            self._report_end(current, left.__cause__)
+            return partial(give_back, run=self.run)
+        except BaseException as error:
+            change = self._ending(Outcome.FAILED, error=_text_of(error))
+            self._report_end(current, error)
+        else:
+            change = self._ending(Outcome.OK, queued=queued)
+            self._report_end(current, None)
+        finally:
+            _current.reset(reset)
+        return change
+
+    def claim_and_enqueue(self, known: KnownState) -> None:
+        """Writes the claim and the task in one transaction, so the task is enqueued exactly once."""
+        before, turn = known.state or State(), self._await_turn()
+        if turn is _Turn.LEAVE:
+            return
+        new = self._ending(Outcome.OK if turn is _Turn.START else Outcome.OVERLAPPED)(self.state) or self.state
+        with transaction.atomic(using=tasks.database_of(self.schedule.job)):
+            with join_transaction(self.schedule.using):
+                if not write({known: new}):
+                    return  # another host was first
+            if turn is _Turn.START and (queued := self._enqueue()) is not None:
+                with join_transaction(self.schedule.using):
+                    write({known: replace(new, queued=queued)})
+        reports.step(self.schedule, before, new)
+        if turn is _Turn.SKIP:
+            self._report_skip()
+        else:  # only now: a receiver must neither prolong the transaction nor break it
+            current = CurrentRun(self.run, self.session)
+            self._report_start(current)
+            self._report_end(current, None)
+
+    def _call(self) -> Queued | None:
+        if self.schedule.is_task:
+            return self._enqueue_within_grace()
+        _finished(self.schedule.job())
+        return None
+
+    def _ending(self, outcome: Outcome, **more: Any) -> Change:
+        return partial(finish, run=self.run, now=self.clock.now(), outcome=outcome, **more)
+
+    # --- tasks ----------------------------------------------------------------------------------------------------
+
+    def _await_turn(self) -> _Turn:
+        """Applies `overlap` to the task before. A run that somebody has asked for is not skipped, but waits."""
+        pauses = Backoff(FIRST_PAUSE, LONGEST_PAUSE)
+        while self._is_held_up():
+            if self.schedule.overlap == "skip" and not self.run.actor:
+                return _Turn.SKIP
+            if not self._pause(pauses.next()):
+                return _Turn.LEAVE
+        return _Turn.START
+
+    def _is_held_up(self) -> bool:
+        queued, limit = self.state.queued, self.schedule.time_limit or TASK_LIMIT
+        if queued is None or not self.schedule.follows_tasks:
+            return False
+        try:
+            if tasks.have_ended(self.schedule.job, queued.ids):
+                return False
+        except Exception as error:
+            self._log(logging.WARNING, "unchecked", f"cannot ask whether its last task has ended: {_text_of(error)}")
+            return False
+        if self.clock.now() - queued.since <= timedelta(seconds=limit):
+            return True
+        self._log(logging.ERROR, "stuck", f"goes on, though its task {queued.ids[-1]} has not ended in {limit:g} s")
+        return False
+
+    def _enqueue_within_grace(self) -> Queued | None:
+        deadline = self.run.started + timedelta(seconds=self.schedule.grace)
+        pauses = Backoff(FIRST_PAUSE, LONGEST_PAUSE)
+        while True:
+            try:
+                return self._enqueue()
+            except Exception as error:
+                left = (deadline - self.clock.now()).total_seconds()
+                if left <= 0 or not tasks.may_try_again(self.schedule.job, error, may_double=self.schedule.retry):
+                    raise
+                self._log(logging.WARNING, "delayed", f"is not enqueued yet, and tried again: {_text_of(error)}")
+                connections.close_all()  # one that has failed would fail again
+                if not self._pause(min(pauses.next(), left)):
+                    raise _NotEnqueued from error
+
+    def _enqueue(self) -> Queued | None:
+        """Returns what to ask the queue for at the next occurrence, if anything."""
+        result = _finished(tasks.enqueue(self.schedule.job))
+        ids = tasks.ids_of(result) if self.schedule.follows_tasks and tasks.tells_ends(self.schedule.job) else ()
+        return Queued(ids, self.clock.now()) if ids else None
+
+    def _pause(self, seconds: float) -> bool:
+        """Returns whether this host may go on afterwards."""
+        return not self.stopping.wait(seconds) and not self.session.lost
+
+    # --- logs and signals -----------------------------------------------------------------------------------------
+
+    def _report_start(self, current: CurrentRun) -> None:
+        self._log(logging.INFO, "started", f"starts, as {self.run.actor} has asked" if self.run.actor else "starts")
+        schedule_started.send_robust(self.schedule.job, name=self.schedule.name, run=current)
+
+    def _report_end(self, current: CurrentRun, error: BaseException | None) -> None:
+        seconds = (self.clock.now() - self.run.started).total_seconds()
+        if error is None:
+            text = "is enqueued" if self.schedule.is_task else f"has ended after {seconds:.1f} s"
+            self._log(logging.INFO, "finished", text, dref_seconds=seconds)
+        else:
+            self._log(logging.ERROR, "failed", "failed", dref_seconds=seconds, exc_info=error)
+        schedule_finished.send_robust(
+            self.schedule.job, name=self.schedule.name, run=current, seconds=seconds, error=error
+        )
+
+    def _report_skip(self) -> None:
+        reports.skipped(self.schedule, self.run.planned, "the task before has not ended")
+
+    def _log(self, level: int, event: str, text: str, **more: Any) -> None:
+        reports.log(level, event, self.schedule, self.run.planned, text, **more)
+
+
+def _text_of(error: BaseException) -> str:
+    try:
+        text = str(error)
+    except Exception:
+        text = "(its text cannot be read)"
+    return f"{type(error).__name__}: {text}".encode(errors="backslashreplace").decode()  # no codec takes surrogates
+
+
+def _finished(result: Any) -> Any:
+    if inspect.isawaitable(result):  # iscoroutinefunction() would miss an async function inside a sync decorator
+        return asyncio.run(_await(result))  # not async_to_sync(): the process could not end before the job
+    return result
+
+
+async def _await(job: Awaitable[Any]) -> Any:
+    """Awaits the job. Its database calls run on one thread, which no other job shares."""
+    async with ThreadSensitiveContext():
+        try:
+            return await job
+        finally:
+            await sync_to_async(connections.close_all)()

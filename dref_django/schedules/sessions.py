@@ -1,0 +1,58 @@
+"""The lease that each running scheduler holds. It tells other hosts that the scheduler's runs are still alive."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Collection
+from typing import Any, Final
+
+from dref_django.core.clock import clock as monotonic
+from dref_django.locks.inspection import LockInfo, lock_info, locks, this_holder
+from dref_django.locks.lock import Lock
+
+SESSION: Final = "scheduler"
+"""The kind of the lease."""
+KNOWS_TIMES: Final = ".times"
+"""Ends the session name of a scheduler that follows changed times. Those of earlier releases do not."""
+
+
+class Session(Lock[Any]):
+    kind = SESSION
+
+
+def new_session_name() -> str:
+    return f"{this_holder()['host']}.{secrets.token_hex(8)}{KNOWS_TIMES}"
+
+
+def schedulers(using: str) -> list[LockInfo]:
+    """The schedulers that run now, on all hosts."""
+    return [info for info in locks(kind=SESSION, using=using) if info.held]
+
+
+def older_schedulers(using: str) -> list[LockInfo]:
+    """The running schedulers that know nothing of changed times."""
+    return [info for info in schedulers(using) if not info.name.endswith(KNOWS_TIMES)]
+
+
+def has_ended(session: str, using: str) -> bool:
+    """Whether the session's lease is free: its scheduler has stopped, died, or been disconnected for too long."""
+    return lock_info(session, kind=SESSION, using=using) is None
+
+
+class FreeLeases:
+    """Remembers since when the sessions of unfinished runs have had no lease."""
+
+    def __init__(self, using: str) -> None:
+        self._using = using
+        self._since: dict[str, float] = {}
+
+    def among(self, sessions: Collection[str]) -> dict[str, float]:
+        """Maps each session without a lease to the seconds since this was first seen."""
+        now = monotonic()
+        free = {session for session in sessions if has_ended(session, self._using)}
+        for session in sessions:
+            if session in free:
+                self._since.setdefault(session, now)
+            else:
+                self._since.pop(session, None)
+        return {session: now - self._since[session] for session in free}

@@ -1,0 +1,72 @@
+"""Times that an operator has given to a schedule, in place of the declared ones.
+
+They count only while all running schedulers know of changed times. One of an earlier release would go on by the
+declared times, and the job would run at both.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from typing import TypeAlias
+
+from .declared import Schedule
+from .timetable import Timetable, read_timetable
+
+
+@dataclass(frozen=True)
+class Times:
+    """One change. An empty `expression` means that somebody went back to the declared times."""
+
+    expression: str
+    timezone: str
+    actor: str
+    at: datetime
+
+
+AllTimes: TypeAlias = dict[str, Times]
+"""The last change of each schedule, by name."""
+
+
+def times_of(schedule: Schedule, changes: AllTimes) -> Times | None:
+    """The schedule's changed times. None if the declared ones count."""
+    last = last_change(schedule, changes)
+    return last if last is not None and last.expression else None
+
+
+def last_change(schedule: Schedule, changes: AllTimes) -> Times | None:
+    return max((changes[name] for name in schedule.names if name in changes), key=lambda each: each.at, default=None)
+
+
+def under_all_names(schedule: Schedule, changes: AllTimes) -> AllTimes:
+    """Copies the schedule's last change to each of its names, so that a former one can be dropped."""
+    last = last_change(schedule, changes)
+    return changes if last is None else changes | dict.fromkeys(schedule.names, last)
+
+
+def with_times(schedule: Schedule, times: Times | None) -> Schedule:
+    """The schedule at these times, or with None as it was declared."""
+    declared = schedule.declared or schedule
+    if times is None:
+        return declared
+    zone = times.timezone or None
+    return replace(declared, expression=times.expression, every=None, timezone=zone, declared=declared)
+
+
+def read_times(expression: str, timezone: str = "") -> Timetable:
+    """Reads what an operator has typed. Raises ValueError with the reason why it cannot be used."""
+    try:
+        timetable = read_timetable(expression, timezone=timezone or None)
+    except ImportError as error:
+        raise ValueError('cron expressions need pip install "dref-django[schedules]"') from error
+    if timetable.next(datetime.now(UTC)) is None:
+        raise ValueError(f"{expression!r} is never due")
+    return timetable
+
+
+def upcoming(timetable: Timetable, after: datetime, count: int) -> list[datetime]:
+    """The next occurrences, up to `count`."""
+    found: list[datetime] = []
+    while len(found) < count and (moment := timetable.next(found[-1] if found else after)) is not None:
+        found.append(moment)
+    return found

@@ -1,0 +1,91 @@
+"""The threads on which a scheduler calls its functions."""
+
+from __future__ import annotations
+
+import logging
+import sys
+import threading
+import traceback
+from collections import deque
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from datetime import datetime
+
+from django.db import connections
+
+from dref_django.core.threads import job_queue, start_thread
+
+from . import reports
+from .declared import Schedule
+from .rules import Run, stuck_at
+from .running import Change
+
+logger = logging.getLogger("dref_django")
+
+
+@dataclass(eq=False)
+class Job:
+    schedule: Schedule
+    run: Run
+    function: Callable[[], Change | None]
+    thread: int = 0
+
+
+class Workers:
+    """Only the scheduler's thread calls these methods. `wake` is called when a job has ended."""
+
+    def __init__(self, most: int, wake: Callable[[], None]) -> None:
+        self.most = most
+        self.busy = 0
+        """Threads that have a function to call."""
+        self._wake = wake
+        self._threads = 0
+        self._jobs = job_queue()
+        self._ended: deque[tuple[Job, Change | None]] = deque()
+        self._stuck_at: dict[Job, datetime] = {}
+
+    def submit(self, schedule: Schedule, run: Run, function: Callable[[], Change | None]) -> None:
+        job = Job(schedule, run, function)
+        self.busy += 1
+        self._jobs.put(job)
+        if self._threads < self.busy and start_thread(self._work, "dref-schedule") is not None:
+            self._threads += 1
+        if (at := stuck_at(schedule, run)) is not None:
+            self._stuck_at[job] = at
+
+    def results(self) -> Iterator[tuple[str, Change | None]]:
+        """Yields the schedule's name and the result of each job that has ended."""
+        while self._ended:
+            job, change = self._ended.popleft()
+            self.busy -= 1
+            self._stuck_at.pop(job, None)
+            yield job.schedule.name, change
+
+    def report_stuck(self, now: datetime) -> list[datetime]:
+        """Logs each stuck run once. Returns when the other runs will count as stuck."""
+        for job in [job for job, at in self._stuck_at.items() if at <= now]:
+            del self._stuck_at[job]
+            seconds = (now - job.run.started).total_seconds()
+            text = f"is stuck: it has not ended after {seconds:.0f} s{_place_of(job)}"
+            reports.log(logging.ERROR, "stuck", job.schedule, job.run.planned, text, dref_seconds=seconds)
+        return list(self._stuck_at.values())
+
+    def close(self) -> None:
+        for _ in range(self._threads):
+            self._jobs.put(None)
+
+    def _work(self) -> None:
+        while (job := self._jobs.get()) is not None:
+            job.thread, change = threading.get_ident(), None
+            try:
+                change = job.function()
+                connections.close_all()
+            except BaseException:  # this thread must go on
+                logger.exception("dref: schedule %r failed", job.schedule.name)
+            self._ended.append((job, change))
+            self._wake()
+
+
+def _place_of(job: Job) -> str:
+    frame = sys._current_frames().get(job.thread)  # none under gevent
+    return "" if frame is None else ". It is at:\n" + "".join(traceback.format_stack(frame))

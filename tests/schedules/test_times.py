@@ -1,0 +1,92 @@
+"""Times that an operator has changed."""
+
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from dref_django import current_run, schedule
+from dref_django.schedules import records
+from dref_django.schedules.declared import Schedule
+from dref_django.schedules.rules import State, adopt, leave_times
+from dref_django.schedules.times import Times, with_times
+from dref_django.testing import ManualClock
+from tests.management.conftest import dref
+from tests.schedules.test_queues import has_adopted, until
+from tests.schedules.test_rules import START, World
+from tests.schedules.test_scheduler import schedulers
+from tests.schedules.test_trouble import YEAR
+
+HOUR = timedelta(hours=1)
+DECLARED = Schedule("billing", print, "0 3 * * *", timezone="UTC")
+
+
+def at_hour(hour):
+    return with_times(DECLARED, Times(f"0 {hour} * * *", "UTC", "ann", START))
+
+
+def hours_run(*stretches):
+    """Each stretch is the schedule as its hosts see it, and the hour up to which they run."""
+    world, now, ran = World(), 0, []
+    world.state = adopt(DECLARED, State(), START)
+    for world.schedule, until_hour in stretches:
+        world.state = adopt(world.schedule, world.state, START + now * HOUR) or world.state
+        for hour in range(now, until_hour + 1):
+            ran += [hour for _ in world.work_off(START + hour * HOUR)]
+        now = until_hour
+    return ran
+
+
+@pytest.mark.parametrize(
+    ("hour", "rollback", "expected"),
+    [(1, 36, [1, 25, 51]), (5, 36, [5, 29, 51]), (5, 28, [5, 28, 51]), (5, 26, [5, 27, 51])],
+)
+def test_daily_job_runs_once_a_day_across_a_rollback(hour, rollback, expected):
+    assert hours_run((at_hour(hour), rollback), (DECLARED, 60)) == expected
+
+
+@pytest.mark.parametrize(
+    ("hour", "upgrade", "expected"), [(5, 12, [3, 29]), (5, 4, [3, 29]), (5, 2, [5, 29]), (1, 2, [2, 25])]
+)
+def test_daily_job_runs_once_a_day_when_the_older_release_ends(hour, upgrade, expected):
+    assert hours_run((DECLARED, upgrade), (at_hour(hour), 40)) == expected
+
+
+def test_occurrence_that_is_due_survives_the_change_and_nothing_else_is_made_up_for():
+    world = World()
+    world.state = leave_times(DECLARED, adopt(DECLARED, State(), START), START + 4 * HOUR)
+    world.schedule = at_hour(2)
+    assert world.work_off(START + 4 * HOUR) == [START + 3 * HOUR]
+
+
+def test_new_declaration_does_not_disturb_changed_times():
+    state = adopt(DECLARED, State(), START)
+    changed = replace(at_hour(5), declared=replace(DECLARED, expression="0 4 * * *"))
+    assert adopt(changed, state, START + 6 * HOUR).after == START
+
+
+def test_running_schedulers_follow_the_change_and_the_way_back(any_backend):
+    any_backend.clock = clock = ManualClock()
+    ran = []
+    schedule(every=YEAR, name="billing")(lambda: ran.append(current_run().planned))
+    with schedulers(2):
+        until(has_adopted)
+        assert dref("schedules", "--change-times", "billing", "@every 1s").code == 0
+        assert dref("schedules", "--change-times", "billing", "@every 1s").code == 1
+        assert "has changed the times of billing" in dref("schedules").err
+        for count in (1, 2):
+            clock.advance(1)
+            until(lambda count=count: len(ran) == count and not records.statuses()[0].state.running)
+        assert [dref("schedules", "--reset-times", "billing").code for _ in range(2)] == [0, 1]
+        clock.advance(1)
+        records.run_now("billing", "ann")
+        until(lambda: records.statuses()[0].last.actor)
+    assert len(ran) == 3
+    assert records.statuses()[0].schedule.every == YEAR
+
+
+@pytest.mark.parametrize("times", ["", "61 * * * *", "0 0 */16 * mon#2", "@every 0s"])
+def test_times_that_cannot_be_used_are_refused(any_backend, times):
+    schedule(every=YEAR, name="billing")(print)
+    assert dref("schedules", "--change-times", "billing", times).code == 2
+    assert records.statuses()[0].times is None

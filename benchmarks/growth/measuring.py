@@ -18,12 +18,13 @@ from .locks import Lists, Locks, Members
 from .refs import Buffered, Callbacks, Declared, Grouped, Pages, Refs, Watched
 from .rows import Rows
 from .schedules import Scheduled, Schedules
+from .series import Series
 
 BACKENDS: Final = ("memory", "raft", "redis", "cluster", "postgres")
 KINDS: Final[dict[str, type[Kind]]] = {
     kind.__name__.lower(): kind
     for kind in (
-        *(Refs, Grouped, Declared, Watched, Callbacks, Buffered, Pages),
+        *(Refs, Grouped, Declared, Watched, Callbacks, Buffered, Series, Pages),
         *(Locks, Lists, Members, Schedules, Scheduled, Rows),
     )
 }

@@ -1,4 +1,4 @@
-"""Rows with ref fields, and fenced rows. They are in PostgreSQL, whatever the back end."""
+"""Rows that have ref fields, and are fenced and tracked. They are in PostgreSQL, whatever the back end."""
 
 from __future__ import annotations
 
@@ -44,6 +44,7 @@ class Rows(Kind):
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(loop)
         self.rows = create_table().objects
+        self.kept.append(self.dref.track(self.rows.model))
 
     def add(self, some: range) -> None:
         self.rows.bulk_create([self.rows.model(title="other", views=number + 1) for number in some])

@@ -1,6 +1,10 @@
 """On a cluster, a listing in a large group looks only at its own names, and misses none that another writer made."""
 
+import json
+import os
 import random
+import subprocess
+import sys
 from contextlib import closing, contextmanager
 
 import pytest
@@ -13,6 +17,7 @@ from dref_django.backends.recipes import pages
 from dref_django.backends.redis import RedisBackend, listing
 from dref_django.core.commands import Acquire, Delete, Scan, ScanLeases, Write
 from dref_django.locks.presence_publisher import publisher_of
+from tests.releases.stores import RELEASES, unpack
 from tests.support.kinds import installed, make
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
@@ -84,12 +89,17 @@ def test_listing_looks_only_at_its_names_while_the_group_changes(backend, client
         assert own(backend) == ["b"]
 
 
-def test_members_are_counted_without_a_look_at_other_lists(backend, client):
+def join_among_many_lists(backend):
     for written in [publisher_of(backend, FOR_EVER).join(f"other.{number}", "ann", {}) for number in range(OTHERS)]:
         written.result(PATIENCE)
     room = Presence("own", ttl=FOR_EVER)
     assert room.count() == 0
     room.join("ann")
+    return room
+
+
+def test_members_are_counted_without_a_look_at_other_lists(backend, client):
+    room = join_among_many_lists(backend)
     with walking_no_keys(client):
         assert room.count() == 1
 
@@ -207,3 +217,36 @@ def test_any_story_of_writers_is_listed_exactly(backend, client):
             client.delete(other)
         if chance.random() < 0.4:
             assert own(backend) == sorted(names)
+
+
+EARLIER_WORKER = """
+import json, sys, django
+from django.conf import settings
+settings.configure(INSTALLED_APPS=["dref_django"], DREF_BACKEND=json.loads(sys.argv[1]))
+django.setup()
+from dref_django import Presence
+room = Presence("own", ttl=3600)
+room.join("old")
+print(*room.list(), flush=True)
+sys.stdin.read()
+"""
+
+
+@pytest.mark.heavy
+def test_members_of_the_last_release_and_ours_see_each_other(backend, client, cluster, tmp_path):
+    room = join_among_many_lists(backend)
+    index = backend.keys.group_index("dref.presence")
+    assert (indexed := client.zcard(index)) > OTHERS
+    options = {"URL": cluster.url, "CLUSTER": True}
+    setting = {"BACKEND": "redis", "KEY_PREFIX": backend.params.key_prefix, "TIMEOUT": PATIENCE, "OPTIONS": options}
+    with subprocess.Popen(
+        [sys.executable, "-c", EARLIER_WORKER, json.dumps(setting)],
+        cwd=unpack(RELEASES[-1], "package", tmp_path),
+        env={name: value for name, value in os.environ.items() if not name.startswith(("DREF_", "DJANGO_"))},
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+    ) as earlier:
+        assert earlier.stdout.readline().split() == ["ann", "old"]
+        assert client.zcard(index) == indexed
+        assert list(room.list()) == ["ann", "old"]

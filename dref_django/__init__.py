@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from .refs.ref import DRef, watch
     from .refs.transactions import join_transaction, transaction
     from .rollouts.flag import Flag
+    from .rollouts.views import FlagRequiredMixin, flag_required
     from .schedules.background import start_schedules
     from .schedules.declared import schedule
     from .schedules.running import current_run
@@ -75,6 +76,7 @@ _HOMES = {
     "locks.fenced_models": ("FencedModel",),
     "locks.fencing": ("fence",),
     "rollouts.flag": ("Flag",),
+    "rollouts.views": ("FlagRequiredMixin", "flag_required"),
     "locks.lock": ("Lock", "lock"),
     "locks.partitions": ("Partitions",),
     "locks.presence": ("Presence",),
@@ -103,6 +105,7 @@ __all__ = [
     "Election",
     "FencedModel",
     "Flag",
+    "FlagRequiredMixin",
     "InvalidName",
     "InvalidValue",
     "Lock",
@@ -120,6 +123,7 @@ __all__ = [
     "WrongKind",
     "current_run",
     "fence",
+    "flag_required",
     "is_refresh",
     "join_transaction",
     "lock",

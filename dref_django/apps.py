@@ -45,6 +45,10 @@ class DrefDjangoConfig(AppConfig):
         post_migrate.connect(_complete_tables, sender=self, dispatch_uid="dref_django.complete_tables")
         for signal in (pre_migrate, post_migrate):
             signal.connect(_follow_renames, sender=self, dispatch_uid="dref_django.follow_renames")
+        if apps.is_installed("django.contrib.auth"):
+            from .rollouts import renames
+
+            renames.install()
         checks.register(_check_settings, "dref")
         checks.register(_check_servers, "dref", deploy=True)
         if celery := sys.modules.get("celery.signals"):

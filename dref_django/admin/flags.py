@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from django.contrib import messages
 from django.contrib.auth import get_user_model
@@ -17,13 +17,17 @@ from dref_django.refs.catalog import StoredRef, label
 from dref_django.refs.declared import known_ref
 from dref_django.refs.history import acting
 from dref_django.rollouts.flag import Flag, flag_for, flags_of
-from dref_django.rollouts.rollout import Rollout, Rules
+from dref_django.rollouts.groups import unknown_groups
+from dref_django.rollouts.rollout import Condition, Rollout, Rules
+from dref_django.rollouts.texts import read_conditions
 
 from . import rights
 from .audit import recorded
 from .frame import Frame
 
 CHANGES: Final = 20
+LISTS: Final = ("users", "groups", "exclude_users", "exclude_groups")
+CONDITIONS: Final = ("where", "exclude_where")
 
 
 def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
@@ -58,6 +62,7 @@ def rollout_of(flag: Flag) -> dict[str, Any]:
         "flag_state": flag._state(_),
         "rollout": rollout,
         "rules": _texts(rollout),
+        "unknown_groups": unknown_groups(rollout),
         "seen": _seen(flag),
         "rollout_changes": [
             (record, record.when.isoformat(), _described(record.old), _described(record.new))
@@ -106,24 +111,43 @@ def _texts(rollout: Rollout | None) -> dict[str, str]:
     rollout = rollout or Rollout()
     return {
         "percent": repr(rollout.share).removesuffix(".0"),
-        "users": ", ".join(sorted(rollout.users)),
-        "groups": ", ".join(sorted(rollout.groups)),
+        "percent_by": rollout.percent_by,
+        **{rule: ", ".join(sorted(getattr(rollout, rule))) for rule in LISTS},
+        **{rule: "\n".join(map(_line, getattr(rollout, rule))) for rule in CONDITIONS},
     }
 
 
+def _line(condition: Condition) -> str:
+    return f"{condition.attribute} = {', '.join(sorted(condition.values))}"
+
+
 def _edited(request: HttpRequest, rollout: Rollout | None) -> Rules:
-    """Only the rules that were edited: the text of the others may not say all, as for a group with a comma."""
-    rules: Rules = {"staff": "staff" in request.POST}
-    posted = {field: request.POST.get(field, "") for field in ("percent", "users", "groups")}
-    edited = {field: text for field, text in posted.items() if text != _texts(rollout)[field]}
-    if "percent" in edited:
-        rules["percent"] = read_text(_("Percent of all visitors"), float, edited["percent"])
-    if "groups" in edited:
-        rules["groups"] = as_list(edited["groups"])
-    if "users" in edited:
-        rules["users"] = as_list(edited["users"])
-        for key in set(rules["users"]) - (rollout or Rollout()).users:
-            if "@" in str(key):  # the usual mistake; it is a key only where users have such keys
-                with refusals_of(_("Users, by primary key")):
-                    get_user_model()._meta.pk.to_python(key)
-    return rules
+    """Only the rules that were edited: the text of the others may not say all, as for a group with a comma.
+
+    A field that was not sent is not edited. The form of an earlier release lacks some.
+    """
+    before, shown = rollout or Rollout(), _texts(rollout)
+    posted = {field: "\n".join(request.POST.get(field, text).splitlines()) for field, text in shown.items()}
+    edited = {field: text for field, text in posted.items() if text != shown[field]}
+    rules: dict[str, Any] = {"staff": "staff" in request.POST}
+    if "percent" in edited or "where" in edited:  # without a percentage, a new condition would mean 100 %
+        rules["percent"] = read_text(_("Percent of all visitors"), float, posted["percent"])
+    if "percent_by" in edited:
+        rules["percent_by"] = edited["percent_by"].strip()
+    rules |= {rule: as_list(edited[rule]) for rule in LISTS if rule in edited}
+    rules |= {rule: _conditions(edited[rule], getattr(before, rule)) for rule in CONDITIONS if rule in edited}
+    for key in {*rules.get("users", ()), *rules.get("exclude_users", ())} - before.users - before.exclude_users:
+        if "@" in key:  # the usual mistake; it is a key only where users have such keys
+            with refusals_of(_("Users, by primary key")):
+                get_user_model()._meta.pk.to_python(key)
+    return cast("Rules", rules)
+
+
+def _conditions(text: str, before: tuple[Condition, ...]) -> dict[str, list[str]]:
+    """One condition per line. A line that was not edited keeps its exact values."""
+    known = {_line(each): {each.attribute: each.values} for each in before}
+    conditions: dict[str, list[str]] = {}
+    for line in filter(str.strip, text.splitlines()):
+        for attribute, values in (known.get(line) or read_conditions([line])).items():
+            conditions.setdefault(attribute, []).extend(values)
+    return conditions

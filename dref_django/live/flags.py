@@ -16,10 +16,10 @@ from dref_django.core.backoff import RETRY
 from dref_django.exceptions import Unavailable
 from dref_django.refs.ref import DRef
 from dref_django.rollouts.flag import Flag, flag_for
-from dref_django.rollouts.visitor import RequestVisitor, Visitor
+from dref_django.rollouts.rollout import Reason
+from dref_django.rollouts.visitor import Visitor, visitor_of
 
 from . import wire
-from .origin import request_of
 from .view import to_json
 
 logger = logging.getLogger("dref_django")
@@ -34,11 +34,7 @@ def flag_of(name: str) -> str | None:
 
 def visitor_of_scope(scope: Mapping[str, Any], user: Any) -> Visitor:
     """Returns the visitor of a connection. The connection's cookies make it the same visitor as on the page."""
-    request: Any = request_of(scope)
-    request.user = user
-    if "session" in scope:
-        request.session = scope["session"]
-    return RequestVisitor(request, user)
+    return visitor_of({"type": "websocket", "headers": [], **scope, "user": user})
 
 
 class VisitorFlags:
@@ -91,13 +87,14 @@ class VisitorFlags:
 
     async def _send(self, name: str, flag: Flag) -> None:
         async with self._send_lock:
-            try:
-                self._visitor = self._visitor or visitor_of_scope(self._scope, self._user)
-                is_on = await flag.aon(self._visitor)
-            except Exception:  # raised by the project's function of attributes, for example
-                logger.exception("dref: %r could not be sent to a page", name)
+            self._visitor = self._visitor or visitor_of_scope(self._scope, self._user)
+            decision = await flag.aexplain(self._visitor)
+            if name not in self._tasks:
                 return
-            if name in self._tasks and self._sent.get(name) is not is_on:
-                self._sent[name] = is_on
+            if self._sent.get(name) is not decision.on:
+                self._sent[name] = decision.on
                 self._version = max(self._version + 1, time.time_ns() // 1000)
-                self._reply(wire.snapshot(name, (self._epoch, self._version), to_json(is_on), deleted=False))
+                self._reply(wire.snapshot(name, (self._epoch, self._version), to_json(decision.on), deleted=False))
+            if decision.reason is Reason.ERROR:  # the page shows it as off, as a view would, and marks it
+                del self._sent[name]
+                self._reply(wire.error("invalid-value", "the server's log says why", names=[name]))

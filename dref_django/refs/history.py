@@ -157,6 +157,11 @@ def recorded(name: str, command: Write | Add | Delete, limit: int) -> Flow[Reply
     raise Conflict(f"{name!r} was changed by other writers during each of {TRIES} tries; nothing was written.")
 
 
+def begin(name: str) -> Flow[None]:
+    """Gives the ref an empty history, if it has none: then callers that do not know its declaration record too."""
+    yield Write(journal(name), get_codec("msgpack").encode([]), ABSENT, None, new_idempotency_key())
+
+
 def _kept(data: Data | None) -> Any:
     return _LARGE if isinstance(data, bytes) and len(data) > LARGEST else data
 

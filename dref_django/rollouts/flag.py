@@ -8,31 +8,41 @@ with `set(False)`. Such a process reads a flag that is being rolled out as off.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from datetime import UTC, datetime
-from functools import cached_property, lru_cache
+from functools import cached_property, lru_cache, partial
 from typing import Any, Final, Unpack
+
+from asgiref.sync import sync_to_async
+from django.core.exceptions import SynchronousOnlyOperation
 
 from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.recipes import Flow, pages
 from dref_django.core.clock import Duration
-from dref_django.core.commands import Scan
+from dref_django.core.commands import Add, Delete, Read, Reply, Scan, Write
 from dref_django.core.names import GROUP_SEPARATOR, HISTORY_SUFFIX, RESERVED
 from dref_django.exceptions import InvalidValue
 from dref_django.refs.base import FormOptions, checked_default, form_options, undeclared
 from dref_django.refs.declared import declared_names, known_ref
+from dref_django.refs.history import begin, recorded
 from dref_django.refs.on_commit import FlagOnCommit
 from dref_django.refs.ref import DRef
 from dref_django.streams.callbacks import Subscription
 
-from .rollout import FOR_ALL, FOR_NOBODY, SWITCHED_OFF, Decision, Rollout, Rules, changed, evaluate, with_variant
-from .visitor import Visitor, avisitor_of, check_visitor, visitor_of
+from .evaluation import evaluate, undecided, with_variant
+from .facts import wait_for_thread
+from .groups import GROUP_RULES, with_group_names
+from .rollout import FOR_ALL, FOR_NOBODY, SWITCHED_OFF, Decision, Reason, Rollout, Rules, changed
+from .stored import RolloutRef
+from .visitor import WrongVisitor, check_visitor, visitor_of
 
 ROLLOUTS: Final = RESERVED + "rollout" + GROUP_SEPARATOR
 """A flag's rules are stored under this prefix plus its stored name. Other releases also hide reserved names."""
 HISTORY: Final = 50
-"""How many changes the history of a rollout keeps."""
+"""How many changes the history of a rollout keeps, and that of a flag which has one."""
 FLAGS_BY_NAME: Final = 1_000
+_NEEDS_THREAD: Final = Decision(False, Reason.ERROR, "a fact about the visitor cannot be loaded on an event loop")
 
 overrides: Final[dict[tuple[str, str], Decision]] = {}
 """The decisions that `override_flag` forces in this process, keyed by alias and name."""
@@ -65,10 +75,11 @@ class Flag(DRef[bool]):
     # --- for one visitor ----------------------------------------------------------------------------------------
 
     def on(self, who: object) -> bool:
-        """Whether it is on for a request, a user, a key, or a mapping of attributes (see `Visitor`).
+        """Whether it is on for a request, a user, a key, a Channels scope, or a mapping of attributes (see `Visitor`).
 
-        Like `peek()`, it needs a round trip only the first time. If the rollout names groups, it queries the user's
-        groups once per request. While the back end is down, it uses the last known values.
+        Like `peek()`, it needs a round trip only the first time. It loads the user, the groups and the attributes if a
+        rule needs them, once per request; on an event loop that blocks, and `aon()` does not. While the back end is
+        down, it uses the last known values. No rule makes it raise: what cannot be loaded is logged, and gives False.
         """
         return self.explain(who).on
 
@@ -86,37 +97,64 @@ class Flag(DRef[bool]):
         """What `on()` and `variant()` return, and why."""
         if overrides and (overridden := self._overridden()) is not None:
             return overridden
-        rollout = self.rollout.peek()
-        if rollout is None:
-            check_visitor(who)
-            return FOR_ALL if self.peek() else FOR_NOBODY
-        return self._decide(rollout, self.for_everybody.peek(), visitor_of(who))
+        try:
+            rollout = self.rollout.peek()
+            if rollout is None:
+                check_visitor(who)
+                return FOR_ALL if self.peek() else FOR_NOBODY
+            for_everybody = self.for_everybody.peek()
+        except InvalidValue as error:
+            return self._unreadable(error)
+        if (decision := self._decide(rollout, for_everybody, who)) is not _NEEDS_THREAD:
+            return decision
+        try:
+            return wait_for_thread(partial(self._decide, rollout, for_everybody, who))
+        except (TimeoutError, RuntimeError) as error:
+            return undecided(self.name, "no thread loaded the visitor in time; in async code, await aon()", error)
 
     async def aexplain(self, who: object) -> Decision:
         if overrides and (overridden := self._overridden()) is not None:
             return overridden
-        rollout = await self.rollout.apeek()
-        if rollout is None:
-            check_visitor(who)
-            return FOR_ALL if await self.apeek() else FOR_NOBODY
-        for_everybody, visitor = await self.for_everybody.apeek(), await avisitor_of(who)
-        if for_everybody is None:
-            await visitor.aload(groups=bool(rollout.groups), attributes=bool(rollout.where))
-        return self._decide(rollout, for_everybody, visitor)
+        try:
+            rollout = await self.rollout.apeek()
+            if rollout is None:
+                check_visitor(who)
+                return FOR_ALL if await self.apeek() else FOR_NOBODY
+            for_everybody = await self.for_everybody.apeek()
+        except InvalidValue as error:
+            return self._unreadable(error)
+        if (decision := self._decide(rollout, for_everybody, who)) is not _NEEDS_THREAD:
+            return decision
+        return await sync_to_async(self._decide)(rollout, for_everybody, who)
 
-    def _decide(self, rollout: Rollout, for_everybody: bool | None, visitor: Visitor) -> Decision:
-        if for_everybody is None:
-            return evaluate(self.name, rollout, visitor, _now)
-        if for_everybody and rollout.variants:
-            return with_variant(FOR_ALL, self.name, rollout, visitor)
+    def _decide(self, rollout: Rollout, for_everybody: bool | None, who: object) -> Decision:
+        try:
+            if for_everybody is None:
+                return evaluate(self.name, rollout, visitor_of(who), _now)
+            if for_everybody and rollout.variants:
+                return with_variant(FOR_ALL, self.name, rollout, visitor_of(who))
+        except WrongVisitor:
+            raise
+        except SynchronousOnlyOperation:
+            return _NEEDS_THREAD
+        except Exception as error:
+            return undecided(self.name, "a fact about the visitor could not be read", error)
+        check_visitor(who)
         return FOR_ALL if for_everybody else SWITCHED_OFF
+
+    def _unreadable(self, error: InvalidValue) -> Decision:
+        """A value that was set for everybody counts, even if the stored rules are damaged."""
+        with suppress(InvalidValue):
+            if (for_everybody := self.for_everybody.peek()) is not None:
+                return FOR_ALL if for_everybody else SWITCHED_OFF
+        return undecided(self.name, "its stored value or its rules cannot be read", error)
 
     # --- rolling out --------------------------------------------------------------------------------------------
 
     @cached_property
     def rollout(self) -> DRef[Rollout | None]:
         """The rules, as a ref: to read them, watch them, and see who changed them (`history()`)."""
-        rules: DRef[Rollout | None] = DRef(None, None, type=Rollout | None, using=self._using, history=HISTORY)
+        rules: DRef[Rollout | None] = RolloutRef(None, None, using=self._using, history=HISTORY)
         return undeclared(rules, ROLLOUTS + self.name)
 
     @cached_property
@@ -142,24 +180,31 @@ class Flag(DRef[bool]):
     def roll_out(self, **rules: Unpack[Rules]) -> None:
         """Turns the flag on for some visitors. Omitted rules are kept: `roll_out(percent=20)` changes only `percent`.
 
-        - `users` (or their primary keys), `groups` (or their names) and `staff=True`: these always get the flag.
+        - `users` (or their primary keys), `groups` (or their names or keys) and `staff=True`: these get the flag.
         - `percent`: the share of all other visitors. Raising it never takes the flag away from a visitor.
         - `where={"country": ["at", "de"], "plan": "pro"}`: `percent` applies to visitors who match every attribute;
           without `percent`, all of them get it. See `DREF_VISITOR_ATTRIBUTES`.
+        - `percent_by="company"`: the percentage and the variants go by that attribute, so a company has one answer.
+        - `exclude_users`, `exclude_groups`, `exclude_where={"company": [7]}`: these never get it from the rollout.
         - `variants={"blue": 1, "green": 3}`: names and weights, for `variant()`.
         - `start`, `until`: the flag is off for everybody before `start`, and from `until` on.
         - `cookie`: see `docs/moving_from_waffle.md`.
 
         This deletes the value that was set for everybody, even if it was `False`. `set()` suspends the rollout,
-        `delete()` resumes it, and `rollout.delete()` ends it.
+        `delete()` resumes it, and `rollout.delete()` ends it. Raises `InvalidValue` for rules that cannot match.
         """
         self._check_can_roll_out()
+        rules = with_group_names(rules)
         self.rollout.update(lambda rollout: changed(rollout, rules))
+        self._run(begin(self.name))
         self.delete()
 
     async def aroll_out(self, **rules: Unpack[Rules]) -> None:
         self._check_can_roll_out()
+        if not rules.keys().isdisjoint(GROUP_RULES):
+            rules = await sync_to_async(with_group_names)(rules)
         await self.rollout.aupdate(lambda rollout: changed(rollout, rules))
+        await self._arun(begin(self.name))
         await self.adelete()
 
     @property
@@ -199,6 +244,16 @@ class Flag(DRef[bool]):
     def _get(self, max_staleness: Duration | None) -> Flow[bool]:
         overridden = self._overridden()
         return (yield from super()._get(max_staleness)) if overridden is None else overridden.on
+
+    def _change(self, command: Write | Add | Delete) -> Flow[Reply]:
+        """A flag that has a rollout keeps a history: switching it off is a step of the rollout."""
+        if not self._history and self.can_roll_out:
+            bound = self._bind()
+            # A transaction cannot read the rules: they may be in another slot of a Redis Cluster.
+            rules = bound.hub.copy_of(self.rollout.name) if bound.in_transaction() else (yield Read(self.rollout.name))
+            if rules is not None and rules.data is not None:
+                return (yield from recorded(self.name, command, HISTORY))
+        return (yield from super()._change(command))
 
     def _overridden(self) -> Decision | None:
         return overrides.get((self._using, self.name))

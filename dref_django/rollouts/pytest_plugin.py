@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from typing import Any
 
 import pytest
 
@@ -15,7 +16,7 @@ def override_flag() -> Iterator[Callable[..., None]]:
 
     with ExitStack() as stack:
 
-        def override(name: str, on: bool, **options: str) -> None:
+        def override(name: Any, on: bool, **options: str) -> None:
             stack.enter_context(testing.override_flag(name, on, **options))
 
         yield override

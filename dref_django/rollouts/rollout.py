@@ -1,26 +1,26 @@
-"""The rules of a rollout, and the pure function that applies them to a visitor.
-
-`docs/format.md` specifies the algorithm, so that programs in other languages get the same result.
-"""
+"""The rules of a rollout, and how the arguments of `Flag.roll_out()` change them. `evaluation.py` applies them."""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import UTC, datetime
 from enum import StrEnum
-from hashlib import sha256
-from struct import Struct
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypedDict
+from inspect import isroutine
+from typing import Any, Final, NamedTuple, TypedDict
 
 from dref_django.core.arguments import as_list, as_number, bare, is_on
 from dref_django.exceptions import InvalidValue
 
-if TYPE_CHECKING:
-    from .visitor import Visitor
+from .texts import items_of, text_of
 
 logger = logging.getLogger("dref_django")
+
+OWN_PREFIX: Final = "dref."
+"""Attributes with this prefix are ours; see `stored.py`."""
+NEVER: Final = datetime(9999, 1, 1, tzinfo=UTC)
+"""The `start` that closes a rollout to release 0.1.0. We see it only if that release has dropped the rules."""
 
 
 class Reason(StrEnum):
@@ -29,13 +29,15 @@ class Reason(StrEnum):
     STATIC = "STATIC"
     """The flag has the same value for everybody."""
     TARGETING_MATCH = "TARGETING_MATCH"
-    """A rule names the visitor: as user, by a group, as staff."""
+    """A rule names the visitor: as user, by a group, as staff, or to exclude the visitor."""
     SPLIT = "SPLIT"
     """The percentage decided."""
     DEFAULT = "DEFAULT"
     """No rule applies to this visitor at this time."""
     DISABLED = "DISABLED"
     """It was switched off for everybody, whatever its rules say."""
+    ERROR = "ERROR"
+    """The rules, or a fact that they need, could not be loaded. The flag is off, and the error was logged."""
 
 
 class Decision(NamedTuple):
@@ -48,7 +50,7 @@ class Decision(NamedTuple):
 
 
 class Condition(NamedTuple):
-    """The visitor's attribute of that name is one of these values, compared as text."""
+    """The visitor's attribute of that name is one of these values, or has one among its items. Compared as text."""
 
     attribute: str
     values: frozenset[str]
@@ -68,6 +70,9 @@ class Rollout:
     another system has given them, until their cookies expire.
 
     If `percent` is None, all visitors who meet the conditions get the flag; without conditions, only the named ones do.
+    `percent_by` names an attribute that is hashed in place of the visitor's key.
+
+    Exclusions come before all of that. One matching condition of `exclude_where` is enough.
     """
 
     percent: float | None = None
@@ -79,6 +84,10 @@ class Rollout:
     start: datetime | None = None
     until: datetime | None = None
     cookie: str = ""
+    exclude_users: frozenset[str] = frozenset()
+    exclude_groups: frozenset[str] = frozenset()
+    exclude_where: tuple[Condition, ...] = ()
+    percent_by: str = ""
 
     @property
     def share(self) -> float:
@@ -98,12 +107,19 @@ class Rollout:
 
         conditions = f" {both} ".join(f"{attribute} {listed(values)}" for attribute, values in self.where)
         share = f"{self.share:g} %"
+        if self.percent_by:
+            share = _("{share} by {attribute}").format(share=share, attribute=self.percent_by)
         parts = [_("{share} with {conditions}").format(share=share, conditions=conditions) if conditions else share]
         for text, named in ((_("user {names}"), self.users), (_("group {names}"), self.groups)):
             if named:
                 parts.append(text.format(names=listed(named)))
         if self.staff:
             parts.append(_("staff"))
+        for text, named in ((_("not user {names}"), self.exclude_users), (_("not group {names}"), self.exclude_groups)):
+            if named:
+                parts.append(text.format(names=listed(named)))
+        for attribute, values in self.exclude_where:
+            parts.append(_("not with {condition}").format(condition=f"{attribute} {listed(values)}"))
         for text, moment in ((_("from {time}"), self.start), (_("until {time}"), self.until)):
             if moment is not None:
                 parts.append(text.format(time=f"{moment:%Y-%m-%d %H:%M %Z}"))
@@ -124,6 +140,10 @@ class Rules(TypedDict, total=False):
     start: datetime | None
     until: datetime | None
     cookie: str
+    exclude_users: Iterable[object]
+    exclude_groups: Iterable[object]
+    exclude_where: Mapping[str, object]
+    percent_by: str | None
 
 
 def changed(rollout: Rollout | None, rules: Rules) -> Rollout:
@@ -131,7 +151,18 @@ def changed(rollout: Rollout | None, rules: Rules) -> Rollout:
     if unknown := sorted(rules.keys() - _STORED_FORM.keys()):
         raise TypeError(f"a rollout has no {', '.join(unknown)}; it has {', '.join(_STORED_FORM)}")
     stored = {name: _STORED_FORM[name](value) for name, value in rules.items()}
-    return replace(rollout or Rollout(), **stored)
+    new = replace(rollout or Rollout(), **stored)
+    has_audience = new.percent is not None or new.users or new.groups or new.staff or new.where
+    if not has_audience and any(stored.values()) and stored.keys().isdisjoint(_AUDIENCE):
+        raise InvalidValue(
+            f"with only {' and '.join(stored)}, nobody would get the flag. Add percent=100 for everybody, another "
+            "percentage, users, groups, staff or where; percent=0 prepares a rollout that starts later."
+        )
+    if stored.get("start") and stored.get("until") and stored["start"] >= stored["until"]:
+        raise InvalidValue("start must be before until, or nobody would get the flag")
+    if new.percent_by and new.cookie:
+        raise InvalidValue(f"the cookie {new.cookie} would split those whom percent_by keeps together; add cookie=''")
+    return new
 
 
 def _percent(value: Any) -> float | None:
@@ -151,7 +182,12 @@ def _users(users: Any) -> frozenset[str]:
 
 
 def _groups(groups: Any) -> frozenset[str]:
-    return _names("groups", groups if isinstance(groups, str) else map(str, groups))
+    if isinstance(groups, str):
+        return _names("groups", groups)
+    items = items_of(groups)
+    if numbers := [group for group in items if isinstance(group, int)]:
+        raise InvalidValue(f"groups must be groups or their names, not {numbers[0]!r}")
+    return frozenset(str(getattr(group, "name", group)) for group in items)
 
 
 def _names(rule: str, values: Any) -> frozenset[str]:
@@ -162,8 +198,25 @@ def _names(rule: str, values: Any) -> frozenset[str]:
 
 def _texts(values: Any) -> frozenset[str]:
     """Converts one or more values to text: a model instance by its primary key, anything else by `str()`."""
-    several = [values] if isinstance(values, str) or not isinstance(values, Iterable) else values
-    return frozenset(str(getattr(value, "pk", value)) for value in several)
+    items = items_of(values)
+    for item in items:
+        if isinstance(item, Mapping) or isroutine(item) or getattr(item, "pk", "") is None:
+            raise InvalidValue(f"a rule compares with values and saved rows; {item!r} would match nobody")
+    return frozenset(map(text_of, items))
+
+
+def _conditions(conditions: Any) -> tuple[Condition, ...]:
+    if not isinstance(conditions, Mapping):
+        raise InvalidValue(f"conditions must be a mapping such as {{'country': ['at', 'de']}}, not {conditions!r}")
+    if nested := [values for values in conditions.values() if isinstance(values, Mapping)]:
+        raise InvalidValue(f"a condition lists values; it has no operators, so {nested[0]!r} would match nobody")
+    return tuple(Condition(_attribute(attribute), _texts(values)) for attribute, values in conditions.items())
+
+
+def _attribute(name: Any) -> str:
+    if not isinstance(name, str) or not name or name.startswith(OWN_PREFIX):
+        raise InvalidValue(f"an attribute needs a name that does not begin with {OWN_PREFIX!r}, not {name!r}")
+    return name
 
 
 def _variants(weights: Mapping[str, Any]) -> tuple[Variant, ...]:
@@ -180,7 +233,7 @@ def _moment(value: datetime | str | None) -> datetime | None:
             value = datetime.fromisoformat(bare(value))
         except ValueError:
             raise InvalidValue(f"start and until must be times such as 2026-05-01T08:00Z, not {value!r}") from None
-    if value is not None and value.tzinfo is None:
+    if value is not None and getattr(value, "tzinfo", None) is None:
         raise InvalidValue(f"start and until need a time zone, {value!r} has none; see django.utils.timezone")
     return value
 
@@ -190,93 +243,20 @@ _STORED_FORM: Final[dict[str, Callable[[Any], Any]]] = {
     "users": _users,
     "groups": _groups,
     "staff": lambda staff: is_on("staff", staff),
-    "where": lambda where: tuple(Condition(attribute, _texts(values)) for attribute, values in where.items()),
+    "where": _conditions,
     "variants": _variants,
     "start": _moment,
     "until": _moment,
-    "cookie": str,
+    "cookie": lambda name: str(name or ""),
+    "exclude_users": _users,
+    "exclude_groups": _groups,
+    "exclude_where": _conditions,
+    "percent_by": lambda name: _attribute(name) if name else "",
 }
+_AUDIENCE: Final = ("percent", "users", "groups", "staff", "where")
+"""The rules that give the flag to somebody."""
 
-
-_TWO_NUMBERS: Final = Struct(">II24x").unpack
 
 FOR_ALL: Final = Decision(True, Reason.STATIC, "it is on for everybody")
 FOR_NOBODY: Final = Decision(False, Reason.STATIC, "it is off for everybody")
 SWITCHED_OFF: Final = Decision(False, Reason.DISABLED, "it was switched off for everybody; its rollout is suspended")
-_EARLY: Final = Decision(False, Reason.DEFAULT, "its rollout has not started yet")
-_LATE: Final = Decision(False, Reason.DEFAULT, "its rollout is over")
-_USER: Final = Decision(True, Reason.TARGETING_MATCH, "the rollout names this user")
-_STAFF: Final = Decision(True, Reason.TARGETING_MATCH, "the rollout includes staff")
-_GROUP: Final = Decision(True, Reason.TARGETING_MATCH, "the rollout includes a group of this user")
-_ELSEWHERE: Final = Decision(False, Reason.DEFAULT, "the visitor does not meet the rollout's conditions")
-_FITS: Final = Decision(True, Reason.TARGETING_MATCH, "the visitor meets the rollout's conditions")
-_NOT_NAMED: Final = Decision(False, Reason.DEFAULT, "the rollout does not include this visitor")
-_UNKNOWN: Final = Decision(False, Reason.DEFAULT, "there is nothing to recognise this visitor by")
-_IN: Final = Decision(True, Reason.SPLIT, "the visitor is within the rollout's percentage")
-_KEPT: Final = {
-    "True": Decision(True, Reason.SPLIT, "the visitor's cookie of another system says so"),
-    "False": Decision(False, Reason.SPLIT, "the visitor's cookie of another system says so"),
-}
-_OUT: Final = Decision(False, Reason.SPLIT, "the visitor is not within the rollout's percentage")
-
-
-def evaluate(name: str, rollout: Rollout, visitor: Visitor, now: Callable[[], datetime]) -> Decision:
-    """Evaluates the flag with this stored name for the visitor.
-
-    It reads the visitor's properties and calls `now` only if a rule needs them, since a property may cost a query.
-    """
-    decision = _decide(name, rollout, visitor, now)
-    return with_variant(decision, name, rollout, visitor) if rollout.variants and decision.on else decision
-
-
-def _decide(name: str, rollout: Rollout, visitor: Visitor, now: Callable[[], datetime]) -> Decision:
-    if rollout.start is not None and now() < rollout.start:
-        return _EARLY
-    if rollout.until is not None and now() >= rollout.until:
-        return _LATE
-    if rollout.users and visitor.user in rollout.users:
-        return _USER
-    if rollout.staff and visitor.is_staff:
-        return _STAFF
-    if rollout.groups and not rollout.groups.isdisjoint(visitor.groups):
-        return _GROUP
-    if rollout.where and not _meets(rollout.where, visitor.attributes):
-        return _ELSEWHERE
-    percent = rollout.percent
-    if percent is None:
-        return _FITS if rollout.where else _NOT_NAMED
-    if not 0 < percent < 100:
-        return _IN if percent else _OUT
-    key = visitor.key  # always read, so that the middleware adds `Vary: Cookie`
-    if rollout.cookie and (kept := _KEPT.get(visitor.cookies.get(rollout.cookie, ""))) is not None:
-        return kept
-    if not key:
-        return _UNKNOWN
-    return _IN if places(name, key)[0] * 100 < percent else _OUT
-
-
-def with_variant(decision: Decision, name: str, rollout: Rollout, visitor: Visitor) -> Decision:
-    """The decision with the visitor's variant, which does not depend on the percentage."""
-    place = places(name, visitor.key)[1] * sum(variant.weight for variant in rollout.variants)
-    for variant in rollout.variants:
-        place -= variant.weight
-        if place < 0:
-            break
-    return decision._replace(variant=variant.name)
-
-
-def _meets(where: tuple[Condition, ...], attributes: Mapping[str, Any]) -> bool:
-    return all(
-        condition.attribute in attributes and str(attributes[condition.attribute]) in condition.values
-        for condition in where
-    )
-
-
-def places(name: str, key: str) -> tuple[float, float]:
-    """Hashes a flag and a visitor to two stable, independent numbers, uniformly distributed in [0, 1).
-
-    The flag is on for those whose first number is below the percentage; the second one chooses the variant. They are
-    the first two 32-bit numbers of the SHA-256 (FIPS 180-4) of "name:key", which every language and PostgreSQL have.
-    """
-    first, second = _TWO_NUMBERS(sha256(f"{name}:{key}".encode()).digest())
-    return first / 2**32, second / 2**32

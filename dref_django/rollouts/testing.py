@@ -14,20 +14,22 @@ from django.test.utils import TestContextDecorator
 
 from dref_django.backends import settings as conf
 
-from .flag import overrides
+from .flag import Flag, overrides
 from .rollout import Decision, Reason
 
 
 class override_flag(TestContextDecorator):  # noqa: N801 -- reads as a verb wherever it is used
-    """Within it the flag is on or off for everybody, whatever is stored.
+    """Within it the flag, or the flag of that name, is on or off for everybody, whatever is stored.
 
     Like Django's `override_settings`, it applies to all threads of this process, including a live server's. Nothing is
     written, so tests that run in other processes at the same time do not notice.
     """
 
-    def __init__(self, name: str, on: bool, *, variant: str = "", using: str = conf.DEFAULT_ALIAS) -> None:
+    def __init__(self, name: Flag | str, on: bool, *, variant: str = "", using: str = conf.DEFAULT_ALIAS) -> None:
         super().__init__()
-        self._key = using, name
+        if not isinstance(name, Flag | str):
+            raise TypeError(f"override_flag takes a flag or its name, not {name!r}")
+        self._key = (name.using, name.name) if isinstance(name, Flag) else (using, name)
         self._decision = Decision(on, Reason.STATIC, "a test overrides it", variant if on else "")
         self._before: list[Decision | None] = []
 

@@ -1,4 +1,4 @@
-"""Builds the visitor that rollout rules are applied to, from a request, a user or a key.
+"""Builds the visitor that rollout rules are applied to, from a request, a connection, a user or a key.
 
     MIDDLEWARE = [..., "django.contrib.auth.middleware.AuthenticationMiddleware",
                   "dref_django.rollouts.visitor.visitor_middleware"]
@@ -12,175 +12,308 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable, Mapping
-from functools import cached_property
-from typing import Any, Final
+from copy import copy
+from io import BytesIO
+from typing import Any, Final, Self
 from uuid import UUID
 
-from asgiref.sync import iscoroutinefunction, sync_to_async
+from asgiref.sync import async_to_sync, iscoroutinefunction, sync_to_async
+from django.apps import apps
 from django.conf import settings
+from django.contrib.auth import get_user_model
+from django.core.exceptions import SynchronousOnlyOperation, ValidationError
+from django.core.handlers.asgi import ASGIRequest
 from django.http import HttpRequest, HttpResponseBase
-from django.utils.cache import patch_vary_headers
 from django.utils.decorators import sync_and_async_middleware
-from django.utils.functional import LazyObject
-from django.utils.module_loading import import_string
+from django.utils.functional import LazyObject, empty
+from django.utils.translation import get_language_from_request
 
-from dref_django.core.arguments import bare
+from .attributes import SETTING, UNKNOWN, UserOnly, attributes_of, is_configured
+from .caches import current_request, keep_private, mark_personal
+from .facts import MissingFact, fact, refuse_event_loop, report
 
 COOKIE: Final = "dref_visitor"
 LONGEST_COOKIE: Final = 64
 YEAR: Final = 365 * 24 * 3600
-AFTER_SIGN_IN: Final = 24 * 3600
-"""Seconds for which a browser keeps its cookie, and so its flags, after sign-in. Then the user's primary key decides,
-which gives the same results on every device."""
 SIGNED_IN: Final = "."
-"""The suffix of a cookie value whose lifetime was shortened to `AFTER_SIGN_IN`."""
+"""Release 0.1.0 added this suffix to the cookie at sign-in, and shortened its life to a day."""
 _MEMO: Final = "dref_django.visitor"
 """The key of the cached visitor in `request.META`, a dict that other packages' request wrappers share."""
-_SETS_COOKIE: Final = "dref_django.sets_cookie"
-"""A key in `request.META` that shows that the middleware is installed, so a new visitor can get a cookie."""
+_NEW_COOKIE: Final = "dref_django.new_cookie"
+"""The key in `request.META` of the cookie to set. The middleware puts "" there, which shows that it is installed."""
+
+
+class WrongVisitor(TypeError):
+    def __init__(self, who: object) -> None:
+        super().__init__(f"a flag needs a request, a user, a key or a mapping of attributes, not {who!r}")
 
 
 class Visitor:
-    """The visitor for whom a flag is evaluated.
+    """The visitor for whom a flag is evaluated. Each fact is loaded once, when a rule needs it.
 
-    `key`: hashed for the percentage; by default the user's primary key. `attributes`: what `where=` compares.
-    `user`: a Django user; without one, the key is treated as a user's primary key.
+    `key`: hashed for the percentage; by default the user's primary key. `attributes`: what `where=` compares, ahead of
+    those of `DREF_VISITOR_ATTRIBUTES`. `user`: a Django user; without one, the key is treated as a user's primary key.
     """
 
     def __init__(self, key: str = "", attributes: Mapping[str, Any] | None = None, *, user: Any = None) -> None:
-        is_known = user is not None and user.is_authenticated
-        self.user = str(user.pk) if is_known else key if user is None else ""
-        """The primary key as text, "" for a visitor who is not signed in."""
-        self.is_staff = bool(is_known and getattr(user, "is_staff", False))
-        self._account = user if is_known else None
-        self._key = key or self.user
-        self._attributes = attributes or {}
+        self._key, self._given, self._user = key, attributes or {}, user
+        self.is_identified = user is not None or key != ""
+        """False if there is no way to tell whether the visitor is signed in, and as whom."""
         self.cookies: Mapping[str, str] = {}
+        self.sets_cookie = False
+        """Whether an anonymous visitor without a key gets one, in a cookie."""
 
-    @cached_property
+    def with_facts(self, *, key: str = "", attributes: Mapping[str, Any] | None = None) -> Self:
+        """A copy with further attributes, or with another key for percentages and variants. The user stays the same."""
+        other = copy(self)
+        other._given = {**self._given, **(attributes or {})}
+        if key:
+            vars(other)["key"] = key
+        return other
+
+    def note_use(self) -> None:
+        """Called when an answer comes to depend on who this visitor is."""
+        mark_personal(current_request.get())
+
+    @fact
+    def account(self) -> Any:
+        """The user; None for a visitor who is not signed in, or a key that no user has."""
+        return _user_with_key(self._key) if self._user is None else _if_signed_in(self._user)
+
+    @fact
+    def user(self) -> str:
+        """The primary key as text, "" for a visitor who is not signed in."""
+        if self._key and self._user is None:
+            return self._key
+        return "" if self.account is None else str(self.account.pk)
+
+    @fact
     def key(self) -> str:
         """Stable for a visitor. "" if there is nothing to recognise the visitor by."""
-        return self._key
+        return self._key or self.user
 
-    @cached_property
+    @fact
+    def is_staff(self) -> bool:
+        return bool(getattr(self.account, "is_staff", False))
+
+    @fact
     def groups(self) -> frozenset[str]:
         """The names of the user's groups, by one query."""
-        groups = getattr(self._account, "groups", None)
-        return frozenset() if groups is None else frozenset(groups.values_list("name", flat=True))
+        groups = getattr(self.account, "groups", None)
+        if groups is None:
+            return frozenset()
+        refuse_event_loop()
+        return frozenset(groups.values_list("name", flat=True))
 
-    @cached_property
-    def attributes(self) -> Mapping[str, Any]:
-        return self._attributes
+    def attribute(self, name: str) -> Any:
+        """The value that was given, else the project's. `signed_in` is always there. Raises `MissingFact`."""
+        if name in self._given:
+            self.note_use()
+            return self._given[name]
+        found = self._attributes
+        if isinstance(found, MissingFact):
+            raise MissingFact(*found.args) from found.__cause__
+        if name == "signed_in" and name not in found and self.is_identified:
+            return self.account is not None
+        if name not in found:
+            raise MissingFact(f"the visitor has no attribute {name!r}; let {SETTING} return it, as None if need be")
+        if found[name] is UNKNOWN:
+            raise MissingFact(f"the attribute {name!r} needs a request or a user that is not there; give its value")
+        return found[name]
 
-    async def aload(self, *, groups: bool, attributes: bool) -> None:
-        """Loads the groups and attributes in a thread, since both may query the database."""
-        for name, is_needed in (("groups", groups), ("attributes", attributes)):
-            if is_needed and name not in vars(self):
-                await sync_to_async(getattr)(self, name)
+    @fact
+    def _attributes(self) -> Mapping[str, Any] | MissingFact:
+        """A failure is kept too, so that the project's function is called only once."""
+        if not is_configured():
+            return {}
+        request = self._request_for_attributes()
+        refuse_event_loop()
+        try:
+            return attributes_of(request)
+        except MissingFact as missing:
+            return missing
+        except Exception as error:
+            failure = MissingFact(f"the function of {SETTING} has failed")
+            failure.__cause__ = error
+            return failure
+
+    def _request_for_attributes(self) -> Any:
+        user = self._user if self.account is None else self.account
+        return UserOnly(UNKNOWN if user is None else user)
 
 
 class RequestVisitor(Visitor):
-    """The visitor who sent a request. Expensive properties are computed once, when a rule needs them."""
+    """The visitor who sent a request: `request.user`, however the project has authenticated it."""
 
-    def __init__(self, request: HttpRequest, user: Any) -> None:
-        super().__init__(user=user)
-        self.request_user = getattr(request, "user", None)
-        """To notice when somebody signs in or out during the request."""
-        self.cookie: tuple[str, int] | None = None
-        """The value of the cookie to set, and its lifetime in seconds."""
-        self.cookies = request.COOKIES
+    def __init__(self, request: HttpRequest) -> None:
+        super().__init__(user=getattr(request, "user", None))
         self._request = request
+        self._auth = getattr(request, "auth", None)
+        self.is_identified = any(hasattr(request, name) for name in ("user", "auser", "auth"))
+        self.cookies = request.COOKIES
+        self.sets_cookie = _NEW_COOKIE in request.META
 
-    @cached_property
+    def note_use(self) -> None:
+        request = self._request
+        mark_personal(request)
+        if _NEW_COOKIE not in request.META and getattr(request, "resolver_match", None) is not None:
+            report(
+                "a page depends on a visitor's flag, but a proxy or CDN is not told to keep it private. "
+                f"Add {__name__}.visitor_middleware to MIDDLEWARE."
+            )
+
+    @fact
+    def account(self) -> Any:
+        user = self._user
+        if user is None and hasattr(self._request, "auser"):
+            refuse_event_loop()
+            user = async_to_sync(self._request.auser)()
+        elif _is_unloaded(user) and _is_from_session(user):
+            user = getattr(self._request, "_acached_user", user)  # what `await request.auser()` has loaded
+        account = None if user is None else _if_signed_in(user)
+        if account is None and hasattr(self._auth, "is_authenticated"):  # django-ninja leaves `request.user` alone
+            return _if_signed_in(self._auth)
+        return account
+
+    @fact
     def key(self) -> str:
-        """The value of the visitor's cookie, else the user's primary key, else a new random value for the cookie."""
-        sent = self._request.COOKIES.get(COOKIE, "")[:LONGEST_COOKIE]
-        known = sent.removesuffix(SIGNED_IN)
+        """The user's primary key, else the value of the visitor's cookie, else a new random value for the cookie."""
         if self.user:
-            if known and known == sent:
-                self.cookie = known + SIGNED_IN, AFTER_SIGN_IN
-            return known or self.user
-        if _SETS_COOKIE in self._request.META and (not known or known != sent):
-            known = known or secrets.token_urlsafe(12)
-            self.cookie = known, YEAR
+            return self.user
+        sent = self.cookies.get(COOKIE, "")[:LONGEST_COOKIE]
+        known, meta = sent.removesuffix(SIGNED_IN), self._request.META
+        if self.sets_cookie and (not known or known != sent):
+            known = meta[_NEW_COOKIE] = known or meta[_NEW_COOKIE] or secrets.token_urlsafe(12)
         return known
 
-    @cached_property
-    def attributes(self) -> Mapping[str, Any]:
-        path = getattr(settings, "DREF_VISITOR_ATTRIBUTES", None)
-        found: Mapping[str, Any] = {} if path is None else import_string(bare(path))(self._request)
-        return found
+    def _request_for_attributes(self) -> Any:
+        if self._auth is None or self.account is not self._auth or self._auth is self._user:
+            return self._request
+        request = copy(self._request)
+        request.user = self.account
+        return request
+
+
+def _is_unloaded(who: Any) -> bool:
+    return issubclass(type(who), LazyObject) and who._wrapped is empty
+
+
+def _is_from_session(lazy_user: Any) -> bool:
+    return getattr(vars(lazy_user).get("_setupfunc"), "__module__", "") == "django.contrib.auth.middleware"
+
+
+def _if_signed_in(user: Any) -> Any:
+    if _is_unloaded(user):
+        refuse_event_loop()
+    return user if user.is_authenticated else None
+
+
+def _user_with_key(key: str) -> Any:
+    if not key or not apps.is_installed("django.contrib.auth"):
+        return None
+    model = get_user_model()
+    try:
+        pk = model._meta.pk.to_python(key)
+    except ValidationError:
+        return None
+    refuse_event_loop()
+    return model._default_manager.filter(pk=pk).first()
 
 
 def visitor_of(who: Any) -> Visitor:
-    """The visitor for a request, a user, a key (str, int, UUID), or a mapping of attributes, one of them "key"."""
+    """The visitor for a request, an ASGI scope, a user, a key (str, int, UUID), or a mapping of attributes and "key".
+
+    Only a lazy object is loaded here, to see what it is.
+    """
+    if issubclass(type(who), LazyObject) and _is_unloaded(who):
+        refuse_event_loop()
+    if (meta := getattr(who, "META", None)) is not None:
+        known: RequestVisitor | None = meta.get(_MEMO)
+        # Somebody may be authenticated, sign in or sign out during the request.
+        user, auth = getattr(who, "user", None), getattr(who, "auth", None)
+        if known is None or known._user is not user or known._auth is not auth:
+            known = meta[_MEMO] = RequestVisitor(who)
+        return known
     if isinstance(who, Visitor):
         return who
-    if (headers := getattr(who, "META", None)) is not None:
-        known: RequestVisitor | None = headers.get(_MEMO)
-        if known is None or known.request_user is not getattr(who, "user", None):
-            known = headers[_MEMO] = RequestVisitor(who, getattr(who, "user", None))
-        return known
     if hasattr(who, "is_authenticated"):
         return Visitor(user=who)
     if isinstance(who, Mapping):
-        return Visitor(str(who.get("key", "")), who)
+        is_scope = who.get("type") in ("http", "websocket") and "headers" in who
+        return RequestVisitor(_request_of(who)) if is_scope else Visitor(str(who.get("key", "")), who)
     if isinstance(who, str | int | UUID):
         return Visitor(str(who))
-    raise _wrong_visitor(who)
+    raise WrongVisitor(who)
+
+
+def _request_of(scope: Mapping[str, Any]) -> HttpRequest:
+    """The handshake of a connection as a request, with what Django's own middleware would add."""
+    scheme = "https" if scope.get("scheme") in ("wss", "https") else "http"
+    request = ASGIRequest({"path": "/", **scope, "type": "http", "method": "GET", "scheme": scheme}, BytesIO())
+    vars(request).update({name: scope[name] for name in ("user", "session") if name in scope})
+    if "django.middleware.locale.LocaleMiddleware" in settings.MIDDLEWARE:
+        request.LANGUAGE_CODE = get_language_from_request(request)
+    return request
 
 
 def check_visitor(who: object) -> None:
     """Raises TypeError. Flags without rules call it, so that a wrong argument shows before a rollout starts."""
     kinds = (LazyObject, str, int, UUID, Visitor, Mapping)  # LazyObject first: the others would load `request.user`
     if not (isinstance(who, kinds) or hasattr(who, "META") or hasattr(who, "is_authenticated")):
-        raise _wrong_visitor(who)
-
-
-def _wrong_visitor(who: object) -> TypeError:
-    return TypeError(f"a flag needs a request, a user, a key or a mapping of attributes, not {who!r}")
+        raise WrongVisitor(who)
 
 
 async def avisitor_of(who: Any) -> Visitor:
-    """`visitor_of`, with the user loaded asynchronously."""
-    if hasattr(who, "auser") and _MEMO not in who.META:
-        who.META[_MEMO] = RequestVisitor(who, await who.auser())
-    return visitor_of(who)
+    """`visitor_of`, ready for use on the event loop: `user` and `key` are loaded, and for a request `account`."""
+
+    def loaded() -> Visitor:
+        visitor = visitor_of(who)
+        _ = visitor.user
+        return visitor
+
+    try:
+        return loaded()
+    except SynchronousOnlyOperation:
+        return await sync_to_async(loaded)()
 
 
 @sync_and_async_middleware
 def visitor_middleware(get_response: Callable[[HttpRequest], Any]) -> Callable[[HttpRequest], Any]:
-    """Uses a cookie to recognise anonymous visitors, and adds `Vary: Cookie` to responses that depend on it."""
+    """Uses a cookie to recognise anonymous visitors, and marks responses that depend on a visitor's flag as private."""
 
     def finished(request: HttpRequest, response: HttpResponseBase) -> HttpResponseBase:
-        visitor: RequestVisitor | None = request.META.get(_MEMO)
-        if visitor is not None and "key" in vars(visitor):  # a percentage or a variant has used the key
-            patch_vary_headers(response, ["Cookie"])
-            if visitor.cookie is not None:
-                _set_cookie(response, *visitor.cookie)
+        keep_private(request, response)
+        if value := request.META.get(_NEW_COOKIE):
+            _set_cookie(response, value)
         return response
 
     if iscoroutinefunction(get_response):
 
         async def amiddleware(request: HttpRequest) -> HttpResponseBase:
-            request.META[_SETS_COOKIE] = True
-            return finished(request, await get_response(request))
+            request.META[_NEW_COOKIE], before = "", current_request.set(request)
+            try:
+                return finished(request, await get_response(request))
+            finally:
+                current_request.reset(before)
 
         return amiddleware
 
     def middleware(request: HttpRequest) -> HttpResponseBase:
-        request.META[_SETS_COOKIE] = True
-        return finished(request, get_response(request))
+        request.META[_NEW_COOKIE], before = "", current_request.set(request)
+        try:
+            return finished(request, get_response(request))
+        finally:
+            current_request.reset(before)
 
     return middleware
 
 
-def _set_cookie(response: HttpResponseBase, value: str, max_age: int) -> None:
+def _set_cookie(response: HttpResponseBase, value: str) -> None:
     """Sets the cookie with the same scope as Django's session cookie."""
     response.set_cookie(
         COOKIE,
         value,
-        max_age=max_age,
+        max_age=YEAR,
         path=settings.SESSION_COOKIE_PATH,
         domain=settings.SESSION_COOKIE_DOMAIN,
         secure=settings.SESSION_COOKIE_SECURE,

@@ -2,21 +2,16 @@
 
 from __future__ import annotations
 
-import logging
-
 from django import template
 from django.template import Context
 from django.template.base import Parser, Token
 from django.utils.safestring import SafeString
 
-from dref_django.exceptions import DRefError
 from dref_django.refs.in_templates import value_of
 from dref_django.rollouts.flag import Flag, flag_for
 from dref_django.rollouts.visitor import Visitor
 
 from .elements import RefArgument
-
-logger = logging.getLogger("dref_django")
 
 
 class _IfFlag(template.Node):
@@ -38,7 +33,7 @@ class _IfFlag(template.Node):
 def if_flag(parser: Parser, token: Token) -> _IfFlag:
     """Shows one of two contents, by whether the flag is on for the visitor. The other one is not sent.
 
-    Without a request in the context the visitor is unknown, and only rules for all visitors apply.
+    Without a request in the context the visitor is unknown: a rule that needs one is reported, and gives off.
     """
     name, *arguments = token.split_contents()
     if len(arguments) != 1:
@@ -58,8 +53,5 @@ def is_on_for_visitor(flag: Flag, context: Context) -> bool:
     request = getattr(context, "request", None) or context.get("request")
     for ref in (flag.rollout, flag):
         value_of(ref)  # fills the near cache, so that `on` need not wait
-    try:
-        return flag.on(Visitor() if request is None else request)
-    except DRefError as error:
-        logger.warning("dref: a page shows %r as off: %s", flag, error)
-        return False
+    # A context may have anything under the name "request", such as a row of a model.
+    return flag.on(request if hasattr(request, "META") or isinstance(request, Visitor) else Visitor())

@@ -136,3 +136,42 @@ def test_summary_of_a_rollout_is_translated_in_the_admin_only(superuser: Client)
     with translation.override("de"):
         assert "group a oder b" in text_of(superuser.get(f"{ROOT}flags/"))  # a word that Django translates
         assert "group a or b" in checkout.state()
+
+
+def test_exclusions_and_a_percentage_by_attribute(superuser):
+    checkout = Flag("new-checkout")
+    new = {"percent": "50", "percent_by": "company", "exclude_users": "7, 8", "exclude_groups": "press"}
+    new |= {"where": "plan = pro\r\n", "exclude_where": "company = 1, 2\r\ncountry=us"}
+    page = superuser.post(
+        change_url("new-checkout"), form(superuser.get(change_url("new-checkout")), **new), follow=True
+    )
+    rules = "by company with plan pro, not user 7 or 8, not group press, not with company 1 or 2, not with country us"
+    assert checkout.state() == f"on for 50 % {rules}"
+    assert f"<td>50 % {rules}</td>" in text_of(page)
+    assert ">company = 1, 2\ncountry = us</textarea>" in text_of(page)
+    assert "do not exist, so they match nobody: press" in text_of(page)
+    page = superuser.post(change_url("new-checkout"), form(page, percent="60"), follow=True)  # an earlier form
+    assert checkout.state() == f"on for 60 % {rules}"
+    page = superuser.post(
+        change_url("new-checkout"), form(page, **dict.fromkeys(new, "") | {"percent": "5"}), follow=True
+    )
+    assert checkout.state() == "on for 5 %"
+    superuser.post(change_url("new-checkout"), form(page, revert=checkout.rollout.history()[0].when.isoformat()))
+    assert checkout.state() == f"on for 60 % {rules}"
+
+
+def test_a_condition_changes_neither_the_percentage_nor_other_lines(superuser):
+    checkout = Flag("new-checkout")
+    checkout.roll_out(users=[7], exclude_where={"company": "Smith, Jones"})
+    fields = {"percent": "0", "where": "plan = pro", "exclude_where": "company = Smith, Jones\r\ncountry = us"}
+    superuser.post(change_url("new-checkout"), form(superuser.get(change_url("new-checkout")), **fields))
+    assert checkout.state() == "on for 0 % with plan pro, user 7, not with company Smith, Jones, not with country us"
+
+
+@pytest.mark.parametrize("line", ["company", "company =", "= 7", "company != 7", "company == 7", "age >= 18"])
+def test_wrong_conditions_are_refused(superuser, line):
+    checkout = Flag("new-checkout")
+    page = superuser.get(change_url("new-checkout"))
+    answer = superuser.post(change_url("new-checkout"), form(page, percent="5", exclude_where=line), follow=True)
+    assert "Nothing was changed: a condition is" in text_of(answer)
+    assert checkout.rollout.get() is None

@@ -2,26 +2,20 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
-import threading
 from typing import Any
 
 import pytest
 
 from dref_django import Flag
 from dref_django.rollouts.visitor import COOKIE
-from tests.live.client import TIMEOUT, Client
+from tests.live.client import Client
 
 pytestmark = pytest.mark.asyncio
 NAME = "dref.flag:test.checkout"
 
 
-asked = threading.Event()
-
-
 def country(request: Any) -> dict[str, Any]:
-    asked.set()
     return {"country": request.headers["x-country"]}
 
 
@@ -61,10 +55,11 @@ async def test_fault_of_the_project_is_logged(settings: Any, caplog: pytest.LogC
         with caplog.at_level(logging.ERROR):
             await client.say("watch", names=[NAME])
             await client.expect("watching", names=[NAME])
-            assert await asyncio.to_thread(asked.wait, TIMEOUT)
+            assert await client.value(NAME) is False
+            await client.expect("error", code="invalid-value", names=[NAME])
             await Flag("test.checkout").aset(True)
             await client.until(NAME, True)
-    assert "'dref.flag:test.checkout' could not be sent to a page" in caplog.text
+    assert "DREF_VISITOR_ATTRIBUTES has failed" in caplog.text
 
 
 async def test_page_whose_task_fails_is_told_to_connect_again(monkeypatch, caplog):

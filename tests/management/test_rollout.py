@@ -28,3 +28,19 @@ def test_refuses_what_is_probably_a_typing_error() -> None:
     assert "neither declared nor stored" in outcome.err
     assert dref("rollout", "new-chekout", "--percent", "10", "--new").out == "on for 10 %\n"
     assert dref("rollout", "new-chekout", "--percent", "101").code == 2
+
+
+@pytest.mark.django_db
+def test_exclusions_and_a_percentage_by_attribute():
+    checkout = Flag("new-checkout")
+    assert "nobody would get the flag" in dref("rollout", checkout.name, "--exclude-users", "7").err
+    options = "--percent 50 --percent-by company --where plan=pro --exclude-users 7,8 --exclude-groups press"
+    outcome = dref("rollout", checkout.name, *options.split(), "--exclude-where", "a=1,2", "--exclude-where", "b=3")
+    assert outcome.out == (
+        "on for 50 % by company with plan pro, not user 7 or 8, not group press, not with a 1 or 2, not with b 3\n"
+    )
+    assert "no group 'press'" in outcome.err
+    assert "--exclude-users takes primary keys" in dref("rollout", checkout.name, "--exclude-users", "a@b.example").err
+    assert dref("rollout", checkout.name, "--exclude-where", "company").code == 2
+    emptied = "--where", "--exclude-users", "--exclude-groups", "--exclude-where", "--percent-by", ""
+    assert dref("rollout", checkout.name, *emptied).out == "on for 50 %\n"

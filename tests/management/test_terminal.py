@@ -97,6 +97,7 @@ def test_patterns_that_probably_mean_something_else_are_explained():
 def test_rollout_splits_lists_but_not_the_name_of_a_group():
     flag = Flag("f")
     Group.objects.create(name="Sales, Europe")
+    Group.objects.bulk_create([Group(name="beta"), Group(name="vip")])
     outcome = dref("rollout", "f", "--groups", "beta,vip", "Sales, Europe", "--users", "7,", "8,9", "--percent", "5%")
     assert (outcome.code, outcome.err) == (0, "")
     rules = flag.rollout.get()

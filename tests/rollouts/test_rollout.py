@@ -9,7 +9,8 @@ from typing import Any, cast
 import pytest
 
 from dref_django import InvalidValue
-from dref_django.rollouts.rollout import Decision, Reason, Rollout, Rules, changed, evaluate, places
+from dref_django.rollouts.evaluation import evaluate, places
+from dref_django.rollouts.rollout import Decision, Reason, Rollout, Rules, changed
 from dref_django.rollouts.visitor import Visitor
 
 NOW = datetime(2026, 5, 1, tzinfo=UTC)

@@ -14,7 +14,7 @@ from django.urls import path
 from pytest_django import DjangoAssertNumQueries
 
 from dref_django import Flag, backends
-from dref_django.rollouts.visitor import AFTER_SIGN_IN, COOKIE, SIGNED_IN, YEAR, visitor_of
+from dref_django.rollouts.visitor import COOKIE, SIGNED_IN, YEAR, visitor_middleware, visitor_of
 from dref_django.testing import isolate
 
 User = get_user_model()
@@ -74,18 +74,38 @@ class TestCookie:
         Flag("new-checkout").roll_out(staff=True, percent=0)
         assert COOKIE not in Client().get("/").cookies
 
-    def test_keeps_the_answer_for_a_day_after_signing_in(self) -> None:
+    @pytest.mark.parametrize("suffix", ["", SIGNED_IN])
+    def test_does_not_count_after_signing_in(self, suffix: str) -> None:
         Flag("new-checkout").roll_out(percent=50)
-        for number in range(10):
+        for number in range(12):
             client, user = Client(), User.objects.create(username=f"user-{number}")
-            before = client.get("/").content
+            client.cookies[COOKIE] = f"browser-{number}{suffix}"
             client.force_login(user)
-            assert client.get("/").content == before
-            assert int(cookie_of(client)["max-age"]) == AFTER_SIGN_IN
-            assert client.get("/").content == before
-            del client.cookies[COOKIE]  # a day later
-            assert (client.get("/").content == b"new") == Flag("new-checkout").on(user)
-            assert COOKIE not in client.cookies
+            response = client.get("/")
+            assert (response.content == b"new") == Flag("new-checkout").on(user.pk)
+            assert COOKIE not in response.cookies
+            del client.cookies["sessionid"]
+            assert (client.get("/").content == b"new") == Flag("new-checkout").on(f"browser-{number}")
+
+    def test_is_the_same_after_a_framework_has_replaced_the_anonymous_user(self) -> None:
+        def view(request: HttpRequest) -> HttpResponse:
+            first = visitor_of(request).key
+            request.user = AnonymousUser()
+            assert visitor_of(request).key == first
+            return HttpResponse(first)
+
+        response = visitor_middleware(view)(RequestFactory().get("/"))
+        assert response.cookies[COOKIE].value == response.text != ""
+
+    def test_is_not_set_for_a_key_that_the_caller_gives(self) -> None:
+        Flag("new-checkout").roll_out(percent=50)
+
+        def view(request: HttpRequest) -> HttpResponse:
+            keyed = [visitor_of(request).with_facts(key=f"device-{number}") for number in range(20)]
+            assert [*map(Flag("new-checkout").on, keyed)] == [Flag("new-checkout").on(each.key) for each in keyed]
+            return HttpResponse()
+
+        assert not visitor_middleware(view)(RequestFactory().get("/")).cookies
 
     def test_without_the_middleware_a_percentage_leaves_out_who_is_not_signed_in(self) -> None:
         Flag("new-checkout").roll_out(percent=99)

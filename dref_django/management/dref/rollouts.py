@@ -16,12 +16,16 @@ from dref_django.core.arguments import as_list
 from dref_django.refs.history import acting
 from dref_django.rollouts import rollout
 from dref_django.rollouts.flag import flag_for
+from dref_django.rollouts.groups import GROUP_RULES, unknown_groups
+from dref_django.rollouts.texts import read_conditions
 
 from .arguments import add_new, add_ref, doubt_about_name, known_name, ref_name, user_name
 from .printing import write_json
 from .terminal import one_line
 
-RULES: Final = ("percent", "groups", "users", "staff")
+USERS: Final = ("users", "exclude_users")
+CONDITIONS: Final = ("where", "exclude_where")
+RULES: Final = ("percent", "percent_by", "staff", *GROUP_RULES, *USERS, *CONDITIONS)
 
 
 class Rollout(BaseCommand):
@@ -38,6 +42,16 @@ class Rollout(BaseCommand):
             "--users", nargs="*", metavar="KEY", help="primary keys of users, with spaces or commas; empty removes all"
         )
         parser.add_argument("--staff", action=BooleanOptionalAction, help="add staff to the rollout, or remove them")
+        parser.add_argument(
+            "--percent-by", metavar="ATTRIBUTE", help="count the percentage by this attribute; '' counts visitors again"
+        )
+        for option, metavar, text in (
+            ("--where", "ATTRIBUTE=A,B", "count the percentage among visitors who meet all these conditions"),
+            ("--exclude-groups", "GROUP", "groups that never get it"),
+            ("--exclude-users", "KEY", "users who never get it"),
+            ("--exclude-where", "ATTRIBUTE=A,B", "visitors who meet any of these conditions never get it"),
+        ):
+            parser.add_argument(option, nargs="*", action="extend", metavar=metavar, help=f"{text}; empty removes all")
 
     def handle(self, *args: Any, **options: Any) -> None:
         flag = flag_for(ref_name(options), options["using"])
@@ -51,24 +65,26 @@ class Rollout(BaseCommand):
             rules |= self._lists(rules, before or rollout.Rollout())
             with acting(f"{user_name()} (shell)"):
                 flag.roll_out(**cast("rollout.Rules", rules))
+        if unknown := unknown_groups(flag.rollout.get()):
+            self.stderr.write(f"Warning: there is no group {' or '.join(map(repr, unknown))}, so it matches nobody.")
         if options["json"]:
             shown = {"name": options["name"], "for_everybody": flag.for_everybody.get(), "state": flag.state()}
             write_json(self.stdout, shown)
         else:
             self.stdout.write(one_line(flag.state()))
 
-    def _lists(self, rules: dict[str, Any], before: rollout.Rollout) -> dict[str, list[str]]:
-        lists = {}
-        if "groups" in rules:
-            lists["groups"] = _split(rules["groups"], before.groups, _is_group)
-        if "users" in rules:
-            lists["users"] = _split(rules["users"], before.users, _is_user)
-        # Not refused: `flag.on("ann@example.com")` takes any text as a key.
-        if others := [key for key in lists.get("users", ()) if key not in before.users and not _may_be_key(key)]:
-            self.stderr.write(
-                f"Warning: no user can have the primary key {' or '.join(map(repr, others))}, so nobody who signs in "
-                "gets the flag by it. --users takes primary keys, not e-mail addresses or names."
-            )
+    def _lists(self, rules: dict[str, Any], before: rollout.Rollout) -> dict[str, Any]:
+        lists: dict[str, Any] = {rule: read_conditions(rules[rule]) for rule in CONDITIONS if rule in rules}
+        for rule in rules.keys() & GROUP_RULES:
+            lists[rule] = _split(rules[rule], getattr(before, rule), _is_group)
+        for rule in rules.keys() & USERS:
+            lists[rule] = _split(rules[rule], known := getattr(before, rule), _is_user)
+            # Not refused: `flag.on("ann@example.com")` takes any text as a key.
+            if others := [key for key in lists[rule] if key not in known and not _may_be_key(key)]:
+                self.stderr.write(
+                    f"Warning: no user can have the primary key {' or '.join(map(repr, others))}, so it matches nobody "
+                    f"who signs in. --{rule.replace('_', '-')} takes primary keys, not e-mail addresses or names."
+                )
         return lists
 
 

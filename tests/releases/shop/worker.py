@@ -85,6 +85,23 @@ class Orders:
     def order(self, number):
         self.latest.set(Order(number, "paid"))
 
+    def flag_answers(self, name, visitors):
+        flag = dref_django.Flag(name)
+        for ref in (flag, flag.rollout):
+            ref.get()  # so that no notification is waited for
+        return [flag.on(visitor) for visitor in visitors]
+
+    def roll_out(self, name, rules):
+        dref_django.Flag(name).roll_out(**rules)
+
+    def revert_rollout(self, name):
+        """As the admin's button does it."""
+        rollout = dref_django.Flag(name).rollout
+        rollout.set(rollout.history()[0].old)
+
+    def switch_off(self, name):
+        dref_django.Flag(name).set(False)
+
     def acquire(self):
         try:
             self.held = self.critical.acquire()

@@ -1,0 +1,67 @@
+"""Asks the project's function for a visitor's attributes, also where there is no request."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, NoReturn, Self
+
+from asgiref.sync import async_to_sync, iscoroutinefunction
+from django.conf import settings
+from django.utils.module_loading import import_string
+
+from dref_django.core.arguments import bare
+
+from .facts import MissingFact
+
+SETTING: Final = "DREF_VISITOR_ATTRIBUTES"
+
+
+class _Unknown:
+    """A part of a request that does not exist. What is read from it is unknown too; deciding by it is refused."""
+
+    def __getattr__(self, name: str) -> Self:
+        if name.startswith("__"):
+            raise AttributeError(name)
+        return self
+
+    def _unknown(self, *args: Any, **kwargs: Any) -> Self:
+        return self
+
+    def _refuse(self, *args: Any) -> NoReturn:
+        raise MissingFact(f"{SETTING} needs a request or a user that is not there; give the attributes in a mapping")
+
+    __call__ = __getitem__ = _unknown
+    __bool__ = __contains__ = __iter__ = __len__ = __int__ = __str__ = __hash__ = _refuse
+    __eq__ = __ne__ = __lt__ = __le__ = __gt__ = __ge__ = _refuse
+
+
+UNKNOWN: Final = _Unknown()
+
+
+class UserOnly:
+    """Takes the place of the request in a task. Attributes that the project reads from `user` come out as on a page.
+
+    With an empty `HttpRequest`, a missing header would read as "no". Here it reads as `UNKNOWN`, which is reported.
+    """
+
+    def __init__(self, user: Any) -> None:
+        self.user = user
+
+    async def auser(self) -> Any:
+        return self.user
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        return UNKNOWN
+
+
+def is_configured() -> bool:
+    return getattr(settings, SETTING, None) is not None
+
+
+def attributes_of(request: Any) -> dict[str, Any]:
+    """Calls the project's function, which may be a coroutine function. Not for use on an event loop."""
+    function = import_string(bare(getattr(settings, SETTING)))
+    found: Mapping[str, Any] = (async_to_sync(function) if iscoroutinefunction(function) else function)(request)
+    return {name: list(value) if isinstance(value, Iterator) else value for name, value in found.items()}

@@ -1,0 +1,48 @@
+"""Keeps a response that depends on a visitor's flag out of shared caches, by `Cache-Control: private`.
+
+`visitor_middleware` adds the header. That is too late for `cache_page`, which has stored the response before any
+middleware sees it. So Django's cache middleware, of which `cache_page` is made, is wrapped to add the header first.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from functools import cache, wraps
+from typing import Any, Final
+
+from django.http import HttpRequest, HttpResponseBase
+from django.middleware.cache import UpdateCacheMiddleware
+from django.utils.cache import patch_cache_control, patch_vary_headers
+
+_PERSONAL: Final = "dref_django.personal"
+"""A key in `request.META`, a dict that other packages' request wrappers share."""
+
+current_request: Final[ContextVar[HttpRequest | None]] = ContextVar("dref_request", default=None)
+"""The request that `visitor_middleware` is serving, for `flag.on(request.user)`, which is not given it."""
+
+
+def mark_personal(request: HttpRequest | None) -> None:
+    """Notes that the response to the request depends on who asks."""
+    if request is not None:
+        _wrap_cache_middleware()
+        request.META[_PERSONAL] = True
+
+
+def keep_private(request: HttpRequest, response: HttpResponseBase) -> None:
+    """Forbids shared caches to store the response, if the request is marked."""
+    if _PERSONAL in request.META:
+        patch_cache_control(response, private=True)
+        patch_vary_headers(response, ["Cookie"])  # for the browser's own cache, when somebody signs in
+
+
+@cache
+def _wrap_cache_middleware() -> None:
+    middleware: Any = UpdateCacheMiddleware
+    original = middleware.process_response
+
+    @wraps(original)
+    def process_response(self: Any, request: HttpRequest, response: HttpResponseBase) -> Any:
+        keep_private(request, response)
+        return original(self, request, response)
+
+    middleware.process_response = process_response

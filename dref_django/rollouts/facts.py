@@ -1,0 +1,98 @@
+"""How facts about a visitor are loaded, and how those that cannot be loaded are reported.
+
+Rules are applied by blocking code that loads each fact when it first needs it. On an event loop a fact that may take a
+query raises `SynchronousOnlyOperation` instead, and `Flag` applies the rules again in a thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextvars import copy_context
+from typing import Any, Final, Generic, TypeVar
+
+from asgiref.sync import _restore_context, sync_to_async
+from django.core.exceptions import SynchronousOnlyOperation
+
+from dref_django import backends
+from dref_django.backends.recipes import is_in_loop
+from dref_django.core.threads import start_native_thread
+
+logger = logging.getLogger("dref_django")
+
+T = TypeVar("T")
+
+LONGEST_WAIT: Final = 5.0
+"""Seconds for which blocking code on an event loop waits for a visitor's facts."""
+REPORT_EVERY: Final = 600.0
+"""Seconds before the same problem is logged again."""
+MOST_REPORTS: Final = 1_000
+
+
+class MissingFact(Exception):
+    """A rule needs something that is not known. If loading it has failed, that error is the `__cause__`."""
+
+
+class fact(Generic[T]):  # noqa: N801 -- a decorator, like `property`
+    """A cached property of a visitor. Its first use tells the visitor; its errors become `MissingFact`."""
+
+    def __init__(self, load: Callable[[Any], T]) -> None:
+        self._load = load
+        self._name = load.__name__
+        self.__doc__ = load.__doc__
+
+    def __get__(self, visitor: Any, owner: type[Any] | None = None) -> T:
+        if visitor is None:
+            return self  # type: ignore[return-value]
+        visitor.note_use()
+        try:
+            value = vars(visitor)[self._name] = self._load(visitor)
+        except (MissingFact, SynchronousOnlyOperation):
+            raise
+        except Exception as error:
+            raise MissingFact(f"the visitor's {self._name} could not be loaded") from error
+        return value
+
+
+def refuse_event_loop() -> None:
+    """Called before a query, and before the project's code, which might swallow Django's own refusal."""
+    if is_in_loop():
+        raise SynchronousOnlyOperation("A visitor's facts are loaded in a thread; await flag.aon() does that.")
+
+
+def wait_for_thread(function: Callable[[], T]) -> T:
+    """Blocks the running event loop while `function` runs where `sync_to_async` would run it. Raises TimeoutError.
+
+    That thread has the request's database connection, and so its transaction. `sync_to_async` needs a loop to report
+    to, and the caller's is blocked, so a second one runs for the time of the call.
+    """
+    result: Future[T] = Future()
+    context = copy_context()
+
+    def run() -> None:
+        try:
+            _restore_context(context)  # asgiref hides the request's thread from a context that is merely copied
+            result.set_result(asyncio.run(sync_to_async(function)()))
+        except Exception as error:
+            result.set_exception(error)
+
+    start_native_thread(run, "dref-visitor")
+    return result.result(LONGEST_WAIT)
+
+
+_reported: Final[dict[tuple[int, str], float]] = {}
+"""When each problem was last logged. New back ends, as in a test or after a fork, begin anew."""
+
+
+def report(problem: str, error: BaseException | None = None) -> None:
+    """Logs a problem that every request may have: with an `error` as an error, else as a warning."""
+    key = backends.generation, problem
+    now, last = time.monotonic(), _reported.get(key)
+    if last is None or now - last >= REPORT_EVERY:
+        if len(_reported) >= MOST_REPORTS:
+            _reported.clear()
+        _reported[key] = now
+        logger.log(logging.WARNING if error is None else logging.ERROR, "dref: %s", problem, exc_info=error)

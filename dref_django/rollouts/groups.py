@@ -1,0 +1,44 @@
+"""Finds the groups that rollouts name in the database."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from django.apps import apps
+
+from dref_django.exceptions import InvalidValue
+
+from .rollout import Rollout
+from .texts import items_of
+
+GROUP_RULES: Final = ("groups", "exclude_groups")
+
+
+def _groups() -> Any:
+    return apps.get_model("auth", "Group")._default_manager
+
+
+def with_group_names(rules: Any) -> Any:
+    """The arguments of `roll_out()` with each group's primary key replaced by its name. Raises `InvalidValue`."""
+    lists = [rule for rule in GROUP_RULES if rule in rules and not isinstance(rules[rule], str)]
+    return {**rules, **{rule: [_name_of(group) for group in items_of(rules[rule])] for rule in lists}}
+
+
+def _name_of(group: Any) -> Any:
+    if type(group) is not int:
+        return group
+    found = _groups().filter(name=str(group)).first() or _groups().filter(pk=group).first()
+    if found is None:
+        raise InvalidValue(f"there is no group with the primary key {group}")
+    return found.name
+
+
+def unknown_groups(rollout: Rollout | None) -> list[str]:
+    """The names in the rules that no group has. Empty if the database cannot say: flags must work without it."""
+    names = frozenset() if rollout is None else rollout.groups | rollout.exclude_groups
+    if not names or not apps.is_installed("django.contrib.auth"):
+        return []
+    try:
+        return sorted(names - set(_groups().filter(name__in=names).values_list("name", flat=True)))
+    except Exception:  # it is down, or the project has none
+        return []

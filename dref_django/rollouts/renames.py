@@ -1,0 +1,67 @@
+"""Lets rollouts follow a group that is renamed, since they store its name.
+
+Every project loads this module, so it imports the flags only when a name has changed.
+"""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from django.apps import apps
+from django.db import connections, router, transaction
+from django.db.models.signals import post_save, pre_save
+
+logger = logging.getLogger("dref_django")
+
+
+def install() -> None:
+    group = apps.get_model("auth", "Group")
+    for model in apps.get_models():
+        if issubclass(model, group):  # a proxy sends its own signals
+            pre_save.connect(_note_name, model, dispatch_uid="dref_django.group_name")
+            post_save.connect(_follow, model, dispatch_uid="dref_django.group_name")
+
+
+def _note_name(sender: Any, instance: Any, using: str, raw: bool, update_fields: Any, **_: Any) -> None:
+    if instance.pk is not None and not raw and (update_fields is None or "name" in update_fields):
+        stored = sender._base_manager.using(using).filter(pk=instance.pk)
+        instance._dref_stored_name = stored.values_list("name", flat=True).first()
+
+
+def _follow(sender: Any, instance: Any, using: str, **_: Any) -> None:
+    """Until the database commits, the rules have both names, so that no answer changes."""
+    old, new = vars(instance).pop("_dref_stored_name", None), instance.name
+    if old is None or old == new:
+        return
+    if using != router.db_for_write(sender) or hasattr(connections[using], "schema_name"):
+        # Other databases or tenants may still have a group of the old name.
+        logger.warning("dref: the group %r is now %r; rollouts that name %r are not changed", old, new, old)
+    elif _rename(old, {old, new}):
+        transaction.on_commit(partial(_rename, old, {new}), using)
+
+
+def _rename(old: str, names: set[str]) -> bool:
+    """Replaces the name in all rollouts, and returns whether any has it. A failure must not fail the group's save."""
+    from dref_django.backends.settings import aliases
+
+    from .flag import flags_of
+    from .groups import GROUP_RULES
+
+    def renamed(rollout: Any) -> Any:
+        rules = {rule: getattr(rollout, rule, frozenset[str]()) for rule in GROUP_RULES}
+        changes = {rule: groups - {old} | names for rule, groups in rules.items() if old in groups}
+        return replace(rollout, **changes) if changes else rollout
+
+    is_named = False
+    for alias in aliases():
+        try:
+            for flag in flags_of(alias):
+                if renamed(rollout := flag.rollout.get()) is not rollout:
+                    is_named = True
+                    flag.rollout.update(renamed)
+        except Exception:
+            logger.exception("dref: the group %r was renamed, but rollouts in %r may still name it so", old, alias)
+    return is_named

@@ -1,0 +1,115 @@
+"""Views that exist only for visitors who have a flag: a decorator and a mixin, for sync and async views."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import wraps
+from inspect import isawaitable
+from typing import Any, TypeVar, cast
+
+from asgiref.sync import iscoroutinefunction
+from django.core.exceptions import ImproperlyConfigured
+from django.http import Http404, HttpRequest, HttpResponseBase
+from django.shortcuts import redirect
+
+from .flag import Flag, flag_for
+
+V = TypeVar("V", bound=Callable[..., Any])
+
+
+def flag_required(flag: Flag | str, *, on: bool = True, redirect_to: Any = None) -> Callable[[V], V]:
+    """Serves the view only to visitors for whom the flag is on; with `on=False`, only to the others.
+
+        @flag_required(checkout, redirect_to="old-checkout")
+        def pay(request): ...
+
+    Everybody else gets a 404, or is sent to `redirect_to`, which is anything that Django's `redirect()` takes.
+    """
+    _checked(flag, "flag_required")
+
+    def decorate(view: V) -> V:
+        if _authenticates_itself(getattr(view, "cls", None)):
+            raise ImproperlyConfigured(
+                "flag_required would ask before Django REST framework has authenticated the visitor. Put it below "
+                "@api_view, or use FlagRequiredMixin."
+            )
+
+        async def aguarded(request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
+            is_admitted = await _flag(flag).aon(request) == on
+            return await view(request, *args, **kwargs) if is_admitted else _turn_away(redirect_to)
+
+        def guarded(request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
+            return view(request, *args, **kwargs) if _flag(flag).on(request) == on else _turn_away(redirect_to)
+
+        return cast("V", wraps(view)(aguarded if iscoroutinefunction(view) else guarded))
+
+    return decorate
+
+
+class FlagRequiredMixin:
+    """`flag_required` for class-based views, those of Django REST framework included. Put it before the view class.
+
+    Set `required_flag`; `flag_on` and `flag_redirect_to` are the decorator's `on` and `redirect_to`.
+    """
+
+    required_flag: Flag | str | None = None
+    flag_on: bool = True
+    flag_redirect_to: Any = None
+
+    def get_required_flag(self) -> Flag:
+        return _flag(_checked(self.required_flag, f"{type(self).__name__}.required_flag"))
+
+    def handle_flag_mismatch(self) -> HttpResponseBase:
+        """The response for a visitor who may not see the view. By default it redirects, or raises `Http404`."""
+        return _turn_away(self.flag_redirect_to)
+
+    def dispatch(self, request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
+        view: Any = super()
+
+        async def adispatch() -> Any:
+            if await self.get_required_flag().aon(request) != self.flag_on:
+                return self.handle_flag_mismatch()
+            response = view.dispatch(request, *args, **kwargs)
+            return await response if isawaitable(response) else response
+
+        if not _authenticates_itself(type(self)):
+            if getattr(self, "view_is_async", False):
+                return adispatch()
+            if self.get_required_flag().on(request) != self.flag_on:
+                return self.handle_flag_mismatch()
+        return view.dispatch(request, *args, **kwargs)
+
+    # Django REST framework knows the user only inside `dispatch`. These two are its hooks.
+
+    def check_throttles(self, request: Any) -> None:
+        """The last step before the handler. Not `initial`, which is an attribute of Django's form views."""
+        cast("Any", super()).check_throttles(request)
+        if self.get_required_flag().on(request) != self.flag_on:
+            raise _TurnedAway(self.handle_flag_mismatch())
+
+    def handle_exception(self, exc: Exception) -> Any:
+        return exc.args[0] if isinstance(exc, _TurnedAway) else cast("Any", super()).handle_exception(exc)
+
+
+class _TurnedAway(Exception):
+    """Carries a response out of a hook that cannot return one."""
+
+
+def _authenticates_itself(view_class: type[Any] | None) -> bool:
+    return hasattr(view_class, "perform_authentication")
+
+
+def _checked(flag: object, where: str) -> Flag | str:
+    if isinstance(flag, Flag) or (isinstance(flag, str) and flag):
+        return flag
+    raise ImproperlyConfigured(f"{where} needs a flag or its name, not {flag!r}")
+
+
+def _flag(flag: Flag | str) -> Flag:
+    return flag_for(flag) if isinstance(flag, str) else flag
+
+
+def _turn_away(redirect_to: Any) -> HttpResponseBase:
+    if redirect_to is None:
+        raise Http404
+    return redirect(redirect_to)

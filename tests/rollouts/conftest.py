@@ -1,0 +1,17 @@
+import pytest
+
+from dref_django import Flag
+from dref_django.rollouts import facts
+from dref_django.testing import isolate
+from tests.support.patience import PATIENCE
+
+
+@pytest.fixture
+def checkout():
+    with isolate():
+        yield Flag("checkout")
+
+
+@pytest.fixture(autouse=True)
+def _patient_event_loop(monkeypatch):
+    monkeypatch.setattr(facts, "LONGEST_WAIT", PATIENCE)

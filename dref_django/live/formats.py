@@ -9,12 +9,14 @@ import enum
 from collections.abc import Collection, Iterable
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from decimal import Decimal
+from functools import lru_cache
 from typing import Any, Final
 
 from django.conf import settings
 from django.utils import dateformat, timezone
 from django.utils.formats import get_format
 from django.utils.text import capfirst
+from django.utils.translation import get_language
 
 from .view import view_of
 
@@ -90,11 +92,7 @@ def _dates(value: Any, *, use_l10n: bool | None, use_tz: bool | None) -> dict[st
     dates: dict[str, Any] = {kind: str(get_format(name, use_l10n=use_l10n)) for kind, name in DATE_FORMATS.items()}
     used = {character for each in dates.values() for character in dateformat.re_formatchars.findall(each)}
     used |= {"a"} if "P" in used else set()
-    dates["words"] = {
-        character: [dateformat.format(moment, character) for moment in moments]
-        for character, moments in SAMPLES.items()
-        if character in used
-    }
+    dates["words"] = {character: _words(character, get_language()) for character in SAMPLES if character in used}
     is_named = not used.isdisjoint(ZONE_CHARACTERS)
     aware = value if isinstance(value, datetime) and timezone.is_aware(value) else None
     if settings.USE_TZ if use_tz is None else use_tz:
@@ -104,6 +102,12 @@ def _dates(value: Any, *, use_l10n: bool | None, use_tz: bool | None) -> dict[st
     if is_named:
         dates["naive"] = _zone(timezone.get_default_timezone(), is_named=True)
     return dates
+
+
+@lru_cache(maxsize=1024)
+def _words(character: str, language: str | None) -> tuple[str, ...]:
+    """`language` is the active one. A table asks for the same words in each row."""
+    return tuple(dateformat.format(moment, character) for moment in SAMPLES[character])
 
 
 def _zone(zone: tzinfo, *, is_named: bool) -> dict[str, Any]:

@@ -25,7 +25,7 @@ from django.test import Client
 from django.urls import include, path, resolve
 
 import dref_django
-from dref_django import DRef, Flag
+from dref_django import DRef, Flag, Series, schedule
 from dref_django.core.views import endpoint
 from dref_django.live import ofrep
 from dref_django.live.page_counts import counts
@@ -101,6 +101,9 @@ ROUTES = [
     Route(f"{ADMIN}elections/", "Elections"),
     Route(f"{ADMIN}presence/", "Presence"),
     Route(f"{ADMIN}schedules/", "Schedules"),
+    Route(f"{ADMIN}schedules/times/?name=billing", "billing"),
+    Route(f"{ADMIN}series/", "test.revenue"),
+    Route(f"{ADMIN}series/chart/?name=test.revenue", "test.revenue"),
     Route(f"{ADMIN}health/", "memory"),
     Route(f"{ADMIN}health/accept/", post="", status=302),
     Route(f"{ADMIN}test.motto/change/", "Carpe diem"),
@@ -134,12 +137,16 @@ def querying(get_response):
 
 
 @pytest.fixture(autouse=True)
-def shop(settings, monkeypatch):
+def shop(settings, monkeypatch, own_schedules):
     settings.ROOT_URLCONF, settings.DREF_POLICY, settings.DREF_LIVE = __name__, Public, {"HEARTBEAT": FOR_EVER}
     monkeypatch.setattr(ofrep, "PING", FOR_EVER)
     with isolate({"BACKEND": "memory", "TIMEOUT": PATIENCE}):
         made = type("Shop", (), {"__module__": __name__, "motto": DRef("test.motto", ""), "beta": Flag("test-beta")})
         made.motto.set("Carpe diem")
+        made.revenue = Series("test.revenue")
+        made.revenue.add(5)
+        made.revenue.flush()
+        schedule(every=3600, name="billing")(print)
         yield made
     cache.clear()
 

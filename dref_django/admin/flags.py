@@ -16,8 +16,8 @@ from dref_django.inputs.reader import read_text, refusals_of
 from dref_django.refs.catalog import StoredRef, label
 from dref_django.refs.declared import known_ref
 from dref_django.refs.history import acting
+from dref_django.rollouts.audience import may_be_user_key, unknown_groups
 from dref_django.rollouts.flag import Flag, flag_for, flags_of
-from dref_django.rollouts.groups import unknown_groups
 from dref_django.rollouts.rollout import Condition, Rollout, Rules
 from dref_django.rollouts.texts import read_conditions
 
@@ -58,11 +58,13 @@ def rolled_out(ref: object) -> str:
 def rollout_of(flag: Flag) -> dict[str, Any]:
     """What the page of a flag shows of its rollout."""
     rollout = flag.rollout.get()
+    users = () if rollout is None else rollout.users | rollout.exclude_users
     return {
         "flag_state": flag._state(_),
         "rollout": rollout,
         "rules": _texts(rollout),
         "unknown_groups": unknown_groups(rollout),
+        "unknown_users": sorted(key for key in users if not may_be_user_key(key)),
         "seen": _seen(flag),
         "rollout_changes": [
             (record, record.when.isoformat(), _described(record.old), _described(record.new))

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack
 from typing import Any, Final, NoReturn, Self
 
 from asgiref.sync import async_to_sync, iscoroutinefunction
 from django.conf import settings
+from django.db import connections, transaction
 from django.utils.module_loading import import_string
 
 from dref_django.core.arguments import bare
@@ -63,5 +65,17 @@ def is_configured() -> bool:
 def attributes_of(request: Any) -> dict[str, Any]:
     """Calls the project's function, which may be a coroutine function. Not for use on an event loop."""
     function = import_string(bare(getattr(settings, SETTING)))
-    found: Mapping[str, Any] = (async_to_sync(function) if iscoroutinefunction(function) else function)(request)
+    with ExitStack() as stack:
+        for connection in connections.all(initialized_only=True):
+            if connection.in_atomic_block and connection.vendor == "postgresql":
+                stack.enter_context(connection.execute_wrapper(_in_savepoint))
+        found: Mapping[str, Any] = (async_to_sync(function) if iscoroutinefunction(function) else function)(request)
     return {name: list(value) if isinstance(value, Iterator) else value for name, value in found.items()}
+
+
+def _in_savepoint(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: dict[str, Any]) -> Any:
+    """On PostgreSQL a query that fails would break the request's transaction, and so fail the request after all."""
+    if str(sql).startswith(("SAVEPOINT", "RELEASE", "ROLLBACK")):
+        return execute(sql, params, many, context)
+    with transaction.atomic(context["connection"].alias):
+        return execute(sql, params, many, context)

@@ -30,9 +30,9 @@ from dref_django.refs.on_commit import FlagOnCommit
 from dref_django.refs.ref import DRef
 from dref_django.streams.callbacks import Subscription
 
+from .audience import GROUP_RULES, with_group_names
 from .evaluation import evaluate, undecided, with_variant
 from .facts import wait_for_thread
-from .groups import GROUP_RULES, with_group_names
 from .rollout import FOR_ALL, FOR_NOBODY, SWITCHED_OFF, Decision, Reason, Rollout, Rules, changed
 from .stored import RolloutRef
 from .visitor import WrongVisitor, check_visitor, visitor_of

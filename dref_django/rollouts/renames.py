@@ -47,8 +47,8 @@ def _rename(old: str, names: set[str]) -> bool:
     """Replaces the name in all rollouts, and returns whether any has it. A failure must not fail the group's save."""
     from dref_django.backends.settings import aliases
 
+    from .audience import GROUP_RULES
     from .flag import flags_of
-    from .groups import GROUP_RULES
 
     def renamed(rollout: Any) -> Any:
         rules = {rule: getattr(rollout, rule, frozenset[str]()) for rule in GROUP_RULES}

@@ -68,6 +68,7 @@ class Visitor:
         other = copy(self)
         other._given = {**self._given, **(attributes or {})}
         if key:
+            self.note_use()
             vars(other)["key"] = key
         return other
 

@@ -175,3 +175,9 @@ def test_wrong_conditions_are_refused(superuser, line):
     answer = superuser.post(change_url("new-checkout"), form(page, percent="5", exclude_where=line), follow=True)
     assert "Nothing was changed: a condition is" in text_of(answer)
     assert checkout.rollout.get() is None
+
+
+def test_an_excluded_name_that_is_no_key_is_pointed_out(superuser):
+    checkout = Flag("new-checkout")
+    checkout.roll_out(percent=100, exclude_users=["ann", "007", 8])
+    assert "nobody who signs in: 007, ann<" in text_of(superuser.get(change_url(checkout.name)))

@@ -7,6 +7,7 @@ from asgiref.sync import sync_to_async
 from channels.testing import HttpCommunicator
 from django.contrib.auth.models import AnonymousUser, User
 from django.core.handlers.asgi import ASGIHandler
+from django.db import connections, transaction
 from django.template import Context, Template
 from django.test import Client, RequestFactory
 from django.utils.functional import SimpleLazyObject
@@ -36,6 +37,13 @@ def country_or_default(request):
     return {"country": request.headers.get("X-Country") or "us"}
 
 
+def failing_query(request):
+    with transaction.atomic("pg"):
+        assert User.objects.using("pg").count() == 1
+    with connections["pg"].cursor() as cursor:
+        cursor.execute("SELECT 1 / 0")
+
+
 async def awaited_plan(request):
     return {"plan": (await User.objects.aget(pk=request.user.pk)).last_name}
 
@@ -63,6 +71,16 @@ def test_failing_attributes_give_off_and_are_logged_once(checkout, attributes, c
     assert [call(checkout, "explain", request)[:2] for _ in range(3)] == [(False, Reason.ERROR)] * 3
     assert request.META["calls"] == 1
     assert [(record.levelname, record.exc_info[0]) for record in caplog.records] == [("ERROR", AttributeError)]
+
+
+@pytest.mark.django_db(databases=["default", "pg"])
+def test_a_failing_query_leaves_the_transaction_of_the_request_usable(checkout, attributes, caplog):
+    attributes(failing_query)
+    checkout.roll_out(where={"plan": "pro"})
+    ann = User.objects.using("pg").create(username="ann")
+    assert not checkout.on(request_of(ann))
+    assert "division by zero" in caplog.text
+    assert User.objects.using("pg").get() == ann
 
 
 @pytest.mark.parametrize("on", [False, True])

@@ -8,15 +8,14 @@ from typing import Any, Final, cast
 
 from django.apps import apps
 from django.contrib.auth import get_user_model
-from django.core.exceptions import ValidationError
 from django.core.management.base import BaseCommand, CommandParser
 from django.db import DatabaseError
 
 from dref_django.core.arguments import as_list
 from dref_django.refs.history import acting
 from dref_django.rollouts import rollout
+from dref_django.rollouts.audience import GROUP_RULES, may_be_user_key, unknown_groups
 from dref_django.rollouts.flag import flag_for
-from dref_django.rollouts.groups import GROUP_RULES, unknown_groups
 from dref_django.rollouts.texts import read_conditions
 
 from .arguments import add_new, add_ref, doubt_about_name, known_name, ref_name, user_name
@@ -80,7 +79,7 @@ class Rollout(BaseCommand):
         for rule in rules.keys() & USERS:
             lists[rule] = _split(rules[rule], known := getattr(before, rule), _is_user)
             # Not refused: `flag.on("ann@example.com")` takes any text as a key.
-            if others := [key for key in lists[rule] if key not in known and not _may_be_key(key)]:
+            if others := [key for key in lists[rule] if key not in known and not may_be_user_key(key)]:
                 self.stderr.write(
                     f"Warning: no user can have the primary key {' or '.join(map(repr, others))}, so it matches nobody "
                     f"who signs in. --{rule.replace('_', '-')} takes primary keys, not e-mail addresses or names."
@@ -106,13 +105,4 @@ def _is_group(name: str) -> bool:
 
 
 def _is_user(key: str) -> bool:
-    return _may_be_key(key) and get_user_model()._default_manager.filter(pk=key).exists()
-
-
-def _may_be_key(text: str) -> bool:
-    try:
-        if apps.is_installed("django.contrib.auth"):
-            get_user_model()._meta.pk.to_python(text)
-    except ValidationError:
-        return False
-    return True
+    return may_be_user_key(key) and get_user_model()._default_manager.filter(pk=key).exists()

@@ -1,10 +1,12 @@
-"""Finds the groups that rollouts name in the database."""
+"""Compares the groups and users that a rollout names with those that the database can have."""
 
 from __future__ import annotations
 
 from typing import Any, Final
 
 from django.apps import apps
+from django.contrib.auth import get_user_model
+from django.core.exceptions import ValidationError
 
 from dref_django.exceptions import InvalidValue
 
@@ -31,6 +33,16 @@ def _name_of(group: Any) -> Any:
     if found is None:
         raise InvalidValue(f"there is no group with the primary key {group}")
     return found.name
+
+
+def may_be_user_key(text: str) -> bool:
+    """Whether a user's primary key can be written so. Not so a name, an address, or a UUID without hyphens."""
+    if not apps.is_installed("django.contrib.auth"):
+        return True
+    try:
+        return str(get_user_model()._meta.pk.to_python(text)) == text
+    except ValidationError:
+        return False
 
 
 def unknown_groups(rollout: Rollout | None) -> list[str]:

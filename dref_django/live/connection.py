@@ -74,7 +74,8 @@ class Connection:
 
     def _make_flags(self, alias: str, suffix: str) -> VisitorFlags:
         def reply(message: str) -> None:
-            self._outbox.put(*wire.with_suffix(message, suffix))
+            key, message, is_value = wire.with_suffix(message, suffix)
+            self._outbox.put(key, message, is_value=is_value)
 
         return VisitorFlags(alias, self._scope, self._user, self.spawn, reply, self._restart)
 

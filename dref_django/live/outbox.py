@@ -47,8 +47,8 @@ class Outbox:
         self._work = asyncio.Event()
         self._replies: deque[str] = deque()
         self._pending: dict[str, Entry] = {}
-        self._own: dict[str, str] = {}
-        """By name, the newest message that was made for this page alone."""
+        self._own: dict[str, list[str]] = {}
+        """By name, the newest value that was made for this page alone, and the error that has followed it."""
         self._sent: dict[str, int] = {}
         """The serial of the frame that the page holds, by name; negative if another process made its text."""
         self._resume: dict[str, wire.Position] = {}
@@ -72,9 +72,12 @@ class Outbox:
         self._replies.append(message)
         self._work.set()
 
-    def put(self, name: str, message: str) -> None:
-        """Queues a whole value that is this page's own, such as a flag's result. It replaces one that waits."""
-        self._own[name] = message
+    def put(self, name: str, message: str, *, is_value: bool) -> None:
+        """Queues a whole value that is this page's own, such as a flag's result, or an error about it.
+
+        A value replaces all that waits for that name; an error is sent after the value.
+        """
+        self._own[name] = [message] if is_value else [*self._own.get(name, ())[:1], message]
         self._work.set()
 
     def resume(self, name: str, position: wire.Position) -> None:
@@ -154,7 +157,8 @@ class Outbox:
         if self._ping_due is not None or self._characters - self._pinged > self._limits.window // 4:
             return self._ping()
         if self._own and not self.is_full:
-            return self._own.pop(next(iter(self._own)))
+            self._replies.extend(self._own.pop(next(iter(self._own))))
+            return self._replies.popleft()
         while self._pending and not self.is_full:
             name = next(iter(self._pending))
             if (message := self._message(self._pending.pop(name))) is not None:

@@ -184,11 +184,13 @@ def current(name: str, position: Position) -> str:
     return _message("current", name=name, epoch=position[0], version=position[1])
 
 
-def with_suffix(message: str, suffix: str) -> tuple[str, str]:
-    """Takes a snapshot or an error about one name. Returns its key in the suffix's back end, and the message for it."""
+def with_suffix(message: str, suffix: str) -> tuple[str, str, bool]:
+    """For a snapshot or an error about one name: its key with the suffix, the message for that key, and whether it is
+    a snapshot."""
     fields = json.loads(message)
-    key = (fields.get("name") or fields["names"][0]) + suffix
-    return key, to_json(fields | ({"name": key} if "name" in fields else {"names": [key]}))
+    is_value = fields["type"] == "snapshot"
+    key = (fields["name"] if is_value else fields["names"][0]) + suffix
+    return key, to_json(fields | ({"name": key} if is_value else {"names": [key]})), is_value
 
 
 _DELETED: Final[tuple[dict[str, bool], ...]] = ({}, {"deleted": True})

@@ -2,7 +2,7 @@
 
     urlpatterns = [..., path("", include("dref_django.live.ofrep"))]
 
-They evaluate the flags that the project declares, if the policy of live pages lets the visitor watch them.
+They evaluate the flags and other refs that the project declares, if the policy lets the caller watch them.
 Only results leave the server, never rules.
 """
 
@@ -10,11 +10,11 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 from collections.abc import AsyncIterator
 from hashlib import sha256
 from typing import Any, Final
 
-from django.contrib.auth.models import AnonymousUser
 from django.core.handlers.asgi import ASGIRequest
 from django.http import HttpRequest, HttpResponse, HttpResponseBase, JsonResponse
 from django.urls import path
@@ -23,19 +23,28 @@ from django.views.decorators.csrf import csrf_exempt
 from django.views.decorators.http import require_http_methods, require_POST
 
 from dref_django.backends import settings as conf
-from dref_django.rollouts.flag import Flag, declared_flags, on_flag_change
+from dref_django.refs.declared import declared_names, known_ref
+from dref_django.refs.ref import DRef
+from dref_django.rollouts.flag import Flag
 from dref_django.rollouts.rollout import Reason
-from dref_django.rollouts.visitor import COOKIE, Visitor, avisitor_of
+from dref_django.rollouts.values import aplain_value, is_setting
+from dref_django.rollouts.visitor import Visitor, avisitor_of, visitor_of
 
 from . import policy
+from .callers import Service, authenticate, caller_endpoint
 from .event_stream import event_stream
-from .sse import policy_endpoint
+
+logger = logging.getLogger("dref_django")
 
 MAX_BODY: Final = 16 * 1024
 """Maximum bytes of a request body."""
 PING: Final = 20.0
 """Seconds between two pings on a stream of changes."""
+PAUSE: Final = 0.25
+"""Seconds after an event in which further changes are collected: each event makes every client ask again."""
 REFETCH: Final = 'data: {"type": "refetchEvaluation"}\n\n'
+_REASONS: Final = frozenset({Reason.STATIC, Reason.TARGETING_MATCH, Reason.SPLIT, Reason.DISABLED})
+"""Those that the protocol has."""
 
 
 class _Refused(Exception):
@@ -48,35 +57,40 @@ class _Refused(Exception):
 # No view here needs a CSRF token: they change nothing, and browsers do not show the answers to pages of other sites.
 
 
-@policy_endpoint
+@caller_endpoint
 @csrf_exempt
 @require_POST
 async def evaluate(request: HttpRequest, key: str, using: str = conf.DEFAULT_ALIAS) -> HttpResponse:
-    """Evaluates one flag for the visitor."""
+    """Evaluates one flag for the visitor, or reads one ref."""
+    if (caller := await authenticate(request)) is None:
+        return _unauthorized()
     try:
-        visitor = await _visitor(request)
+        visitor = await _visitor(request, caller)
     except _Refused as refused:
         return JsonResponse({"key": key, **refused.answer}, status=400)
-    for flag in await _allowed(request, [flag for flag in _declared(using) if flag.name == key]):
-        return JsonResponse(await _result(flag, visitor))
-    # The same for a flag that the visitor may not watch: nobody learns which names exist.
+    for ref in await _allowed(caller, [ref for ref in _declared(using, key) if ref.name == key]):
+        if (result := await _result(ref, visitor)) is not None:
+            return JsonResponse(result, status=400 if "errorCode" in result else 200)
+    # The same for a flag that the caller may not watch: nobody learns which names exist.
     return JsonResponse({"key": key, "errorCode": "FLAG_NOT_FOUND"}, status=404)
 
 
-@policy_endpoint
+@caller_endpoint
 @csrf_exempt
 @require_http_methods(["GET", "POST"])
 async def evaluate_all(request: HttpRequest, using: str = conf.DEFAULT_ALIAS) -> HttpResponseBase:
     """POST evaluates all flags for the visitor. GET (ASGI only) streams an event when the client should refetch."""
+    if (caller := await authenticate(request)) is None:
+        return _unauthorized()
+    refs = await _allowed(caller, [ref for ref in _declared(using) if isinstance(ref, Flag) or is_setting(ref)])
     if request.method == "GET":
-        return await _changes(request, using)
+        return _changes(request, refs)
     try:
-        visitor = await _visitor(request)
+        visitor = await _visitor(request, caller)
     except _Refused as refused:
         return JsonResponse(refused.answer, status=400)
-    flags = await _allowed(request, _declared(using))
-    answer: dict[str, Any] = {"flags": [await _result(flag, visitor) for flag in flags]}
-    if flags and isinstance(request, ASGIRequest):
+    answer: dict[str, Any] = {"flags": [result for ref in refs if (result := await _result(ref, visitor))]}
+    if refs and isinstance(request, ASGIRequest):
         answer["eventStreams"] = [{"type": "sse", "endpoint": {"requestUri": request.path}}]
     response: HttpResponse = JsonResponse(answer)
     etag = f'"{sha256(response.content).hexdigest()[:32]}"'
@@ -86,57 +100,79 @@ async def evaluate_all(request: HttpRequest, using: str = conf.DEFAULT_ALIAS) ->
     return response
 
 
-def _declared(using: str) -> list[Flag]:
-    return [flag for flag in declared_flags() if flag.using == using]
+def _unauthorized() -> HttpResponse:
+    answer = {"errorCode": "GENERAL", "errorDetails": "the request has no valid key or session"}
+    return JsonResponse(answer, status=401, headers={"WWW-Authenticate": "Bearer"})
 
 
-async def _allowed(request: HttpRequest, flags: list[Flag]) -> list[Flag]:
-    """Those of the flags that the visitor may watch."""
-    user = await request.auser() if hasattr(request, "auser") else AnonymousUser()
-    names = await policy.allowed(policy.configured().allows, user, [flag.name for flag in flags], policy.WATCH)
-    return [flag for flag in flags if flag.name in names]
+def _declared(using: str, prefix: str = "") -> list[DRef[Any]]:
+    return [ref for name in declared_names(prefix, using) if isinstance(ref := known_ref(name, using), DRef)]
 
 
-async def _visitor(request: HttpRequest) -> Visitor:
-    """Identifies the visitor by session and cookie, as on every page, never by attributes that the client sends.
+async def _allowed(caller: Any, refs: list[DRef[Any]]) -> list[DRef[Any]]:
+    """Those of the refs that the caller may watch."""
+    names = await policy.allowed(policy.configured().allows, caller, [ref.name for ref in refs], policy.WATCH)
+    return [ref for ref in refs if ref.name in names]
 
-    For clients that have neither (phones, programs), percentage rollouts use the targeting key.
+
+async def _visitor(request: HttpRequest, caller: Any) -> Visitor:
+    """A service says who the visitor is. Anybody else is identified as on every page, never by what the client claims.
+
+    The targeting key of a client that is not signed in only places it in a percentage. It overrides the cookie, since
+    a program that keeps cookies asks for many visitors.
     """
+    context = _context(request)
+    key = context.pop("targetingKey", "")
+    if isinstance(caller, Service):
+        return visitor_of({**context, "key": key} if key else context)
+    visitor = await avisitor_of(request)
+    return visitor.with_facts(key=key) if key and not caller.is_authenticated else visitor
+
+
+def _context(request: HttpRequest) -> dict[str, Any]:
     try:
         body = json.loads(request.body if len(request.body) <= MAX_BODY else b"")
     except (ValueError, RecursionError):
         raise _Refused("PARSE_ERROR", f"the request is not JSON, or longer than {MAX_BODY} bytes") from None
-    context = body.get("context") if isinstance(body, dict) else None
-    key = context.get("targetingKey", "") if isinstance(context, dict) else None
-    if not isinstance(key, str):
+    context = body.get("context", {}) if isinstance(body, dict) else None
+    if not isinstance(context, dict) or not isinstance(context.get("targetingKey", ""), str):
         raise _Refused("INVALID_CONTEXT", 'the request must be {"context": {"targetingKey": "text", ...}}')
-    visitor = await avisitor_of(request)
-    if key and not visitor.user and COOKIE not in request.COOKIES:
-        visitor.key = key
-    return visitor
+    return context
 
 
-async def _result(flag: Flag, visitor: Visitor) -> dict[str, Any]:
-    decision = await flag.aexplain(visitor)
-    # The protocol has no DEFAULT.
-    reason = "UNKNOWN" if decision.reason is Reason.DEFAULT else decision.reason.value
-    variant = {"variant": decision.variant} if decision.variant else {}
-    return {"key": flag.name, "value": decision.on, "reason": reason, **variant}
+async def _result(ref: DRef[Any], visitor: Visitor) -> dict[str, Any] | None:
+    """The protocol's success or failure for one ref; None if it has no value.
+
+    Each success has a variant: the protocol makes it optional, but OpenFeature's Python provider needs it.
+    """
+    value: Any
+    try:
+        if isinstance(ref, Flag):
+            decision = await ref.aexplain(visitor)
+            value, variant = decision.on, decision.variant or ("on" if decision.on else "off")
+            reason = decision.reason.value if decision.reason in _REASONS else "UNKNOWN"
+        else:
+            value, variant, reason = await aplain_value(ref), "current", Reason.STATIC.value
+            json.dumps(value, allow_nan=False)  # a NaN would make the whole answer unreadable
+    except Exception:  # the text may show the stored value, or the project's code
+        logger.exception("dref: %r could not be evaluated for OFREP; the client uses its default", ref.name)
+        return {"key": ref.name, "errorCode": "GENERAL", "errorDetails": "the evaluation failed; see the server's log"}
+    return None if value is None else {"key": ref.name, "value": value, "reason": reason, "variant": variant}
 
 
-async def _changes(request: HttpRequest, using: str) -> HttpResponseBase:
+def _changes(request: HttpRequest, refs: list[DRef[Any]]) -> HttpResponseBase:
     if not isinstance(request, ASGIRequest):
         return HttpResponse("A stream of changes needs an ASGI server.\n", status=501, content_type="text/plain")
-    flags = await _allowed(request, _declared(using))
-    if not flags:
+    if not refs:
         return HttpResponse(status=204)  # browsers do not connect again
-    return event_stream(_refetches(flags))
+    return event_stream(_refetches(refs))
 
 
-async def _refetches(flags: list[Flag]) -> AsyncIterator[str]:
-    """Yields an event after each change of a flag, and one at once, to cover changes since the client's request."""
+async def _refetches(refs: list[DRef[Any]]) -> AsyncIterator[str]:
+    """Yields an event after each change of a ref, and one at once, to cover changes since the client's request."""
     loop, changed = asyncio.get_running_loop(), asyncio.Event()
-    subscriptions = on_flag_change(lambda _: loop.call_soon_threadsafe(changed.set), flags)
+    watched = [*refs, *(ref.rollout for ref in refs if isinstance(ref, Flag))]
+    subscriptions = [ref.on_change(lambda _: loop.call_soon_threadsafe(changed.set)) for ref in watched]
     try:
         if started := [asyncio.wrap_future(each.started) for each in subscriptions if each.started is not None]:
             await asyncio.wait(started, timeout=PING)
@@ -150,6 +186,7 @@ async def _refetches(flags: list[Flag]) -> AsyncIterator[str]:
             else:
                 changed.clear()
                 yield REFETCH
+                await asyncio.sleep(PAUSE)
     finally:
         for subscription in subscriptions:
             subscription.close()

@@ -17,6 +17,7 @@ from dref_django.exceptions import DRefError
 from dref_django.live import limits, policy
 from dref_django.refs.declared import clashes
 
+from .ofrep_checks import check_credentials
 from .route_checks import check_routes
 
 PROBE_TIMEOUT: Final = 1.0
@@ -52,7 +53,7 @@ def check_settings(**_: Any) -> list[checks.CheckMessage]:
 
 def check_live_settings(**_: Any) -> list[checks.CheckMessage]:
     """dref.E040: DREF_LIVE is wrong. dref.E041: DREF_POLICY names no policy. Then the routes are checked."""
-    messages: list[checks.CheckMessage] = []
+    messages: list[checks.CheckMessage] = check_credentials()
     for configured, check in ((limits.configured, "dref.E040"), (policy.configured, "dref.E041")):
         try:
             configured()

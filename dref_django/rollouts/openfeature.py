@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, TypeVar, cast
+from functools import lru_cache
+from typing import Any, Final, cast
 
 from openfeature.evaluation_context import EvaluationContext
 from openfeature.event import ProviderEventDetails
@@ -21,16 +22,21 @@ from openfeature.provider import AbstractProvider, Metadata
 
 from dref_django import backends
 from dref_django.backends import settings as conf
+from dref_django.core.names import is_reserved
 from dref_django.exceptions import DRefError
 from dref_django.refs.declared import known_ref
+from dref_django.refs.ref import DRef, ref_for
 from dref_django.streams.callbacks import Subscription, call_back
 from dref_django.streams.hub import FeedStatus, get_hub, status_callbacks
 
-from .flag import Flag, flag_for, flags_of, on_flag_change
-from .rollout import FOR_NOBODY, Decision
+from .flag import FLAGS_BY_NAME, Flag, flag_for, flags_of, overrides
+from .rollout import FOR_ALL, FOR_NOBODY, Decision
+from .values import aplain_value, plain_value
+from .visitor import visitor_of
 
-V = TypeVar("V")
+Structure = Sequence[FlagValueType] | Mapping[str, FlagValueType]
 
+_STRUCTURE: Final = (dict, list)
 _VISITOR: Final = "dref_django.visitor"
 """The attribute of a context that holds what `context_of` was given."""
 
@@ -42,6 +48,8 @@ def context_of(who: object) -> EvaluationContext:
 
 class DRefProvider(AbstractProvider):
     """Resolves the flags of one back end: as booleans, or as strings (the name of the visitor's variant).
+
+    Any other ref resolves to its value, which is the same for everybody.
 
     Without `context_of()`, the targeting key is treated as a user's primary key, as in `Flag.on(key)`.
     """
@@ -64,7 +72,8 @@ class DRefProvider(AbstractProvider):
         try:
             get_hub(backends.get_backend(self._using)).start()
             for flag in flags_of(self._using):
-                self._flag(flag.name).explain("")
+                self._flag(flag.name).rollout.peek()
+                flag.for_everybody.peek()
         except DRefError:
             self._is_stale = True
             raise
@@ -97,7 +106,9 @@ class DRefProvider(AbstractProvider):
         if name not in self._subscriptions:
             with self._mutex:
                 if name not in self._subscriptions:
-                    self._subscriptions[name] = on_flag_change(self._announce, [flag])
+                    self._subscriptions[name] = [
+                        ref.on_change(lambda _: self._announce(flag)) for ref in (_ref(name, self._using), flag.rollout)
+                    ]
         return flag
 
     def _announce(self, flag: Flag) -> None:
@@ -108,82 +119,118 @@ class DRefProvider(AbstractProvider):
     def resolve_boolean_details(
         self, flag_key: str, default_value: bool, evaluation_context: EvaluationContext | None = None
     ) -> FlagResolutionDetails[bool]:
-        return self._boolean(flag_key, default_value, self._flag(flag_key).explain(_who(evaluation_context)))
+        return self._resolve((bool,), flag_key, default_value, evaluation_context)
 
     async def resolve_boolean_details_async(
         self, flag_key: str, default_value: bool, evaluation_context: EvaluationContext | None = None
     ) -> FlagResolutionDetails[bool]:
-        return self._boolean(flag_key, default_value, await self._flag(flag_key).aexplain(_who(evaluation_context)))
+        return await self._aresolve((bool,), flag_key, default_value, evaluation_context)
 
     def resolve_string_details(
         self, flag_key: str, default_value: str, evaluation_context: EvaluationContext | None = None
     ) -> FlagResolutionDetails[str]:
-        return self._string(flag_key, default_value, self._flag(flag_key).explain(_who(evaluation_context)))
+        return self._resolve((str,), flag_key, default_value, evaluation_context)
 
     async def resolve_string_details_async(
         self, flag_key: str, default_value: str, evaluation_context: EvaluationContext | None = None
     ) -> FlagResolutionDetails[str]:
-        return self._string(flag_key, default_value, await self._flag(flag_key).aexplain(_who(evaluation_context)))
+        return await self._aresolve((str,), flag_key, default_value, evaluation_context)
 
     def resolve_integer_details(
         self, flag_key: str, default_value: int, evaluation_context: EvaluationContext | None = None
     ) -> FlagResolutionDetails[int]:
-        return self._other_type(flag_key, default_value)
+        return self._resolve((int,), flag_key, default_value, evaluation_context)
+
+    async def resolve_integer_details_async(
+        self, flag_key: str, default_value: int, evaluation_context: EvaluationContext | None = None
+    ) -> FlagResolutionDetails[int]:
+        return await self._aresolve((int,), flag_key, default_value, evaluation_context)
 
     def resolve_float_details(
         self, flag_key: str, default_value: float, evaluation_context: EvaluationContext | None = None
     ) -> FlagResolutionDetails[float]:
-        return self._other_type(flag_key, default_value)
+        return self._resolve((float,), flag_key, default_value, evaluation_context)
+
+    async def resolve_float_details_async(
+        self, flag_key: str, default_value: float, evaluation_context: EvaluationContext | None = None
+    ) -> FlagResolutionDetails[float]:
+        return await self._aresolve((float,), flag_key, default_value, evaluation_context)
 
     def resolve_object_details(
-        self,
-        flag_key: str,
-        default_value: Sequence[FlagValueType] | Mapping[str, FlagValueType],
-        evaluation_context: EvaluationContext | None = None,
-    ) -> FlagResolutionDetails[Sequence[FlagValueType] | Mapping[str, FlagValueType]]:
-        return self._other_type(flag_key, default_value)
+        self, flag_key: str, default_value: Structure, evaluation_context: EvaluationContext | None = None
+    ) -> FlagResolutionDetails[Structure]:
+        return self._resolve(_STRUCTURE, flag_key, default_value, evaluation_context)
 
-    def _boolean(self, name: str, default: bool, decision: Decision) -> FlagResolutionDetails[bool]:
-        if self._is_unknown(name, decision):
-            return _failed(default, ErrorCode.FLAG_NOT_FOUND, name)
-        return FlagResolutionDetails(decision.on, reason=decision.reason, variant=decision.variant or None)
+    async def resolve_object_details_async(
+        self, flag_key: str, default_value: Structure, evaluation_context: EvaluationContext | None = None
+    ) -> FlagResolutionDetails[Structure]:
+        return await self._aresolve(_STRUCTURE, flag_key, default_value, evaluation_context)
 
-    def _string(self, name: str, default: str, decision: Decision) -> FlagResolutionDetails[str]:
-        """Resolves to the visitor's variant, or to the caller's default if the flag is off for the visitor."""
-        if self._is_unknown(name, decision):
-            return _failed(default, ErrorCode.FLAG_NOT_FOUND, name)
-        if decision.on and not decision.variant:
-            return _failed(default, ErrorCode.TYPE_MISMATCH, name)
-        return FlagResolutionDetails(
-            decision.variant or default, reason=decision.reason, variant=decision.variant or None
-        )
+    def _resolve(
+        self, types: tuple[type, ...], name: str, default: Any, context: EvaluationContext | None
+    ) -> FlagResolutionDetails[Any]:
+        if is_reserved(name):
+            return _of_value(types, name, default, None)
+        flag, ref = self._flag(name), _ref(name, self._using)
+        if self._is_flag(ref) or flag.rollout.peek() is not None:
+            return _of_decision(types, name, default, flag.explain(_who(context)))
+        return _of_value(types, name, default, plain_value(ref))
 
-    def _other_type(self, name: str, default: V) -> FlagResolutionDetails[V]:
-        is_unknown = self._is_unknown(name, self._flag(name).explain(""))
-        return _failed(default, ErrorCode.FLAG_NOT_FOUND if is_unknown else ErrorCode.TYPE_MISMATCH, name)
+    async def _aresolve(
+        self, types: tuple[type, ...], name: str, default: Any, context: EvaluationContext | None
+    ) -> FlagResolutionDetails[Any]:
+        if is_reserved(name):
+            return _of_value(types, name, default, None)
+        flag, ref = self._flag(name), _ref(name, self._using)
+        if self._is_flag(ref) or await flag.rollout.apeek() is not None:
+            return _of_decision(types, name, default, await flag.aexplain(_who(context)))
+        return _of_value(types, name, default, await aplain_value(ref))
 
-    def _is_unknown(self, name: str, decision: Decision) -> bool:
-        """Whether the flag is neither declared nor stored. Needs no round trip: the evaluation has cached it."""
-        return (
-            decision is FOR_NOBODY
-            and known_ref(name, self._using) is None
-            and self._flag(name).for_everybody.peek() is None
-        )
+    def _is_flag(self, ref: DRef[Any]) -> bool:
+        return isinstance(ref, Flag) or (self._using, ref.name) in overrides
+
+
+def _ref(name: str, using: str) -> DRef[Any]:
+    declared = known_ref(name, using)
+    return declared if isinstance(declared, DRef) else _undeclared_ref(name, using)
+
+
+@lru_cache(FLAGS_BY_NAME)
+def _undeclared_ref(name: str, using: str) -> DRef[Any]:
+    return ref_for(name, using)
 
 
 def _who(context: EvaluationContext | None) -> Any:
     if context is None:
         return ""
-    key = {} if context.targeting_key is None else {"key": context.targeting_key}
-    return context.attributes.get(_VISITOR) or {**context.attributes, **key}
+    attributes = dict(context.attributes)
+    if _VISITOR in attributes:
+        who = attributes.pop(_VISITOR)
+        return visitor_of(who).with_facts(attributes=attributes) if attributes else who
+    return attributes if context.targeting_key is None else {**attributes, "key": context.targeting_key}
 
 
-_MESSAGES: Final = {
-    ErrorCode.FLAG_NOT_FOUND: "the flag {!r} is neither declared nor stored",
-    ErrorCode.TYPE_MISMATCH: "the flag {!r} is a boolean; as text it is the name of its variant, if it has any",
-}
+def _of_decision(types: tuple[type, ...], name: str, default: Any, decision: Decision) -> FlagResolutionDetails[Any]:
+    """As a string, a flag is the visitor's variant, or the caller's default if it is off for the visitor."""
+    variant = decision.variant or None
+    if bool in types:
+        return FlagResolutionDetails(decision.on, reason=decision.reason, variant=variant)
+    if str in types and (variant or not decision.on):
+        return FlagResolutionDetails(variant or default, reason=decision.reason, variant=variant)
+    message = f"the flag {name!r} is a boolean; as text it is the name of its variant, if it has any"
+    return _failed(default, ErrorCode.TYPE_MISMATCH, message)
 
 
-def _failed(default: V, code: ErrorCode, name: str) -> FlagResolutionDetails[V]:
-    message = _MESSAGES[code].format(name)
+def _of_value(types: tuple[type, ...], name: str, default: Any, value: Any) -> FlagResolutionDetails[Any]:
+    if value is None:
+        return _failed(default, ErrorCode.FLAG_NOT_FOUND, f"{name!r} is no declared flag, and has no value")
+    if isinstance(value, bool):  # a flag that this process has not declared
+        return _of_decision(types, name, default, FOR_ALL if value else FOR_NOBODY)
+    if type(value) not in types:
+        message = f"{name!r} holds a value of the type {type(value).__name__}"
+        return _failed(default, ErrorCode.TYPE_MISMATCH, message)
+    return FlagResolutionDetails(value, reason=Reason.STATIC)
+
+
+def _failed(default: Any, code: ErrorCode, message: str) -> FlagResolutionDetails[Any]:
     return FlagResolutionDetails(default, reason=Reason.ERROR, error_code=code, error_message=message)

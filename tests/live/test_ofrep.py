@@ -11,7 +11,7 @@ from django.contrib.auth.models import User
 from django.test import AsyncClient, Client, override_settings
 from django.urls import include, path
 
-from dref_django import Flag
+from dref_django import Counter, DRef, Flag
 from dref_django.live.ofrep import MAX_BODY, REFETCH
 from dref_django.live.policy import Policy
 from dref_django.rollouts.visitor import COOKIE
@@ -28,6 +28,10 @@ urlpatterns = [path("", include("dref_django.live.ofrep"))]
 class ShopPolicy(Policy):
     def allows(self, user: Any, ref_name: str, action: str) -> bool:
         return (action == "watch" and ref_name.startswith("shop-")) or super().allows(user, ref_name, action)
+
+
+def attributes(request):
+    return {"plan": request.user.plan}
 
 
 @pytest.fixture(autouse=True)
@@ -64,8 +68,8 @@ class TestAnswers:
         first = ask(client)
         assert first.json() == {
             "flags": [
-                {"key": "shop-checkout", "value": False, "reason": "STATIC"},
-                {"key": "shop-search", "value": False, "reason": "STATIC"},
+                {"key": "shop-checkout", "value": False, "reason": "STATIC", "variant": "off"},
+                {"key": "shop-search", "value": False, "reason": "STATIC", "variant": "off"},
             ]
         }
         again = ask(client, If_None_Match=first["ETag"])
@@ -75,6 +79,36 @@ class TestAnswers:
         assert changed.status_code == 200
         assert changed["ETag"] != first["ETag"]
 
+    def test_compressed_answer_that_has_not_changed(self, settings) -> None:
+        settings.MIDDLEWARE = ["django.middleware.gzip.GZipMiddleware", *MIDDLEWARE]
+        _more = [Flag(f"shop-{number}") for number in range(30)]
+        etag = ask(Client(), Accept_Encoding="gzip")["ETag"]
+        assert etag.startswith("W/")
+        assert ask(Client(), Accept_Encoding="gzip", If_None_Match=etag).status_code == 304
+
+    def test_all_flags_include_texts_and_numbers_but_no_counters_or_structures(self) -> None:
+        _refs = DRef("shop-a", "Sale"), DRef("shop-b", 3), DRef("shop-c", None, type=int | None), DRef("hidden", 1)
+        _left_out = Counter("shop-visits"), DRef("shop-tags", ["a"])
+        values = {each["key"]: each["value"] for each in ask(Client()).json()["flags"]}
+        assert values == {"shop-a": "Sale", "shop-b": 3, "shop-checkout": False, "shop-search": False}
+
+    def test_one_failure_leaves_the_other_answers(self, flags: dict[str, Flag], caplog) -> None:
+        _refs = DRef("shop-limit", 3), DRef("shop-rate", float("nan"))
+        DRef("shop-limit", "").set("confidential")
+        flags["shop-search"].set(True)
+        response = ask(Client())
+        found = {each["key"]: each.get("errorCode", each.get("value")) for each in response.json()["flags"]}
+        assert found == {"shop-checkout": False, "shop-limit": "GENERAL", "shop-rate": "GENERAL", "shop-search": True}
+        assert b"confidential" not in response.content
+        assert "'shop-limit' could not be evaluated" in caplog.text
+
+    def test_attributes_that_raise_leave_the_other_answers(self, flags: dict[str, Flag], settings) -> None:
+        settings.DREF_VISITOR_ATTRIBUTES = f"{__name__}.attributes"
+        flags["shop-checkout"].roll_out(where={"plan": "pro"})
+        flags["shop-search"].set(True)
+        checkout, search = ask(Client()).json()["flags"]
+        assert (checkout.get("value", False), search["value"]) == (False, True)
+
     @pytest.mark.parametrize(
         ("body", "code"),
         [
@@ -83,7 +117,6 @@ class TestAnswers:
             ("[" * MAX_BODY, "PARSE_ERROR"),
             (json.dumps({"context": {"text": "x" * MAX_BODY}}), "PARSE_ERROR"),
             ("[]", "INVALID_CONTEXT"),
-            ("{}", "INVALID_CONTEXT"),
             ('{"context": null}', "INVALID_CONTEXT"),
             ('{"context": {"targetingKey": 7}}', "INVALID_CONTEXT"),
         ],
@@ -125,7 +158,7 @@ class TestRights:
         client.force_login(ann)
         assert value() is True
 
-    def test_percentage_goes_by_the_key_only_without_a_cookie(self, flags: dict[str, Flag]) -> None:
+    def test_percentage_goes_by_the_key_of_each_request(self, flags: dict[str, Flag]) -> None:
         flag = flags["shop-checkout"]
         flag.roll_out(percent=50)
         keys = [str(number) for number in range(30)]
@@ -137,6 +170,8 @@ class TestRights:
         browser = Client()
         ask(browser)  # as a page without a targeting key: the visitor gets the cookie that all pages go by
         assert browser.cookies[COOKIE].value
+        assert values(browser) == values(Client())
+        browser.force_login(User.objects.create(username="ann"))
         assert len(set(values(browser))) == 1
 
 
@@ -162,3 +197,12 @@ async def test_stream_is_not_for_those_who_may_watch_nothing() -> None:
 
 def test_stream_needs_an_asgi_server() -> None:
     assert Client().get(FLAGS).status_code == 501
+
+
+async def test_stream_follows_a_text() -> None:
+    banner = DRef("shop-banner", "")
+    events = aiter((await AsyncClient().get(FLAGS)).streaming_content)
+    assert await anext(events) == REFETCH.encode()
+    await banner.aset("Sale")
+    assert await anext(events) == REFETCH.encode()
+    await events.aclose()

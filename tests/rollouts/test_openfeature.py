@@ -7,6 +7,7 @@ import asyncio
 import queue
 import re
 from collections.abc import Callable, Iterator
+from decimal import Decimal
 from importlib.metadata import distribution
 from typing import Any
 
@@ -22,8 +23,9 @@ from openfeature.flag_evaluation import FlagEvaluationDetails, Reason
 from openfeature.hook import Hook
 from openfeature.provider import ProviderStatus, in_memory_provider
 
-from dref_django import Flag
+from dref_django import Counter, DRef, Flag
 from dref_django.exceptions import DRefError
+from dref_django.refs.ref import ref_for
 from dref_django.rollouts.openfeature import DRefProvider, context_of
 from dref_django.rollouts.testing import override_flag
 from dref_django.testing import isolate
@@ -134,6 +136,44 @@ class TestEvaluation:
             assert (details.value, details.error_code) == (default, ErrorCode.TYPE_MISMATCH)
             assert ask("nothing", default).error_code is ErrorCode.FLAG_NOT_FOUND
 
+    @pytest.mark.django_db
+    def test_attributes_beside_a_user_count(self, client: OpenFeatureClient) -> None:
+        ann = User.objects.create(username="ann", is_staff=True)
+        Flag("for-pro").roll_out(where={"plan": "pro"})
+        Flag("for-staff").roll_out(staff=True)
+        request = HttpRequest()
+        request.user = ann
+        for who in (ann, request):
+            context = context_of(who).merge(EvaluationContext(attributes={"plan": "pro"}))
+            assert client.get_boolean_value("for-pro", False, context)
+            assert client.get_boolean_value("for-staff", False, context)
+            assert not client.get_boolean_value("for-pro", False, context_of(who))
+
+    @pytest.mark.parametrize("is_declared", [True, False])
+    @pytest.mark.parametrize(
+        ("kind", "value"), [("string", "Sale"), ("integer", 3), ("float", 1.0), ("object", {"a": [1]})]
+    )
+    async def test_ref_has_its_value_for_its_type_only(self, client, kind, value, is_declared) -> None:
+        ref = DRef("setting", type=type(value)) if is_declared else ref_for("setting")
+        await ref.aset(value)
+        for asked, default in {"boolean": True, "string": "", "integer": 0, "float": 0.0, "object": {}}.items():
+            details = getattr(client, f"get_{asked}_details")("setting", default)
+            assert details == await getattr(client, f"get_{asked}_details_async")("setting", default)
+            expected = (value, None) if asked == kind else (default, ErrorCode.TYPE_MISMATCH)
+            assert (details.value, details.error_code) == expected
+
+    def test_declared_ref_has_its_own_default(self, client: OpenFeatureClient) -> None:
+        _refs = DRef("open", True), DRef("vat", Decimal("0.19")), Counter("visits"), DRef("unset", type=str)
+        assert client.get_boolean_value("open", False) is True
+        assert client.get_string_value("vat", "") == "0.19"
+        assert client.get_integer_value("visits", 7) == 0
+        assert client.get_string_details("unset", "").error_code is ErrorCode.FLAG_NOT_FOUND
+
+    def test_rules_are_no_value(self, client: OpenFeatureClient) -> None:
+        flag = Flag("new-checkout")
+        flag.roll_out(users=[7])
+        assert client.get_object_details(flag.rollout.name, {}).error_code is ErrorCode.FLAG_NOT_FOUND
+
     def test_declared_flag_has_its_own_default(self, client: OpenFeatureClient) -> None:
         declared = Flag("new-checkout")
         assert client.get_boolean_value(declared.name, True) is False
@@ -153,6 +193,13 @@ class TestEvents:
                 flag.roll_out(users=[7] * on)
                 while client.get_boolean_value(flag.name, False, EvaluationContext("7")) is not on:
                     assert events.next()[1].flags_changed == [flag.name]
+
+    def test_change_of_a_text_names_the_ref(self, client: OpenFeatureClient) -> None:
+        banner = DRef("banner", "")
+        assert client.get_string_value("banner", "?") == ""
+        with Events(ProviderEvent.PROVIDER_CONFIGURATION_CHANGED) as events:
+            banner.set("Sale")
+            assert events.next()[1].flags_changed == ["banner"]
 
     def test_server_that_goes_and_comes_back(self) -> None:
         with RedisServer() as server, isolate({"BACKEND": "redis", "OPTIONS": {"URL": server.url}}):
@@ -186,5 +233,5 @@ class TestEvents:
 
 def test_examples_of_the_documentation_run() -> None:
     with isolate():
-        assert run_examples("docs/rollouts_openfeature.md") == 1
+        assert run_examples("docs/rollouts_openfeature.md") == 2
         api.clear_providers()

@@ -147,8 +147,8 @@ def _waffle() -> Iterator[Found]:
             notes += ("its testing mode is left out",)
         if not problem:
             rules = _rules(flag, cookie % flag.name)
-            if "where" in rules and getattr(settings, "DREF_VISITOR_ATTRIBUTES", None) is None:
-                notes += (f"DREF_VISITOR_ATTRIBUTES must supply {', '.join(rules['where'])}, and is not set",)
+            if flag.languages and getattr(settings, "DREF_VISITOR_ATTRIBUTES", None) is None:
+                notes += ("DREF_VISITOR_ATTRIBUTES must supply language, and is not set",)
             yield Found(flag.name, "flag", flag.everyone, rules, notes=notes)
         elif flag.everyone is not None:
             yield Found(flag.name, "flag", flag.everyone, notes=(f"its suspended rules are left out: {problem}",))

@@ -1,0 +1,133 @@
+"""Finds out who asks by OFREP: a service with a key, a user of the project's own authentication, or a visitor.
+
+DREF_OFREP_KEYS = {"billing": os.environ["BILLING_OFREP_KEY"]}
+DREF_OFREP_AUTHENTICATION = "shop.api.authenticate"     # def authenticate(request): a user, a Service, or None
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from hmac import compare_digest
+from typing import Any, Final
+
+from asgiref.sync import sync_to_async
+from django.conf import settings
+from django.contrib.auth.middleware import LoginRequiredMiddleware
+from django.contrib.auth.models import AnonymousUser
+from django.core.exceptions import ImproperlyConfigured
+from django.http import HttpRequest
+from django.utils.functional import lazy
+from django.utils.module_loading import import_string
+from django.views.decorators.debug import sensitive_variables
+
+from dref_django.core.arguments import bare
+from dref_django.core.views import V, endpoint
+
+from . import policy
+from .sse import is_login_required
+
+SHORTEST_KEY: Final = 20
+
+
+class Service(AnonymousUser):
+    """A program that has proved who it is. The policy receives it in place of a user; it has no permissions.
+
+    The server believes what a service says about the visitor: the targeting key and the attributes.
+    """
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+
+    def __str__(self) -> str:
+        return f"service {self.name}"
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Service) and other.name == self.name
+
+    def __hash__(self) -> int:
+        return hash(self.name)
+
+
+@sensitive_variables()
+def configured_keys() -> list[tuple[str, bytes]]:
+    """The name of a service and one of its keys, for each key. Raises ImproperlyConfigured, which shows neither."""
+    given = getattr(settings, "DREF_OFREP_KEYS", None) or {}
+    if not isinstance(given, Mapping):
+        raise ImproperlyConfigured('DREF_OFREP_KEYS must be a dict: {"name of a service": "its key"}.')
+    keys: list[tuple[str, bytes]] = []
+    for number, (name, own) in enumerate(given.items(), 1):
+        for key in own if isinstance(own, list | tuple) else [own]:
+            if not isinstance(key, str) or not key.isascii() or len(bare(key)) < SHORTEST_KEY:
+                raise ImproperlyConfigured(
+                    f"DREF_OFREP_KEYS: each key of entry {number} must be a text of {SHORTEST_KEY} or more ASCII "
+                    "characters. secrets.token_urlsafe() makes one."
+                )
+            keys.append((name, bare(key).encode()))
+    if len({key for _, key in keys}) < len(set(keys)):
+        raise ImproperlyConfigured("DREF_OFREP_KEYS: two services have the same key.")
+    return keys
+
+
+def configured_authentication() -> Callable[[HttpRequest], Any] | None:
+    """The function that `DREF_OFREP_AUTHENTICATION` names. Raises ImproperlyConfigured."""
+    path = getattr(settings, "DREF_OFREP_AUTHENTICATION", None)
+    try:
+        return import_string(bare(path)) if isinstance(path, str) else path
+    except ImportError as error:
+        raise ImproperlyConfigured(f"DREF_OFREP_AUTHENTICATION: {path!r} cannot be imported: {error}") from error
+
+
+def _takes_credentials() -> bool:
+    """Whether callers can prove who they are without a session."""
+    return any(getattr(settings, name, None) for name in ("DREF_OFREP_KEYS", "DREF_OFREP_AUTHENTICATION"))
+
+
+def caller_endpoint(view: V) -> V:
+    """`policy_endpoint` for a view that calls `authenticate`.
+
+    `LoginRequiredMiddleware` would redirect a service before its key is read. So where a project has such credentials,
+    the view is exempt from the middleware, and `authenticate` refuses those whom it would have redirected.
+    """
+    view = endpoint(view)
+    is_required = lazy(lambda: is_login_required() and not _takes_credentials(), bool)
+    view.login_required = is_required()  # type: ignore[attr-defined]
+    return view
+
+
+async def authenticate(request: HttpRequest) -> Any:
+    """Returns a `Service`, a user or an anonymous user; None if the credentials are wrong, or needed and missing.
+
+    A user of `DREF_OFREP_AUTHENTICATION` becomes `request.user`, as in REST frameworks.
+    """
+    if (service := _service_of(request)) is not None:
+        return service
+    function = configured_authentication()
+    if function is not None and (caller := await policy.call(function, request)):
+        if not isinstance(caller, Service):
+            request.user = caller
+        return caller
+    # Not `auser()`: it knows only the session, and not a user whom a middleware has set.
+    user = getattr(request, "user", AnonymousUser())
+    if await sync_to_async(getattr)(user, "is_authenticated") or not _takes_credentials():
+        return user
+    return None if _sent_keys(request) or (is_login_required() and _has_login_middleware()) else user
+
+
+def _has_login_middleware() -> bool:
+    installed = map(import_string, settings.MIDDLEWARE)
+    return any(isinstance(each, type) and issubclass(each, LoginRequiredMiddleware) for each in installed)
+
+
+@sensitive_variables()
+def _service_of(request: HttpRequest) -> Service | None:
+    sent = _sent_keys(request)
+    names = [name for name, key in configured_keys() for each in sent if compare_digest(key, each)]
+    return Service(names[0]) if names else None
+
+
+@sensitive_variables()
+def _sent_keys(request: HttpRequest) -> list[bytes]:
+    """From the two headers that the protocol names."""
+    scheme, _, token = request.headers.get("Authorization", "").partition(" ")
+    sent = [request.headers.get("X-API-Key", ""), token if scheme.lower() == "bearer" else ""]
+    return [key.strip().encode(errors="replace") for key in sent if key.strip()]

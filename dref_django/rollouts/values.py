@@ -1,0 +1,50 @@
+"""Refs that are no flags, as values for OpenFeature: texts, numbers and structures."""
+
+from __future__ import annotations
+
+import enum
+import json
+from decimal import Decimal
+from types import NoneType, UnionType
+from typing import Any, Literal, Union, get_args, get_origin
+
+from dref_django.exceptions import InvalidValue, NotFound
+from dref_django.refs.catalog import json_text
+from dref_django.refs.counter import BufferedCounter, Counter
+from dref_django.refs.ref import DRef
+
+
+def plain_value(ref: DRef[Any]) -> Any:
+    """This process's copy of the value, in the types of JSON; None if there is none. Raises `InvalidValue`."""
+    try:
+        return _plain(ref, ref.peek())
+    except NotFound:
+        return None
+
+
+async def aplain_value(ref: DRef[Any]) -> Any:
+    try:
+        return _plain(ref, await ref.apeek())
+    except NotFound:
+        return None
+
+
+def _plain(ref: DRef[Any], value: Any) -> Any:
+    if type(value) in (bool, int, float, str, NoneType):
+        return value
+    if (text := json_text(ref._value_type() or type(value), value)) is None:
+        raise InvalidValue(f"{ref.name}: JSON cannot express the value")
+    return json.loads(text)
+
+
+def is_setting(ref: DRef[Any]) -> bool:
+    """Whether the ref is declared as one boolean, text or number, and is no counter, which changes all the time."""
+    return not isinstance(ref, Counter | BufferedCounter) and _is_scalar(ref._value_type())
+
+
+def _is_scalar(type_: Any) -> bool:
+    if get_origin(type_) in (Union, UnionType):
+        return all(each is NoneType or _is_scalar(each) for each in get_args(type_))
+    if get_origin(type_) is not None:
+        return get_origin(type_) is Literal
+    return isinstance(type_, type) and issubclass(type_, int | float | str | Decimal | enum.Enum)

@@ -16,13 +16,13 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Collection
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from dref_django.backends.base import Backend
 from dref_django.core import lifecycle
 from dref_django.core.job_thread import Worker
 from dref_django.core.name_map import NameMap
-from dref_django.core.names import prefixes_of
+from dref_django.core.names import RESERVED, prefixes_of
 from dref_django.refs.ref import DRef
 from dref_django.streams.change import RawChange
 from dref_django.streams.hub import FeedStatus, Hub, get_hub
@@ -42,6 +42,13 @@ LOOK: Final = 1.0
 CATCHING_UP: Final = 5
 """Looks for which a hub may start or catch up before pages are told, unless it reports a failure."""
 
+Source: TypeAlias = MemberList | ChangeSource | Points
+_SOURCES: Final[dict[Callable[[str], str | None], type[Source]]] = {
+    room_of: MemberList,
+    changed_of: ChangeSource,
+    series_of: Points,
+}
+
 
 class Subscription:
     """The subscription to a name or prefix for all pages that watch it, open until `close`.
@@ -57,9 +64,8 @@ class Subscription:
         self.outboxes: set[Outbox] = set()
         self._fanout, self._hub = fanout, hub
         self._what = prefix + "*" if name is None else name
-        self._source: MemberList | ChangeSource | Points | None = None
-        if name is not None and not _is_ref(name):
-            kind = MemberList if room_of(name) else Points if series_of(name) else ChangeSource
+        self._source: Source | None = None
+        if name is not None and (kind := _source_of(name)) is not None:
             self._source = kind(name, hub.backend)
             self._source.open(self)
         else:
@@ -262,8 +268,13 @@ def prefixes_including(name: str, prefixes: Collection[str]) -> list[str]:
     return prefixes_of(name, prefixes) if _is_ref(name) else []
 
 
+def _source_of(name: str) -> type[Source] | None:
+    """What makes the value of a name that is no ref."""
+    return next((kind for subject_of, kind in _SOURCES.items() if subject_of(name) is not None), None)
+
+
 def _is_ref(name: str) -> bool:
-    return room_of(name) is None and changed_of(name) is None and series_of(name) is None
+    return not name.startswith(RESERVED) or _source_of(name) is None
 
 
 def _is_change(raw: RawChange) -> bool:

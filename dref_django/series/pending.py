@@ -85,6 +85,7 @@ class PendingSeries(WriteBehind[Unwritten]):
         super().forget()
         self._writer = secrets.token_bytes(8)
         self._parcels = itertools.count()
+        self._logging: set[int] = set()
 
     def add(
         self, backend: Backend, name: str, declared: frozenset[Resolution], interval: float, second: int, value: Bucket
@@ -102,6 +103,17 @@ class PendingSeries(WriteBehind[Unwritten]):
             if len(pending.buckets) > pending.room:
                 pending.compact(now_of(backend))
             self._keep(key, pending)
+        if lifecycle.is_exiting():  # a later exit handler than ours has added it
+            self.flush_and_log(backend)
+
+    def flush_and_log(self, backend: Backend | None = None) -> None:
+        """Does nothing within itself: a log handler may count our warnings in a series."""
+        if (thread := threading.get_ident()) not in self._logging:
+            self._logging.add(thread)
+            try:
+                super().flush_and_log(backend)
+            finally:
+                self._logging.discard(thread)
 
     def drop(self, backend: Backend, name: str) -> None:
         with self._writing, self._mutex:
@@ -134,9 +146,10 @@ class PendingSeries(WriteBehind[Unwritten]):
     def _write_one(self, backend: Backend, name: str, pending: Unwritten, errors: list[DRefError]) -> None:
         attempts = BACKGROUND_ATTEMPTS if self._is_background() else writing.ATTEMPTS
         head, too_old = None, 0
+        seconds = iter(sorted(pending.buckets))
         while pending.parcel or pending.buckets:
             if pending.parcel is None:
-                taken = {second: pending.buckets.pop(second) for second in sorted(pending.buckets)[:PER_PARCEL]}
+                taken = {second: pending.buckets.pop(second) for second in itertools.islice(seconds, PER_PARCEL)}
                 pending.parcel = writing.Parcel(self._writer, next(self._parcels), taken)
             flow = writing.write(name, pending.declared, pending.parcel, now_of(backend), attempts)
             try:

@@ -63,7 +63,7 @@ class Reading(NamedTuple):
 
 def read(series: str, declared: Collection[Resolution], query: Query, now: int) -> Flow[Reading]:
     """One round trip, unless `keep` has changed. `declared` is empty if this process does not declare the series."""
-    expected = [Kept(*each, declared=now, since=0, is_filled=True) for each in declared]
+    expected = as_declared(declared)
     plan = plan_for(series, expected, declared, query, now) if declared else None
     pages = _pages(series, plan)[:PAGES_PER_READ] if plan else []
     first, *replies = yield [Read(head_name(series)), *(Read(page.name) for page in pages)]
@@ -83,6 +83,11 @@ def read(series: str, declared: Collection[Resolution], query: Query, now: int) 
         ends = [place - places[0] for place in places]
         buckets = [all_merged(buckets[start:end]) for start, end in pairwise(ends)]
     return Reading(plan, buckets)
+
+
+def as_declared(declared: Collection[Resolution]) -> list[Kept]:
+    """What the head lists if `keep` has never changed."""
+    return [Kept(*each, declared=0, since=0, is_filled=True) for each in sorted(declared)]
 
 
 def _pages(series: str, plan: Plan) -> list[Page]:

@@ -17,7 +17,6 @@ from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Flow, adrive, drive, new_idempotency_key, refuse_running_loop, scan
-from dref_django.core import lifecycle
 from dref_django.core.clock import Duration, seconds
 from dref_django.core.commands import Delete, Row, Scan, check_name, in_batches
 from dref_django.exceptions import DRefError, InvalidName, InvalidValue
@@ -151,8 +150,6 @@ class Series:
 
     def _add(self, backend: Backend, value: Number, second: int) -> None:
         pending_series.add(backend, self.name, self.resolutions, self._interval, second, (1, value, value, value))
-        if lifecycle.is_exiting():  # added by a later exit handler than ours
-            pending_series.flush_and_log(backend)
 
     def _second_of(self, at: object, backend: Backend) -> int:
         if not isinstance(at, datetime) or (settings.USE_TZ and timezone.is_naive(at)):

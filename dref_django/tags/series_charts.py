@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import concurrent.futures
 import logging
 import math
 import time
@@ -20,17 +19,17 @@ from django.utils.safestring import SafeString
 
 from dref_django import backends
 from dref_django.backends.base import Backend
-from dref_django.backends.recipes import adrive
+from dref_django.backends.recipes import adrive, is_in_loop
 from dref_django.core import event_loop
 from dref_django.core.commands import check_name
-from dref_django.exceptions import DRefError
+from dref_django.exceptions import DRefError, Unavailable
 from dref_django.live.charts import PREFIX, USUAL_POINTS, Chart, zone_name
 from dref_django.live.render import EMPTY
 from dref_django.live.view import to_json
 from dref_django.refs.base import LONGEST_BLOCK, undeclared
 from dref_django.refs.ref import DRef
 from dref_django.series.buckets import checked_statistic
-from dref_django.series.reading import Query
+from dref_django.series.reading import Query, as_declared, plan_for
 from dref_django.series.series import Series
 from dref_django.series.spans import span
 
@@ -81,9 +80,15 @@ def _carried(chart: Chart) -> dict[str, str]:
 def _in_one_step(charts: list[Chart]) -> tuple[list[Chart], list[dict[str, Any] | None]]:
     """Reads the charts. Their steps depend on what each series keeps, and must be equal, now and later."""
     values = [_value(chart) for chart in charts]
-    if steps := {value["step"] for value in values if value}:
-        charts = [chart._replace(query=chart.query._replace(step=math.lcm(*steps))) for chart in charts]
+    steps = {value["step"] if value else _declared_step(chart) for chart, value in zip(charts, values, strict=True)}
+    charts = [chart._replace(query=chart.query._replace(step=math.lcm(*steps) or None)) for chart in charts]
     return charts, [_value(chart) for chart in charts] if len(steps) > 1 else values
+
+
+def _declared_step(chart: Chart) -> int:
+    """0 if the series is not declared."""
+    name, declared = chart.series.name, chart.series.resolutions
+    return plan_for(name, as_declared(declared), declared, chart.query, int(time.time())).step if declared else 0
 
 
 def _value(chart: Chart) -> dict[str, Any] | None:
@@ -91,11 +96,13 @@ def _value(chart: Chart) -> dict[str, Any] | None:
     backend = backends.get_backend(chart.series.using)
     if time.monotonic() - _failed_at.get(backend, -math.inf) < REST:
         return None
+    limit = LONGEST_BLOCK if is_in_loop() else max(LONGEST_BLOCK, backend.params.timeout / 2)
     try:
-        return event_loop.submit(adrive(backend, chart.value())).result(LONGEST_BLOCK)
-    except (DRefError, concurrent.futures.TimeoutError) as error:
-        _failed_at[backend] = time.monotonic()
-        reason = str(error) or f"reading them took longer than {LONGEST_BLOCK:g} s"
+        return event_loop.submit(adrive(backend, chart.value())).result(limit)
+    except (DRefError, TimeoutError) as error:
+        if isinstance(error, Unavailable | TimeoutError):
+            _failed_at[backend] = time.monotonic()
+        reason = str(error) or f"reading them took longer than {limit:g} s"
         logger.warning("dref: a page shows %r without its points: %s", chart.series, reason)
         return None
 

@@ -190,6 +190,7 @@ from dref_django.backends.retry import NotSent
 class Tell(logging.Handler):
     def emit(self, record):
         say("log", record.getMessage())
+        Series("warnings").add()
 def away(*_):
     raise NotSent("away")
 logging.getLogger("dref_django").addHandler(Tell())
@@ -217,6 +218,13 @@ class TestProcesses:
             assert child.ends() == 0
         assert totals(series()) == [115] * 3
 
+    def test_a_value_of_a_later_exit_handler_is_written(self, request):
+        program = 'from dref_django.core.lifecycle import end_process\nend_process()\nSeries("revenue").add(3)\n'
+        with installed(make("redis", request)) as backend, Child(program + "import os\nos._exit(0)", backend) as child:
+            assert child.ends() == 0
+            assert series().total("24h") == 3
+
     def test_what_the_exit_cannot_write_is_logged(self, impatient):
         with Child(AWAY_AT_EXIT, impatient) as child:
             assert "1 value with the sum 5 may be lost, since the process ends" in child.hears("log")[0]
+            assert child.ends() == 0

@@ -11,7 +11,7 @@ import pytest
 from django.db import transaction as database
 from django.utils import timezone
 
-from dref_django import DRefError, InvalidName, InvalidValue, Series, backends, transaction
+from dref_django import DRefError, InvalidName, InvalidValue, Series, backends, join_transaction, transaction
 from dref_django.backends.contents import all_rows
 from dref_django.core.commands import Write
 from dref_django.series.head import head_name
@@ -226,6 +226,19 @@ class TestTransactions:
             revenue.on_commit().add(4)
             assert added(revenue).total("1h") == 0
         assert added(revenue).total("1h") == 4
+
+
+@pytest.mark.django_db(databases=["pg"], transaction=True)
+def test_a_joined_transaction_adds_only_at_its_commit():
+    revenue = series()
+    with isolate({"BACKEND": "postgres", "OPTIONS": {"DATABASE_ALIAS": "pg"}}):
+        with database.atomic("pg"), join_transaction():
+            for refused in (revenue.add, revenue.flush, revenue.delete):
+                with pytest.raises(DRefError, match="apart from any transaction"):
+                    refused()
+            revenue.on_commit("pg").add(2)
+            assert revenue.total("1h") == 0
+        assert added(revenue).total("1h") == 2
 
 
 def test_an_isolated_test_has_its_own_values(clock):

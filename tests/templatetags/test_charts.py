@@ -100,5 +100,5 @@ def test_a_page_waits_once_for_a_back_end_that_is_away(request, monkeypatch, cap
     with installed(make("memory", request, timeout=0.001)):
         monkeypatch.setattr(backends.get_backend(), "send", away)
         found = lines(chart("one other", one=series("one"), other=series("other")))
-    assert [each["value"] for each in found] == [None, None]
+    assert [(each["name"].partition("?")[2], each["value"]) for each in found] == [("window=1d&step=5m", None)] * 2
     assert caplog.text.count("without its points") == 1

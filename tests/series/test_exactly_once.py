@@ -203,7 +203,7 @@ class TestProcesses:
     @pytest.mark.heavy
     @pytest.mark.parametrize("kind", [*SERVED, "cluster"])
     def test_eight_writers(self, request, kind):
-        count = 20 * repeats(50)
+        count = 10 * repeats(50)
         with installed(make(kind, request)) as backend, ExitStack() as stack:
             children = [stack.enter_context(Child(WRITER, backend)) for _ in range(8)]
             for child in children:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from hmac import compare_digest
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
@@ -27,6 +27,9 @@ from . import policy
 from .sse import is_login_required
 
 SHORTEST_KEY: Final = 20
+
+Authentication: TypeAlias = Callable[[HttpRequest], Any]
+"""Returns a user, a `Service`, or None."""
 
 
 class Service(AnonymousUser):
@@ -68,7 +71,7 @@ def configured_keys() -> list[tuple[str, bytes]]:
     return keys
 
 
-def configured_authentication() -> Callable[[HttpRequest], Any] | None:
+def configured_authentication() -> Authentication | None:
     """The function that `DREF_OFREP_AUTHENTICATION` names. Raises ImproperlyConfigured."""
     path = getattr(settings, "DREF_OFREP_AUTHENTICATION", None)
     try:
@@ -89,7 +92,7 @@ def caller_endpoint(view: V) -> V:
     the view is exempt from the middleware, and `authenticate` refuses those whom it would have redirected.
     """
     view = endpoint(view)
-    is_required = lazy(lambda: is_login_required() and not _takes_credentials(), bool)
+    is_required: Callable[[], object] = lazy(lambda: is_login_required() and not _takes_credentials(), bool)
     view.login_required = is_required()  # type: ignore[attr-defined]
     return view
 

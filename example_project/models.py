@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from typing import ClassVar
+
 from django.db import models
+from django.utils import timezone
 
 from dref_django.fields import DRefCounterField, DRefManager
 
@@ -16,3 +19,20 @@ class Article(models.Model):
 
     def __str__(self) -> str:
         return self.title
+
+
+class Order(models.Model):
+    class Status(models.TextChoices):
+        PAID = "paid"
+        SHIPPED = "shipped"
+
+    placed = models.DateTimeField(default=timezone.now, db_index=True)
+    customer = models.CharField(max_length=60)
+    item = models.CharField(max_length=60)
+    total = models.DecimalField(max_digits=8, decimal_places=2)
+    status = models.CharField(max_length=10, choices=Status, default=Status.PAID)
+
+    objects: ClassVar[models.Manager[Order]] = models.Manager()
+
+    def __str__(self) -> str:
+        return f"Order {self.pk}"

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from decimal import Decimal
 from functools import cache
 from typing import Final
 
-from dref_django import Counter, DRef, Flag
+from dref_django import Counter, DRef, Flag, Series, track
+
+from .models import Order
 
 ACTIVITIES: Final = 6
 ARTICLES: Final = 100
@@ -68,6 +71,23 @@ class Scheduled:
     port: str = ""
 
 
+@dataclass(frozen=True)
+class Shipping:
+    """How far the job is that ships the paid orders."""
+
+    done: int = 0
+    total: int = 0
+
+
+# The shop.
+orders_changed = track(Order, name="demo.shop.orders-changed")
+orders = Counter("demo.shop.orders")
+takings = DRef("demo.shop.takings", default=Decimal("0.00"))
+revenue = Series("demo.shop.revenue", keep={"1m": "1d", "1h": "90d"}, label="Revenue in euros")
+shipping = DRef("demo.shop.shipping", default=Shipping())
+has_past = Flag("demo.shop.has-past")
+
+# The cluster.
 page_views = Counter("demo.page-views")
 visitors = Counter("demo.visitors")
 clicks = Counter("demo.clicks")

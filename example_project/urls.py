@@ -1,4 +1,4 @@
-"""The dashboard and its buttons, the articles, the admin, and what monitoring asks for."""
+"""The two dashboards and their buttons, the articles, the admin, and what monitoring asks for."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from django.urls import include, path
 from dref_django.live.sse import events
 from dref_django.monitoring.health import HealthView
 
-from . import articles, views
+from . import articles, shop, views
 from .settings import DREF_METRICS
 
 urlpatterns = [
@@ -16,6 +16,11 @@ urlpatterns = [
     path("health/", HealthView.as_view()),
     path("dref/events/", events),  # for pages that get no websocket
     path("", include("dref_django.live.ofrep")),  # for clients of OpenFeature
+    path("shop/", shop.dashboard, name="shop"),
+    path("shop/order/", shop.order, name="order"),
+    path("shop/rush/", shop.rush, name="rush"),
+    path("shop/ship/", shop.ship_all, name="ship-all"),
+    path("shop/ship/<int:pk>/", shop.ship, name="ship"),
     path("", views.dashboard, name="dashboard"),
     path("articles/", articles.articles, name="articles"),
     path("articles/<int:pk>/read/", articles.read, name="read"),

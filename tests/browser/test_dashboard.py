@@ -224,7 +224,7 @@ def test_leader_that_is_asked_to_makes_room(chrome: Chrome, get_demo: GetDemo) -
         page.wait_for(f"Number(document.querySelector('#token').textContent) > {token}")
 
 
-def test_pictures_of_the_readme(chrome: Chrome, get_demo: GetDemo, pictures: Path) -> None:
+def test_pictures_of_the_cluster(chrome: Chrome, get_demo: GetDemo, pictures: Path) -> None:
     """Light, dark and small, from one page that has seen a minute go by in a few seconds."""
     demo = get_demo("redis")
     visitors = [Visitor(address) for address in demo.addresses]
@@ -254,7 +254,7 @@ def test_pictures_of_the_readme(chrome: Chrome, get_demo: GetDemo, pictures: Pat
             page.look(width=width, height=900, scheme=scheme)
             page.wait_for(DRAWN)
             page.wait_for("document.getAnimations().length === 0")
-            picture = pictures / f"dashboard-{'phone' if width < 600 else scheme}.png"
+            picture = pictures / f"cluster-{'phone' if width < 600 else scheme}.png"
             page.screenshot(picture)
             assert struct.unpack(">II", picture.read_bytes()[16:24])[0] == width
 

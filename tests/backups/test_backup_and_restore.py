@@ -90,9 +90,9 @@ def test_everything_comes_along_from_any_back_end_into_any_other(source, target,
     token.set("abc", ttl=3600)
     Flag("beta").roll_out(percent=100)
     with lock("report") as before:
-        assert done("backup", file).startswith("20 saved")
+        assert done("backup", file).startswith("21 saved")
     new = new_store(target)
-    assert done("restore", file) == "20 restored, 0 expired since, 0 deleted\n"
+    assert done("restore", file) == "21 restored, 0 expired since, 0 deleted\n"
     assert stored(new) == stored(old)
     assert [record.new for record in flag.history()] == [True]
     assert dref("rollout", "beta", "--json").out.count("100") == 1

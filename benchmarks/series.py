@@ -18,7 +18,7 @@ STEPS = {10: 360, 60: 1440, 3600: 2160}
 NEVER = 3600
 PROCESSES = 8
 SECONDS = 0.2
-ROUNDS = 7
+ROUNDS = 5
 UPSERT = """
 INSERT INTO bench_buckets VALUES (10, %s, 1), (60, %s, 1), (3600, %s, 1)
 ON CONFLICT (step, start) DO UPDATE SET total = bench_buckets.total + 1

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from decimal import Decimal
 from typing import Any, Final
 
 from django.http import Http404, HttpRequest, HttpResponse
 from django.utils import timezone
+from django.utils.formats import number_format
 from django.utils.translation import gettext as _
 
 from dref_django.exceptions import InvalidName, InvalidValue
@@ -47,7 +49,7 @@ def _row(frame: Frame, name: str, size: int) -> dict[str, Any]:
         found = _read(listed, listed.usual_window)
     except (InvalidValue, ValueError) as error:
         return row | {"problem": str(error)}
-    figures = {"window": spelt(listed.usual_window), "count": found.total("count"), "sum": found.total("sum")}
+    figures = {"window": spelt(listed.usual_window), **{of: _shown(found.total(of), of) for of in STATISTICS[:2]}}
     return row | figures | {"keep": listed.keep, "line": _line(found.values("sum"))}
 
 
@@ -67,6 +69,7 @@ def one(frame: Frame, request: HttpRequest) -> HttpResponse:
     def url(window: int, of: str) -> str:
         return frame.url("one_series", name=name, window=spelt(window), of=of)
 
+    columns = [[_shown(value, each) for value in found.values(each)] for each in STATISTICS]
     context = {
         "title": listed.series.label,
         "listed": listed,
@@ -77,8 +80,8 @@ def one(frame: Frame, request: HttpRequest) -> HttpResponse:
         "line": _line(found.values(of)),
         "windows": [(spelt(each), url(each, of), each == window) for each in sorted(windows)],
         "statistics": [(titles[each], url(window, each), each == of) for each in STATISTICS],
-        "totals": [(titles[each], found.total(each)) for each in STATISTICS],
-        "points": [*zip(found.times(), *map(found.values, STATISTICS), strict=True)][::-1],
+        "totals": [(titles[each], _shown(found.total(each), each)) for each in STATISTICS],
+        "points": [*zip(found.times(), *columns, strict=True)][::-1],
     }
     return frame.render("series.html", context)
 
@@ -90,6 +93,15 @@ def _can_draw(listed: catalog.Listed, window: int) -> bool:
 def _read(listed: catalog.Listed, window: int) -> Reading:
     query = Query(window, None, timezone.get_current_timezone(), POINTS, MOST_BUCKETS)
     return listed.series._run(listed.series._read(query))
+
+
+def _shown(value: Any, of: Statistic) -> str:
+    """Integers and decimals in full, floats and means with three digits or two places."""
+    if value is None:
+        return ""
+    if isinstance(value, float) or of == "mean":
+        value = f"{value:.3g}" if 0 < abs(value) < 1 else f"{value:.2f}"
+    return number_format(Decimal(value), force_grouping=True)
 
 
 def _line(values: Sequence[Any]) -> Sparkline | None:

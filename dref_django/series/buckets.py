@@ -61,12 +61,18 @@ def places_of(number: Decimal) -> int:
 def merged(one: Bucket | None, other: Bucket) -> Bucket:
     if one is None:
         return other
-    if type(one[1]) is Decimal or type(other[1]) is Decimal:
-        one, other = _in_decimals(one), _in_decimals(other)
-        total = EXACT.add(one[1], other[1])
+    count, total, least, most = one
+    if type(total) is not Decimal and type(other[1]) is not Decimal:
+        total += other[1]
+    elif type(total) is type(other[1]):
+        total = EXACT.add(total, other[1])
     else:
-        total = one[1] + other[1]
-    return one[0] + other[0], total, min(one[2], other[2]), max(one[3], other[3])
+        return merged(_in_decimals(one), _in_decimals(other))
+    if other[2] < least:  # min() and max() would slow `Series.add` down
+        least = other[2]
+    if other[3] > most:
+        most = other[3]
+    return count + other[0], total, least, most
 
 
 def all_merged(buckets: Iterable[Bucket | None]) -> Bucket | None:

@@ -6,6 +6,8 @@ import re
 from decimal import Decimal
 from typing import Any, Final, NamedTuple, TypeAlias
 
+import msgpack
+
 from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core.codecs import get_codec
 from dref_django.core.commands import ABSENT, Data, Reply, Write
@@ -106,7 +108,10 @@ def packed(bucket: Bucket) -> list[Any]:
 
 def replacement(name: str, read: Reply, value: Any, ttl: int) -> Write:
     """Replaces what was read by compare-and-set, for `ttl` seconds or the longer time that the entry has left."""
-    data = CODEC.encode(value)
+    try:
+        data: bytes = msgpack.packb(value)  # the codec would check each number first
+    except OverflowError:
+        data = CODEC.encode(value)
     splice = make_splice(read.data, data) if isinstance(read.data, bytes) else None
     expect = ABSENT if read.data is None else read.version
     return Write(name, splice or data, expect, max(ttl * 1_000_000, read.left or 1), new_idempotency_key())

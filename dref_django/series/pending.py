@@ -99,8 +99,9 @@ class PendingSeries(WriteBehind[Unwritten]):
                 pending = Unwritten(declared, interval, _due(interval))
             elif pending.declared is not declared:
                 pending.declared = declared if pending.declared <= declared else pending.declared | declared
-            pending.add(second, value)
-            if len(pending.buckets) > pending.room:
+            buckets = pending.buckets
+            buckets[second] = merged(buckets.get(second), value)
+            if len(buckets) > pending.room:
                 pending.compact(now_of(backend))
             self._keep(key, pending)
         if lifecycle.is_exiting():  # a later exit handler than ours has added it

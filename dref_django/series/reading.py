@@ -77,10 +77,10 @@ def read(series: str, declared: Collection[Resolution], query: Query, now: int) 
     missing = [page for page in pages if page not in found]
     found.update(zip(missing, (yield from read_pages(missing)), strict=True))
     slots = [slot for page in pages for slot in slots_of(page, found[page].data)]
-    places = [(edge - pages[0].start) // plan.source.step for edge in plan.edges]
-    buckets = list(map(unpacked, slots[places[0] : places[-1]]))
-    if len(buckets) >= len(places):
-        ends = [place - places[0] for place in places]
+    edges, grain = plan.edges, plan.source.step
+    buckets = list(map(unpacked, slots[(edges[0] - pages[0].start) // grain : (edges[-1] - pages[0].start) // grain]))
+    if plan.step != grain:
+        ends = [(edge - edges[0]) // grain for edge in edges]
         buckets = [all_merged(buckets[start:end]) for start, end in pairwise(ends)]
     return Reading(plan, buckets)
 

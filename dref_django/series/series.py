@@ -99,7 +99,8 @@ class Series:
             value = checked_number(self.name, value)
         if unit_of_work.current.get() is not None or (backend.supports_join and backend.is_joined()):
             raise DRefError(f"{self!r} is written apart from any transaction. Use on_commit().add().")
-        self._add(backend, value, now_of(backend) if at is None else self._second_of(at, backend))
+        second = now_of(backend) if at is None else self._second_of(at, backend)
+        pending_series.add(backend, self.name, self.resolutions, self._interval, second, (1, value, value, value))
 
     async def aadd(self, value: Number = 1, *, at: datetime | None = None) -> None:
         self.add(value, at=at)
@@ -148,9 +149,6 @@ class Series:
     async def adelete(self) -> None:
         await asyncio.to_thread(self.delete)
 
-    def _add(self, backend: Backend, value: Number, second: int) -> None:
-        pending_series.add(backend, self.name, self.resolutions, self._interval, second, (1, value, value, value))
-
     def _second_of(self, at: object, backend: Backend) -> int:
         if not isinstance(at, datetime) or (settings.USE_TZ and timezone.is_naive(at)):
             raise InvalidValue(f"{self!r}: at must be a datetime with a time zone, not {at!r}")
@@ -171,7 +169,8 @@ class Series:
     def _points(self, window: Span, of: Statistic, step: Span | None) -> Flow[list[Point]]:
         checked_statistic(of)
         found = yield from self._read(_query(window, step))
-        return list(map(Point._make, zip(found.times(), found.values(of), strict=True)))
+        pairs = zip(found.times(), found.values(of), strict=True)
+        return list(map(tuple.__new__, itertools.repeat(Point), pairs))  # `Point(...)` runs Python code for each
 
     def _total(self, window: Span, of: Statistic, step: Span | None) -> Flow[Any]:
         checked_statistic(of)
@@ -203,7 +202,8 @@ class SeriesOnCommit:
 
         def flow() -> Flow[None]:
             backend = backends.get_backend(series.using)
-            series._add(backend, number, now_of(backend) if second is None else second)
+            when, bucket = now_of(backend) if second is None else second, (1, number, number, number)
+            pending_series.add(backend, series.name, series.resolutions, series._interval, when, bucket)
             yield from ()  # a flow without a step
 
         after_commit(series, flow(), self._using, self._robust)

@@ -10,11 +10,12 @@ from django.contrib import messages
 from django.db import transaction
 from django.http import HttpResponse, HttpResponseRedirect
 
-from dref_django import Counter, DRef, is_refresh, track
+from dref_django import Counter, DRef, Series, is_refresh, track
 from dref_django.testing import isolate
 from tests.browser.site import serving
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
+from tests.templatetags.test_block import wait_until_near
 from tests.tracking.conftest import own_tracking  # noqa: F401 -- a fixture
 from tests.tracking.orders.models import Order
 
@@ -62,6 +63,9 @@ def visit(site, chrome):
 
         def opened(body=None, path="", until=LIVE):
             site.body = body or site.body
+            for ref in site.context.values():
+                if isinstance(ref, DRef):
+                    wait_until_near(ref)
             page = stack.enter_context(chrome.page())
             page.call("Page.addScriptToEvaluateOnNewDocument", source=PROBE)
             page.open(site.address + path)
@@ -336,6 +340,22 @@ def test_live_tags_and_blocks_inside_a_block_go_on(site, visit):
     first.set(3)
     page.wait_for_text("p", "7733")
     page.wait_for(LIVE)
+
+
+def test_chart_and_bar_inside_a_block_go_on(site, visit):
+    sales, done = Series("sales", keep={"1m": "1h"}), Counter("done")
+    site.context |= {"sales": sales, "done": done}
+    inner = "<p>{{ text }}</p>{% dref_chart sales window='1h' %}{% dref_progress done max=10 %}"
+    page = visit("{% dref_block changed %}" + inner + "{% enddref_block %}")
+    page.wait_for("Boolean((window.shown = document.querySelector('dref-chart')).chart?.plot)")
+    change(site, text="second")
+    page.wait_for_text("p", "second")
+    sales.add(5)
+    sales.flush()
+    done.set(3)
+    page.wait_for("shown.chart.plot.data[1].includes(5) && document.querySelector('progress').value === 3")
+    assert page.evaluate("shown.chart.plot.root.isConnected && shown.offsetHeight > 0")
+    assert not page.complaints
 
 
 def test_refresh_leaves_messages_for_the_next_page(site, visit):

@@ -11,8 +11,9 @@ from django.urls import re_path
 from django.views.decorators.cache import cache_page
 
 import dref_django
-from dref_django import Counter, DRef, is_refresh
+from dref_django import Counter, DRef, backends, is_refresh
 from dref_django.live.changed import ChangeSource
+from dref_django.streams.hub import get_hub
 from dref_django.testing import isolate
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
@@ -37,6 +38,12 @@ def serve(settings):
 
 def render(source, request=None, **context):
     return engines["django"].from_string("{% load dref %}" + source).render(context, request)
+
+
+def wait_until_near(ref):
+    """A process that has no copy of a ref lets pages refresh once more."""
+    hub = get_hub(backends.get_backend(ref.using))
+    wait_until(lambda: hub.copy_of(ref.name), "the near cache", PATIENCE)
 
 
 def states(html):
@@ -74,6 +81,7 @@ def test_only_a_version_from_before_the_request_counts_as_seen(client, serve):
         return states(client.get(path).text)[0]["refs"][0]["seen"]
 
     serve(view)
+    wait_until_near(changed)
     assert seen("/") == 0
     assert seen("/?write") is None
     wait_until(lambda: seen("/") == changed.version(), "the version to be known", PATIENCE)

@@ -1,6 +1,7 @@
 """Connections on real sockets, and what strangers, replays and silence do to them: nothing."""
 
 import asyncio
+import gc
 import logging
 import os
 import random
@@ -266,6 +267,23 @@ class TestPlaces:
         with pytest.raises(HandshakeError, match="another secret"):
             await dial(tmp_path / "node.sock", Secrets(["not the one"], "shop"), {})
         await listening.close()
+
+    @pytest.mark.parametrize("turns", range(8))
+    async def test_closing_leaves_no_connection_open_that_was_just_accepted(self, turns, recwarn) -> None:
+        listening = Acceptor(SECRETS, dict, echo)
+        port = await listening.listen("127.0.0.1", 0)
+        await asyncio.sleep(0)
+        with socket.create_connection(("127.0.0.1", port), timeout=PATIENCE) as client:
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            await listening.close()
+            del listening
+            await asyncio.sleep(0)
+            gc.collect()
+            with suppress(ConnectionResetError):
+                while client.recv(1024):
+                    pass
+        assert not recwarn.list
 
     async def test_port_in_use_is_one_clear_error(self) -> None:
         async with accepting() as (_, address):

@@ -66,6 +66,7 @@ class Acceptor:
         self._accepting: list[asyncio.Task[None]] = []
         self._pending: dict[asyncio.Task[None], str] = {}  # the peer of each handshake, oldest first
         self._serving: set[asyncio.Task[None]] = set()
+        self._unclaimed: set[socket.socket | Channel] = set()  # a task cancelled before its first step closes nothing
 
     async def listen(self, bind: str, port: int) -> int:
         """Listens on an address of this machine; port 0 is any free one. Returns the port. Raises `TransportError`."""
@@ -116,15 +117,20 @@ class Acceptor:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        for listening in self._sockets:
-            listening.close()
+        for each in (*self._sockets, *self._unclaimed):
+            each.close()
+        self._unclaimed.clear()
 
     # --- internals ----------------------------------------------------------------------------------------------
 
     async def _accept(self, listening: socket.socket) -> None:
         while True:
             try:
-                accepted, address = await self._loop.sock_accept(listening)
+                # Not the loop's sock_accept, which drops a socket that it has just accepted when it is cancelled.
+                accepted, address = listening.accept()
+            except BlockingIOError:
+                await self._readable(listening)
+                continue
             except ConnectionError:
                 continue  # gone before it was accepted
             except OSError as error:
@@ -136,12 +142,22 @@ class Acceptor:
                 longest.cancel()
                 self.refusals.note("crowded", self._pending.pop(longest), "too many handshakes are in progress")
             peer = join_address(*address[:2]) if isinstance(address, tuple) else "a process of this machine"
+            self._unclaimed.add(accepted)
             task = self._loop.create_task(self._receive(accepted, peer))
             self._pending[task] = peer
             task.add_done_callback(lambda done: self._pending.pop(done, None))
             await asyncio.sleep(0)  # a flood of connections must not starve the loop
 
+    async def _readable(self, listening: socket.socket) -> None:
+        readable = asyncio.Event()
+        self._loop.add_reader(listening, readable.set)
+        try:
+            await readable.wait()
+        finally:
+            self._loop.remove_reader(listening)
+
     async def _receive(self, accepted: socket.socket, peer: str) -> None:
+        self._unclaimed.remove(accepted)
         try:
             channel = await self._authenticated(accepted, peer)
         except HandshakeError as error:
@@ -154,6 +170,7 @@ class Acceptor:
             self.refusals.note("closed", peer, error)
         else:
             if channel is not None:
+                self._unclaimed.add(channel)
                 task = self._loop.create_task(self._serve(channel))
                 self._serving.add(task)
                 task.add_done_callback(self._serving.discard)
@@ -183,6 +200,7 @@ class Acceptor:
         return channel
 
     async def _serve(self, channel: Channel) -> None:
+        self._unclaimed.remove(channel)
         try:
             await self._welcome(channel)
         finally:

@@ -2,7 +2,7 @@
 #
 #   make demo                   the example project on a cluster of three nodes with no server; prints their addresses
 #   make demo BACKEND=redis     the same on a temporary server (also: postgres, and memory); DEMO_ARGS="--port 9000"
-#   make servers                gets Redis, PostgreSQL and PgBouncer unless installed; so do targets that need them
+#   make servers                gets Redis, PostgreSQL, PgBouncer and nginx unless installed, as other targets do
 #   make test                   all tests but the browser's; PYTEST_ARGS="-k lock -x" passes through
 #                               (WORKERS=0 runs them in one process, JOBS=1 the heavy ones after the others)
 #   make check                  lint, and the tests that need no server, while one works

@@ -159,7 +159,7 @@ class TestOneProcess:
             assert next(stream).value == 0
         Counter("n7").increment()
         assert next(streams[7]).value == next(streams[257]).value == 1
-        assert listeners(served_backend, url(served_backend, request)) - before == 1
+        assert len(listeners(served_backend, url(served_backend, request)) - before) == 1
 
     @pytest.mark.usefixtures("any_backend")
     def test_one_loop_per_call_works_again_and_again(self) -> None:
@@ -187,17 +187,13 @@ class TestOneProcess:
         assert counter.get() == 150
 
 
-def listeners(backend: Backend, where: str) -> int:
-    """Connections to the server that listen."""
+def listeners(backend: Backend, where: str) -> set[int]:
+    """The ids of the connections to the server that listen."""
     if "postgres" in type(backend).__module__:
-        sql = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'dref_django' AND query ~ '^LISTEN'"
-        return _ask(where, sql)
+        # At each heartbeat a listener sends a NOTIFY to itself; no other connection uses that statement.
+        sql = "SELECT pid FROM pg_stat_activity WHERE application_name = 'dref_django' AND query ~ '^(LISTEN|NOTIFY)'"
+        with psycopg.connect(where) as connection:
+            return {pid for (pid,) in connection.execute(sql)}
     with redis.Redis.from_url(where) as client:
-        return sum(1 for each in client.client_list() if int(each["sub"]) + int(each["psub"]) + int(each["ssub"]) > 0)
-
-
-def _ask(where: str, sql: str) -> int:
-    with psycopg.connect(where) as connection:
-        row = connection.execute(sql.encode()).fetchone()
-        assert row is not None
-        return int(row[0])
+        clients = client.client_list()
+    return {int(each["id"]) for each in clients if int(each["sub"]) + int(each["psub"]) + int(each["ssub"]) > 0}

@@ -84,7 +84,7 @@ class TestMembers:
         assert there.count() == 0
 
     def test_many_members_join_in_a_few_writes(self, any_backend: Backend) -> None:
-        room = Presence("room")
+        room = Presence("room", ttl=FOR_EVER)
         writes, all_asked = 0, threading.Event()
         aexecute = any_backend.aexecute
 
@@ -278,7 +278,8 @@ class TestDeath:
 
 class TestCost:
     @pytest.mark.parametrize("members", [1, 1000])
-    def test_members_that_sit_still_cost_one_renewal_for_all(self, members: int) -> None:
+    def test_members_that_sit_still_cost_one_renewal_for_all(self, members: int, settings: Any) -> None:
+        settings.DREF_BACKEND = {"BACKEND": "memory", "TIMEOUT": PATIENCE}
         clock = ManualClock()
         sent: list[Command] = []
         with isolate(clock=clock), pytest.MonkeyPatch.context() as patch:

@@ -124,16 +124,19 @@ def test_change_that_was_forgotten_is_not_waited_for(
 def test_pool_keeps_no_connection_that_was_begun_before(
     backend: PostgresBackend, database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    opened = []
+
     def open_while_it_begins(*args: Any) -> Any:
-        opened = ours.open_connection(*args)
+        opened.append(ours.open_connection(*args))
         with database_change(database):
-            return opened
+            return opened[-1]
 
     monkeypatch.setattr(pool, "open_connection", open_while_it_begins)
     assert backend.execute([Add("n", 1, op=OP)])[0].data == 1
     monkeypatch.undo()
     backend.close()
-    no_session_is_left(database)
+    assert opened
+    event_loop.submit(until(lambda: all(connection.closed for connection, _ in opened))).result()
 
 
 def test_locks_and_notifications_work_again_afterwards(backend: PostgresBackend, database: Database) -> None:

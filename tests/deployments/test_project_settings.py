@@ -155,7 +155,7 @@ def shop(settings, monkeypatch, own_schedules):
 def under(settings, monkeypatch):
     def turn_on(name):
         is_atomic, settings.MIDDLEWARE = SETTINGS[name]
-        for alias in connections:
+        for alias in ("default", "pg"):  # other tests add aliases of their own
             monkeypatch.setitem(connections.settings[alias], "ATOMIC_REQUESTS", is_atomic)
 
     return turn_on

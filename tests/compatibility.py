@@ -14,7 +14,16 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-TESTS = ["tests/backends/conformance", "tests/backends/redis", "tests/backends/postgres", "tests/fields"]
+TESTS = [
+    "tests/backends/conformance",
+    "tests/backends/redis",
+    "tests/backends/postgres",
+    "tests/fields",
+    "tests/tracking",
+    "tests/templatetags",
+    "tests/rollouts/test_caches.py",
+    "tests/deployments/test_project_settings.py",
+]
 """What speaks to the servers, and what stands closest to Django."""
 CHOICE = ["-m", "not heavy", "-k", "not RaftCluster"]  # its three processes take long, and one node tells as much here
 

@@ -43,7 +43,8 @@ def hurry(probe: str, monkeypatch: pytest.MonkeyPatch) -> None:
     original = getattr(probes, probe)
 
     def hurried(*arguments: Any) -> Iterator[object]:
-        with time_limit(0.5):
+        with time_limit(0.5), monkeypatch.context() as patch:
+            patch.setattr(probes, "PATIENCE", 0.5)
             yield from original(*arguments)
 
     monkeypatch.setattr(probes, probe, hurried)

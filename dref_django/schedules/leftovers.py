@@ -11,7 +11,7 @@ from dref_django import backends
 from dref_django.backends.recipes import pages
 from dref_django.core.commands import Scan
 from dref_django.core.names import grouped
-from dref_django.exceptions import InvalidValue
+from dref_django.exceptions import DRefError, InvalidValue
 from dref_django.refs.transactions import transaction
 
 from .declared import schedules
@@ -57,7 +57,13 @@ def _leftover(name: str, using: str) -> Leftover:
 
 
 def report(using: str) -> None:
-    for each in find(using):
+    """Only logs, so one damaged entry does not keep a scheduler from starting."""
+    try:
+        found = find(using)
+    except DRefError as error:
+        logger.warning("dref: stored schedules that are not declared cannot be listed: %s", error)
+        return
+    for each in found:
         logger.warning("dref: %s", each, extra={"dref_event": "schedule_undeclared", "dref_name": each.name})
 
 

@@ -215,14 +215,20 @@ def test_one_damaged_state_stops_no_other_schedule(any_backend: Backend) -> None
         assert ran.wait(PATIENCE)
 
 
-def test_entry_that_another_program_has_overwritten_stops_no_other_schedule(request: pytest.FixtureRequest) -> None:
+@pytest.mark.parametrize("is_declared", [True, False])
+def test_entry_that_another_program_has_overwritten_stops_no_other_schedule(
+    request: pytest.FixtureRequest, is_declared: bool
+) -> None:
     ran = threading.Event()
-    schedule(every=1, name="overwritten")(print)
+    if is_declared:
+        schedule(every=1, name="overwritten")(print)
     schedule(every=1, name="sound")(ran.set)
     with installed(make("redis", request)) as backend:
         assert isinstance(backend, RedisBackend)
         with redis.Redis.from_url(backend.params.options["URL"]) as client:
-            client.set(backend.keys.entry(state_of(schedules()[0]).name), "garbage")
+            state = states.stored_under("overwritten", "default")
+            state.set(State())
+            client.set(backend.keys.entry(state.name), "garbage")
         with schedulers():
             assert ran.wait(PATIENCE)
 

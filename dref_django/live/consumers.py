@@ -9,7 +9,7 @@ from dref_django.backends import settings as conf
 
 from . import limits, origin, policy, wire
 from .connection import Connection
-from .sessions import Session, session_key, user_of
+from .sessions import Session, login_of
 
 try:
     from channels.generic.websocket import AsyncWebsocketConsumer
@@ -59,11 +59,9 @@ class DRefConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             await self.send(wire.error("unsupported-protocol", text[:200]))
             await self.close(wire.UNSUPPORTED)
             return
-        key, user = session_key(self.scope.get("session")), self.scope.get("user")
-        self._connection = Connection(
-            self.using, bounds, policy.configured(), await user_of(key, user), self.send, self.close, self.scope
-        )
-        self._session = Session.join(self._connection, key, user, bounds.recheck)
+        login, user = await login_of(self.scope.get("session"), self.scope.get("user"))
+        self._connection = Connection(self.using, bounds, policy.configured(), user, self.send, self.close, self.scope)
+        self._session = Session.join(self._connection, login, bounds.recheck)
         await self._connection.open()
 
     async def receive(self, text_data: str | None = None, bytes_data: bytes | None = None) -> None:

@@ -9,13 +9,14 @@ import asyncio
 import contextlib
 import logging
 from importlib import import_module
-from typing import Any
+from typing import Any, NamedTuple, TypeAlias
 
 from django.conf import settings
 from django.contrib.auth import get_user
 from django.contrib.auth.models import AnonymousUser
 from django.contrib.auth.signals import user_logged_out
 from django.http import HttpRequest
+from django.utils.functional import LazyObject, empty
 
 from .connection import Connection
 from .database import in_thread
@@ -23,24 +24,30 @@ from .database import in_thread
 logger = logging.getLogger("dref_django")
 
 
+class Login(NamedTuple):
+    key: str
+    """The session whose end takes the rights away; "" for none."""
+    user: Any
+    """The user whom a middleware has set in place of the session's, by a token for example; else None."""
+
+
 class Session:
     """The pages of one session on one event loop, from `join` until `leave`."""
 
-    def __init__(self, key: str, user: Any, recheck: float) -> None:
-        self._key, self._user = key, user
+    def __init__(self, login: Login, recheck: float) -> None:
+        self._login, self._place = login, _place_of(login)
         self._loop = asyncio.get_running_loop()
         self._pages: set[Connection] = set()
         self._task = self._loop.create_task(self._recheck(recheck))
 
     @classmethod
-    def join(cls, page: Connection, key: str, user: Any, recheck: float) -> Session:
-        """Adds the page to its session. A page without a `key` gets a session of its own, for `user`."""
-        place = key, asyncio.get_running_loop()
-        session = _sessions.get(place)
+    def join(cls, page: Connection, login: Login, recheck: float) -> Session:
+        """Adds the page to its session. A page without a session key gets a session of its own."""
+        session = _sessions.get(_place_of(login)) if login.key else None
         if session is None:
-            session = cls(key, user, recheck)
-            if key:
-                _sessions[place] = session
+            session = cls(login, recheck)
+            if login.key:
+                _sessions[session._place] = session
         session._pages.add(page)
         return session
 
@@ -49,8 +56,8 @@ class Session:
         if self._pages:
             return
         self._task.cancel()
-        if self._key:
-            _sessions.pop((self._key, self._loop), None)
+        if self._login.key:
+            _sessions.pop(self._place, None)
 
     def log_out(self) -> None:
         """Makes the session's pages anonymous. May be called from any thread."""
@@ -65,7 +72,7 @@ class Session:
         while True:
             await asyncio.sleep(seconds)
             try:
-                user = await user_of(self._key, self._user)
+                user = await user_of(self._login)
             except Exception:
                 logger.exception("dref: the user of a session cannot be read again; its live pages are disconnected")
                 for page in self._pages:
@@ -74,33 +81,70 @@ class Session:
                 self._change_user(user)
 
 
-_sessions: dict[tuple[str, asyncio.AbstractEventLoop], Session] = {}
-"""By session key and event loop."""
+_Place: TypeAlias = tuple[str, object, asyncio.AbstractEventLoop]
+_sessions: dict[_Place, Session] = {}
+
+
+def _place_of(login: Login) -> _Place:
+    """Pages share a `Session` if they have the same session key, user and event loop."""
+    user = None if login.user is None else (login.user.__class__, getattr(login.user, "pk", id(login.user)))
+    return login.key, user, asyncio.get_running_loop()
 
 
 def session_key(session: Any) -> str:
     return getattr(session, "session_key", None) or ""
 
 
-async def user_of(key: str, user: Any) -> Any:
-    """Reads the user again from the session, or from the database if there is no session."""
-    if not key and getattr(user, "pk", None) is None:
-        return AnonymousUser() if user is None else user
-    return await in_thread(_read_user, key, user)
+async def login_of(session: Any, user: Any) -> tuple[Login, Any]:
+    """Returns how a connection is authenticated, and its user. As in a view, a middleware's `user` comes first."""
+    key = session_key(session)
+    is_unloaded = issubclass(type(user), LazyObject) and user._wrapped is empty
+    if not key and not is_unloaded and getattr(user, "pk", None) is None:
+        return Login("", user), AnonymousUser() if user is None else user
+    return await in_thread(_read_login, key, user)
 
 
-def _read_user(key: str, user: Any) -> Any:
+def _read_login(key: str, user: Any) -> tuple[Login, Any]:
     if key:
-        request = HttpRequest()
-        request.session = import_module(settings.SESSION_ENGINE).SessionStore(key)
-        return get_user(request)
-    # The user was set by a middleware that does not use Django's sessions.
+        of_session = _session_user(key)
+        if user is None or user == of_session:
+            return Login(key, None), of_session
+        if not of_session.is_authenticated:
+            key = ""
+    return Login(key, user), _stored_user(user)
+
+
+async def user_of(login: Login) -> Any:
+    """Reads the user again."""
+    if not login.key and getattr(login.user, "pk", None) is None:
+        return AnonymousUser() if login.user is None else login.user
+    return await in_thread(_read_user, login)
+
+
+def _read_user(login: Login) -> Any:
+    if login.key:
+        of_session = _session_user(login.key)
+        if login.user is None or not of_session.is_authenticated:
+            return of_session
+    return _stored_user(login.user)
+
+
+def _session_user(key: str) -> Any:
+    request = HttpRequest()
+    request.session = import_module(settings.SESSION_ENGINE).SessionStore(key)
+    return get_user(request)
+
+
+def _stored_user(user: Any) -> Any:
+    """Reads a middleware's user from the database, if it is a row."""
+    if getattr(user, "pk", None) is None or not hasattr(user, "_meta"):
+        return user
     return user._meta.default_manager.filter(pk=user.pk).first() or AnonymousUser()
 
 
 def _logged_out(*, request: Any, **_: object) -> None:
     key = session_key(getattr(request, "session", None))
-    for (owner, _loop), session in list(_sessions.items()):
+    for (owner, _user, _loop), session in list(_sessions.items()):
         if owner == key:
             session.log_out()
 

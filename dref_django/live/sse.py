@@ -23,7 +23,7 @@ from dref_django.core.views import V, endpoint
 from . import limits, origin, policy
 from .connection import Connection
 from .event_stream import event_stream
-from .sessions import Session, session_key, user_of
+from .sessions import Session, login_of
 from .view import to_json
 
 logger = logging.getLogger("dref_django")
@@ -71,23 +71,22 @@ class _Stream:
 
     def __init__(self, request: ASGIRequest, using: str, bounds: limits.Limits) -> None:
         self._request, self._using, self._bounds = request, using, bounds
-        self._key = session_key(getattr(request, "session", None))
         self._texts: asyncio.Queue[str | None] = asyncio.Queue(1)
         self._positions: dict[str, list[Any]] | None = {}
         """The positions that the page holds. Stays None once they no longer fit into an event's id."""
 
     async def run(self) -> AsyncIterator[str]:
-        user = getattr(self._request, "user", None)
+        login, user = await login_of(getattr(self._request, "session", None), getattr(self._request, "user", None))
         connection = Connection(
             self._using,
             self._bounds,
             policy.configured(),
-            await user_of(self._key, user),
+            user,
             self._texts.put,
             self._close,
             self._request.scope,
         )
-        session = Session.join(connection, self._key, user, self._bounds.recheck)
+        session = Session.join(connection, login, self._bounds.recheck)
         try:
             yield f"retry: {RETRY}\n\n"
             await connection.open()

@@ -16,6 +16,7 @@ from django.http import StreamingHttpResponse
 from django.middleware.gzip import GZipMiddleware
 from django.test import AsyncRequestFactory, RequestFactory
 from django.test import Client as HttpClient
+from django.utils.functional import SimpleLazyObject
 
 from dref_django import Counter, DRef
 from dref_django.live.sse import events
@@ -188,3 +189,22 @@ async def test_logging_out_ends_the_rights_at_once() -> None:
         await stream.expect("snapshot")
         await sync_to_async(http.logout)()
         await stream.expect("error", code="forbidden", names=["anything"])
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("session_is", ["absent", "anonymous", "another user's"])
+async def test_user_of_a_middleware_counts_until_the_session_is_logged_out(session_is, settings):
+    settings.DREF_POLICY = "dref_django.live.policy.Policy"
+    users, http, session = get_user_model().objects, HttpClient(), None
+    await users.acreate(username="ann", is_staff=True, is_superuser=True)
+    if session_is == "another user's":
+        await http.aforce_login(await users.acreate(username="bob"))
+    if session_is != "absent":
+        session = await http.asession()
+    user = SimpleLazyObject(lambda: users.get(username="ann"))
+    async with listening("name=anything", user, session=session) as stream:
+        await stream.expect("watching", names=["anything"])
+        await stream.expect("snapshot")
+        if session_is == "another user's":
+            await sync_to_async(http.logout)()
+            await stream.expect("error", code="forbidden", names=["anything"])

@@ -238,6 +238,17 @@ def test_everybody_who_asks_gets_the_same_answer(way, people, settings, caplog):
     check_table(people, ask, caplog)
 
 
+@pytest.mark.parametrize("is_signed_in", [False, True])
+def test_a_token_counts_beside_a_session_cookie(people, settings, caplog, is_signed_in):
+    settings.MIDDLEWARE = [*MIDDLEWARE[:2], *AUTHENTICATION["token middleware"], MIDDLEWARE[2]]
+    browsers = {user: Browser(user, "token middleware") for user in people}
+    for browser in browsers.values():
+        if is_signed_in:
+            browser.client.force_login(people[0])
+        browser.client.session.save()
+    check_table(people, lambda user: {"view": browsers[user].get("sync"), **browsers[user].websocket()}, caplog)
+
+
 def test_with_tokens_of_rest_framework(people, caplog):
     browsers = {user: Browser(user, "rest") for user in people}
     check_table(people, lambda user: {name: browsers[user].get(name) for name in REST_VIEWS}, caplog)

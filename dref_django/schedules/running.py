@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import threading
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
@@ -36,6 +37,9 @@ LONGEST_PAUSE: Final = 5.0
 
 Change: TypeAlias = Callable[[State], State | None]
 """Records a run's result in a state. Returns None if the state needs no change."""
+
+awaited: Final[dict[int, Awaitable[Any]]] = {}
+"""The async job of each worker thread. While it waits, its frames are not on the thread's stack."""
 
 
 class CurrentRun:
@@ -231,7 +235,9 @@ def _finished(result: Any) -> Any:
 async def _await(job: Awaitable[Any]) -> Any:
     """Awaits the job. Its database calls run on one thread, which no other job shares."""
     async with ThreadSensitiveContext():
+        awaited[threading.get_ident()] = job
         try:
             return await job
         finally:
+            awaited.pop(threading.get_ident(), None)
             await sync_to_async(connections.close_all)()

@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from typing import TypeAlias
 
 from .declared import Schedule
-from .timetable import Timetable, read_timetable
+from .timetable import Every, Timetable, read_timetable
 
 
 @dataclass(frozen=True)
@@ -59,6 +59,8 @@ def read_times(expression: str, timezone: str = "") -> Timetable:
         timetable = read_timetable(expression, timezone=timezone or None)
     except ImportError as error:
         raise ValueError('cron expressions need pip install "dref-django[schedules]"') from error
+    if timezone and isinstance(timetable, Every):
+        raise ValueError("@every counts in UTC, and takes no time zone")
     if timetable.next(datetime.now(UTC)) is None:
         raise ValueError(f"{expression!r} is never due")
     return timetable

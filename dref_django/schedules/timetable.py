@@ -39,7 +39,7 @@ class Every:
         self._step = timedelta(seconds=seconds)
         self.key = f"every {seconds:g} s"
         """Equal for equal timetables, in every process."""
-        self.words = f"Every {self._step}" if seconds >= 60 else f"Every {seconds:g} s"
+        self.words = f"Every {_in_words(self._step)}"
 
     def next(self, after: datetime) -> datetime:
         """The first occurrence after that moment, in UTC."""
@@ -48,6 +48,17 @@ class Every:
     def last(self, until: datetime) -> datetime:
         """The newest occurrence up to that moment and including it."""
         return until - (until - EPOCH) % self._step
+
+
+def _in_words(period: timedelta) -> str:
+    """Not `str()`, whose "3:00:00" reads like a time of day."""
+    parts = {
+        "day" if period.days == 1 else "days": period.days,
+        "h": period.seconds // 3600,
+        "min": period.seconds // 60 % 60,
+        "s": period.total_seconds() % 60,
+    }
+    return " ".join(f"{count:g} {unit}" for unit, count in parts.items() if count)
 
 
 class Cron:

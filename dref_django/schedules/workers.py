@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import datetime
+from types import CoroutineType, FrameType
 
 from django.db import connections
 
@@ -18,7 +19,7 @@ from dref_django.core.threads import job_queue, start_thread
 from . import reports
 from .declared import Schedule
 from .rules import Run, stuck_at
-from .running import Change
+from .running import Change, awaited
 
 logger = logging.getLogger("dref_django")
 
@@ -88,4 +89,14 @@ class Workers:
 
 def _place_of(job: Job) -> str:
     frame = sys._current_frames().get(job.thread)  # none under gevent
-    return "" if frame is None else ". It is at:\n" + "".join(traceback.format_stack(frame))
+    lines = traceback.StackSummary.extract(_waiting_frames(awaited.get(job.thread))).format()
+    if not lines and frame is not None:
+        lines = traceback.format_stack(frame)
+    return ". It is at:\n" + "".join(lines) if lines else ""
+
+
+def _waiting_frames(coroutine: object) -> Iterator[tuple[FrameType, int]]:
+    """The frames and lines of a coroutine and of those that it awaits. Nothing for one that is running."""
+    while isinstance(coroutine, CoroutineType) and not coroutine.cr_running and (frame := coroutine.cr_frame):
+        yield frame, frame.f_lineno
+        coroutine = coroutine.cr_await

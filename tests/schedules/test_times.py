@@ -90,3 +90,23 @@ def test_times_that_cannot_be_used_are_refused(any_backend, times):
     schedule(every=YEAR, name="billing")(print)
     assert dref("schedules", "--change-times", "billing", times).code == 2
     assert records.statuses()[0].times is None
+
+
+def test_shell_warns_of_a_line_that_is_probably_misread(any_backend):
+    schedule(every=YEAR, name="billing")(print)
+    outcome = dref("schedules", "--change-times", "billing", "*/90 * * * *")
+    assert (outcome.code, "a step cannot be longer than its field" in outcome.err) == (0, True)
+
+
+def test_time_zone_of_a_period_is_refused_not_ignored(any_backend):
+    schedule(every=YEAR, name="billing")(print)
+    with pytest.raises(ValueError, match="takes no time zone"):
+        records.change_times("billing", "ann", "@every 1d", "Asia/Tokyo")
+
+
+@pytest.mark.parametrize(
+    ("seconds", "words"),
+    [(1.5, "1.5 s"), (300, "5 min"), (3600, "1 h"), (5430, "1 h 30 min 30 s"), (86400, "1 day"), (YEAR, "365 days")],
+)
+def test_period_does_not_read_like_a_time_of_day(seconds, words):
+    assert Schedule("billing", print, None, every=seconds).timetable.words == f"Every {words}"

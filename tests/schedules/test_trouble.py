@@ -1,5 +1,6 @@
 """Runs, skips and stuck runs are seen: in the log, in health, metrics and the shell, and through signals."""
 
+import asyncio
 import logging
 import threading
 from contextlib import contextmanager
@@ -74,6 +75,36 @@ def test_run_beyond_its_time_limit_is_stuck_everywhere_until_it_ends(clock, capl
     (line,) = logged(caplog, "stuck")
     assert "in wait_for_the_bank" in line
     assert (health.check().state, gauge("stuck")) == ("READY", 0)
+
+
+@pytest.mark.parametrize("blocks", [False, True])
+def test_log_says_where_an_async_function_is_stuck(clock, caplog, blocks):
+    began, end = threading.Event(), threading.Event()
+
+    def wait():
+        began.set()
+        end.wait(PATIENCE)
+
+    async def ask_the_bank():
+        if blocks:
+            wait()
+        else:
+            await asyncio.to_thread(wait)
+
+    @schedule(every=YEAR, name="sync", time_limit=1)
+    async def settle():
+        await ask_the_bank()
+
+    with schedulers():
+        try:
+            records.run_now("sync", "ann")
+            assert began.wait(PATIENCE)
+            clock.advance(2)
+            wait_until(lambda: logged(caplog, "stuck"), "the log line", PATIENCE)
+        finally:
+            end.set()
+    (line,) = logged(caplog, "stuck")
+    assert line.index("in settle") < line.index("in ask_the_bank")
 
 
 def test_stuck_run_keeps_web_workers_in_the_load_balancer(clock, rf):

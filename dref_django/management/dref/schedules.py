@@ -20,7 +20,8 @@ from dref_django.schedules import leftovers, records
 from dref_django.schedules.declared import schedules
 from dref_django.schedules.rules import Run
 from dref_django.schedules.scheduler import STOP_WITHIN, THREADS, Scheduler
-from dref_django.schedules.times import Times
+from dref_django.schedules.times import Times, read_times
+from dref_django.schedules.timetable import Cron
 
 from . import exits
 from .arguments import add_json, number, user_name
@@ -98,7 +99,7 @@ class Schedules(BaseCommand):
                 return self._act(act, name)
         if options["change_times"] is not None:
             name, expression = options["change_times"]
-            return self._act(partial(records.change_times, expression=expression), name)
+            return self._change_times(name, expression)
         if options["forget"] is not None:
             return self._forget(options["forget"])
         return self._list(as_json=options["json"])
@@ -135,6 +136,12 @@ class Schedules(BaseCommand):
             sys.exit(exits.NO)
         if act is records.run_now and (run := records.holding_up(name)) is not None:
             self.stderr.write(f"It waits for the run that started at {run.started:%Y-%m-%d %H:%M:%S} on {run.host}.")
+
+    def _change_times(self, name: str, expression: str) -> None:
+        self._act(partial(records.change_times, expression=expression), name)
+        if isinstance(timetable := read_times(expression), Cron):
+            for doubt in timetable.doubts:
+                self.stderr.write(f"Warning: the times were changed, but note that {doubt}.")
 
     def _forget(self, name: str) -> None:
         stored = [each for each in _leftovers() if each.name == name]

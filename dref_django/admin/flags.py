@@ -63,6 +63,7 @@ def rollout_of(flag: Flag) -> dict[str, Any]:
         "flag_state": flag._state(_),
         "rollout": rollout,
         "rules": _texts(rollout),
+        "doubts": [] if rollout is None else rollout.doubts(_),
         "unknown_groups": unknown_groups(rollout),
         "unknown_users": sorted(key for key in users if not may_be_user_key(key)),
         "seen": _seen(flag),

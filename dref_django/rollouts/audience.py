@@ -8,9 +8,7 @@ from django.apps import apps
 from django.contrib.auth import get_user_model
 from django.core.exceptions import ValidationError
 
-from dref_django.exceptions import InvalidValue
-
-from .rollout import Rollout
+from .rollout import Rollout, report_mismatch
 from .texts import items_of
 
 GROUP_RULES: Final = ("groups", "exclude_groups")
@@ -23,15 +21,16 @@ def _groups() -> Any:
 def with_group_names(rules: Any) -> Any:
     """The arguments of `roll_out()` with each group's primary key replaced by its name. Raises `InvalidValue`."""
     lists = [rule for rule in GROUP_RULES if rule in rules and not isinstance(rules[rule], str)]
-    return {**rules, **{rule: [_name_of(group) for group in items_of(rules[rule])] for rule in lists}}
+    return {**rules, **{rule: [_name_of(rule, group) for group in items_of(rules[rule])] for rule in lists}}
 
 
-def _name_of(group: Any) -> Any:
+def _name_of(rule: str, group: Any) -> Any:
     if type(group) is not int:
         return group
     found = _groups().filter(name=str(group)).first() or _groups().filter(pk=group).first()
     if found is None:
-        raise InvalidValue(f"there is no group with the primary key {group}")
+        report_mismatch(rule, f"there is no group with the primary key {group}")
+        return str(group)
     return found.name
 
 

@@ -13,7 +13,7 @@ from typing import Final
 
 from .facts import MissingFact, report
 from .rollout import NEVER, Condition, Decision, Reason, Rollout
-from .texts import items_of, spellings, text_of
+from .texts import items_of, key_of, spellings
 from .visitor import Visitor
 
 _TWO_NUMBERS: Final = Struct(">II24x").unpack
@@ -139,7 +139,7 @@ def _key_by(attribute: str, visitor: Visitor) -> str:
     items = items_of(visitor.attribute(attribute))
     if len(items) > 1:
         raise MissingFact(f"the visitor has several values of {attribute!r}, and percent_by needs one")
-    return "" if not items or items[0] is None else text_of(items[0])
+    return "" if not items or items[0] is None else key_of(items[0])
 
 
 def places(name: str, key: str) -> tuple[float, float]:

@@ -7,6 +7,7 @@ with `set(False)`. Such a process reads a flag that is being rolled out as off.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -30,12 +31,14 @@ from dref_django.refs.on_commit import FlagOnCommit
 from dref_django.refs.ref import DRef
 from dref_django.streams.callbacks import Subscription
 
-from .audience import GROUP_RULES, with_group_names
+from .audience import GROUP_RULES, may_be_user_key, with_group_names
 from .evaluation import evaluate, undecided, with_variant
 from .facts import wait_for_thread
 from .rollout import FOR_ALL, FOR_NOBODY, SWITCHED_OFF, Decision, Reason, Rollout, Rules, changed
 from .stored import RolloutRef
 from .visitor import WrongVisitor, check_visitor, visitor_of
+
+logger = logging.getLogger("dref_django")
 
 ROLLOUTS: Final = RESERVED + "rollout" + GROUP_SEPARATOR
 """A flag's rules are stored under this prefix plus its stored name. Other releases also hide reserved names."""
@@ -191,11 +194,12 @@ class Flag(DRef[bool]):
         - `cookie`: see `docs/moving_from_waffle.md`.
 
         This deletes the value that was set for everybody, even if it was `False`. `set()` suspends the rollout,
-        `delete()` resumes it, and `rollout.delete()` ends it. Raises `InvalidValue` for rules that cannot match.
+        `delete()` resumes it, and `rollout.delete()` ends it. Raises `InvalidValue` for rules that cannot be used,
+        and logs a warning for those that match nobody.
         """
         self._check_can_roll_out()
         rules = with_group_names(rules)
-        self.rollout.update(lambda rollout: changed(rollout, rules))
+        self._log_doubts(self.rollout.update(lambda rollout: changed(rollout, rules)))
         self._run(begin(self.name))
         self.delete()
 
@@ -203,9 +207,20 @@ class Flag(DRef[bool]):
         self._check_can_roll_out()
         if not rules.keys().isdisjoint(GROUP_RULES):
             rules = await sync_to_async(with_group_names)(rules)
-        await self.rollout.aupdate(lambda rollout: changed(rollout, rules))
+        self._log_doubts(await self.rollout.aupdate(lambda rollout: changed(rollout, rules)))
         await self._arun(begin(self.name))
         await self.adelete()
+
+    def _log_doubts(self, rollout: Rollout | None) -> None:
+        if rollout is None:
+            return
+        doubts = rollout.doubts()
+        # Only exclusions: with `users` a wrong key shows, as somebody misses the flag.
+        if keys := sorted(key for key in rollout.exclude_users if not may_be_user_key(key)):
+            listed = " or ".join(map(repr, keys))
+            doubts.append(f"Check exclude_users: no user can have the primary key {listed}.")
+        for doubt in doubts:
+            logger.warning("dref: flag %r: %s", self.name, doubt)
 
     @property
     def can_roll_out(self) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from enum import StrEnum
@@ -94,6 +94,23 @@ class Rollout:
         """The percentage of those who meet the conditions."""
         return self.percent if self.percent is not None else 100.0 if self.where else 0.0
 
+    @property
+    def has_audience(self) -> bool:
+        """Whether any rule says who gets the flag. `percent=0` does."""
+        return self.percent is not None or bool(self.users or self.groups or self.staff or self.where)
+
+    def doubts(self, _: Callable[[str], str] = str) -> list[str]:
+        """Says where these rules probably do not do what was meant. `_` translates."""
+        found = []
+        if not self.has_audience:
+            found.append(
+                _("The rollout is on for nobody yet: it has no percentage, users, groups, staff or condition.")
+            )
+        if self.start is not None and self.until is not None and self.start >= self.until:
+            found.append(_("The rollout is never on: start is not before until."))
+        text = _("The condition on {attribute} has no values, so it matches nobody.")
+        return found + [text.format(attribute=repr(each.attribute)) for each in self.where if not each.values]
+
     def __str__(self) -> str:
         """Describes the rules: `10 % with plan pro, group beta, staff, until 2026-05-01 00:00 UTC`."""
         return self.describe(str)
@@ -150,19 +167,41 @@ def changed(rollout: Rollout | None, rules: Rules) -> Rollout:
     """Returns the rollout with these rules replaced and all others kept. Raises `InvalidValue`."""
     if unknown := sorted(rules.keys() - _STORED_FORM.keys()):
         raise TypeError(f"a rollout has no {', '.join(unknown)}; it has {', '.join(_STORED_FORM)}")
-    stored = {name: _STORED_FORM[name](value) for name, value in rules.items()}
+    given = {name: _listed(value) for name, value in rules.items()}
+    stored = {name: _STORED_FORM[name](value) for name, value in given.items()}
     new = replace(rollout or Rollout(), **stored)
-    has_audience = new.percent is not None or new.users or new.groups or new.staff or new.where
-    if not has_audience and any(stored.values()) and stored.keys().isdisjoint(_AUDIENCE):
+    if not new.has_audience and any(stored.get(rule) for rule in _NARROWING) and stored.keys().isdisjoint(_AUDIENCE):
         raise InvalidValue(
             f"with only {' and '.join(stored)}, nobody would get the flag. Add percent=100 for everybody, another "
             "percentage, users, groups, staff or where; percent=0 prepares a rollout that starts later."
         )
-    if stored.get("start") and stored.get("until") and stored["start"] >= stored["until"]:
-        raise InvalidValue("start must be before until, or nobody would get the flag")
+    for rule in ("users", "where", "exclude_users", "exclude_where"):
+        if rule in given:
+            _check_values(rule, given[rule])
     if new.percent_by and new.cookie:
         raise InvalidValue(f"the cookie {new.cookie} would split those whom percent_by keeps together; add cookie=''")
     return new
+
+
+def report_mismatch(rule: str, problem: str) -> None:
+    """For a value that matches nobody. An exclusion is refused: those whom it means would get the flag."""
+    if rule.startswith("exclude_"):
+        raise InvalidValue(f"{rule}: {problem}")
+    logger.warning("dref: roll_out(%s=...): %s", rule, problem)
+
+
+def _listed(value: Any) -> Any:
+    """Reads generators into lists, since a value is gone through twice."""
+    if isinstance(value, Mapping):
+        return {name: _listed(each) for name, each in value.items()}
+    return list(value) if isinstance(value, Iterator) else value
+
+
+def _check_values(rule: str, given: Any) -> None:
+    for values in given.values() if rule.endswith("where") else [given]:
+        for item in [values] if isinstance(values, Mapping) else items_of(values):
+            if isinstance(item, Mapping) or isroutine(item) or getattr(item, "pk", "") is None:
+                report_mismatch(rule, f"a rule lists values and saved rows, without operators; {item!r} matches nobody")
 
 
 def _percent(value: Any) -> float | None:
@@ -198,18 +237,12 @@ def _names(rule: str, values: Any) -> frozenset[str]:
 
 def _texts(values: Any) -> frozenset[str]:
     """Converts one or more values to text: a model instance by its primary key, anything else by `str()`."""
-    items = items_of(values)
-    for item in items:
-        if isinstance(item, Mapping) or isroutine(item) or getattr(item, "pk", "") is None:
-            raise InvalidValue(f"a rule compares with values and saved rows; {item!r} would match nobody")
-    return frozenset(map(text_of, items))
+    return frozenset(map(text_of, items_of(values)))
 
 
 def _conditions(conditions: Any) -> tuple[Condition, ...]:
     if not isinstance(conditions, Mapping):
         raise InvalidValue(f"conditions must be a mapping such as {{'country': ['at', 'de']}}, not {conditions!r}")
-    if nested := [values for values in conditions.values() if isinstance(values, Mapping)]:
-        raise InvalidValue(f"a condition lists values; it has no operators, so {nested[0]!r} would match nobody")
     return tuple(Condition(_attribute(attribute), _texts(values)) for attribute, values in conditions.items())
 
 
@@ -220,6 +253,8 @@ def _attribute(name: Any) -> str:
 
 
 def _variants(weights: Mapping[str, Any]) -> tuple[Variant, ...]:
+    if not isinstance(weights, Mapping):
+        raise InvalidValue(f"variants must be names with weights, such as {{'blue': 1, 'green': 3}}, not {weights!r}")
     weights = {name: as_number(weight) for name, weight in weights.items()}
     is_wrong = any(isinstance(weight, str) or weight < 0 for weight in weights.values())
     if weights and (is_wrong or not any(weights.values())):
@@ -255,6 +290,8 @@ _STORED_FORM: Final[dict[str, Callable[[Any], Any]]] = {
 }
 _AUDIENCE: Final = ("percent", "users", "groups", "staff", "where")
 """The rules that give the flag to somebody."""
+_NARROWING: Final = ("exclude_users", "exclude_groups", "exclude_where", "percent_by")
+"""Alone, these would switch off a flag that was meant to stay on for all others."""
 
 
 FOR_ALL: Final = Decision(True, Reason.STATIC, "it is on for everybody")

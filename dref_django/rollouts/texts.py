@@ -24,13 +24,18 @@ def text_of(item: Any) -> str:
     return str(getattr(item, "pk", item))
 
 
+def key_of(item: Any) -> str:
+    """`text_of` for an attribute's value. 7.0 is 7: the clients of some languages send every number as a float."""
+    return text_of(int(item) if isinstance(item, float) and item.is_integer() else item)
+
+
 def spellings(value: Any) -> set[str]:
     """The texts by which a rule may name an attribute's value, or any of its items."""
     if type(value) is str:
         return {value}
     found = set()
     for item in items_of(value):
-        found.add(text_of(item))
+        found.add(key_of(item))
         if isinstance(item, bool):
             found.add(str(item).lower())
         elif isinstance(item, Enum):

@@ -11,6 +11,7 @@ from asgiref.sync import iscoroutinefunction
 from django.core.exceptions import ImproperlyConfigured
 from django.http import Http404, HttpRequest, HttpResponseBase
 from django.shortcuts import redirect
+from django.views import View
 
 from .flag import Flag, flag_for
 
@@ -55,6 +56,13 @@ class FlagRequiredMixin:
     required_flag: Flag | str | None = None
     flag_on: bool = True
     flag_redirect_to: Any = None
+
+    def __init_subclass__(cls, **kwargs: Any) -> None:
+        super().__init_subclass__(**kwargs)
+        if View in cls.__mro__[: cls.__mro__.index(FlagRequiredMixin)]:
+            raise ImproperlyConfigured(
+                f"{cls.__name__} would be served to everybody. Put FlagRequiredMixin before the view class."
+            )
 
     def get_required_flag(self) -> Flag:
         return _flag(_checked(self.required_flag, f"{type(self).__name__}.required_flag"))

@@ -181,3 +181,18 @@ def test_an_excluded_name_that_is_no_key_is_pointed_out(superuser):
     checkout = Flag("new-checkout")
     checkout.roll_out(percent=100, exclude_users=["ann", "007", 8])
     assert "nobody who signs in: 007, ann<" in text_of(superuser.get(change_url(checkout.name)))
+
+
+def test_warns_of_rules_that_give_it_to_nobody(superuser):
+    checkout = Flag("new-checkout")
+    checkout.roll_out(variants={"blue": 1})
+    assert "on for nobody yet" in text_of(superuser.get(change_url(checkout.name)))
+
+
+def test_history_tells_a_running_rollout_from_off(superuser):
+    checkout = Flag("new-checkout")
+    checkout.roll_out(percent=50)
+    checkout.set(False)
+    checkout.delete()
+    cells = re.findall(r'"dref-change"><div>(.*?)</div>', text_of(superuser.get(change_url(checkout.name))))
+    assert cells == ["off", "by the rollout", "by the rollout", "off"]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dref_django import Flag
+from dref_django import DRef, Flag
 from tests.management.conftest import dref
 
 pytestmark = pytest.mark.usefixtures("any_backend")
@@ -44,3 +44,19 @@ def test_exclusions_and_a_percentage_by_attribute():
     assert dref("rollout", checkout.name, "--exclude-where", "company").code == 2
     emptied = "--where", "--exclude-users", "--exclude-groups", "--exclude-where", "--percent-by", ""
     assert dref("rollout", checkout.name, *emptied).out == "on for 50 %\n"
+
+
+@pytest.mark.parametrize("is_declared", [True, False])
+def test_value_of_a_ref_that_is_no_flag_is_kept(is_declared):
+    declared = DRef("limit", default=3) if is_declared else None
+    assert dref("set", "limit", "42", "--new").code == 0
+    outcome = dref("rollout", "limit", "--percent", "5")
+    assert (outcome.code, "is no flag" in outcome.err, dref("get", "limit").out) == (2, True, "42\n")
+    assert declared is None or declared.get() == 42
+
+
+def test_warns_of_rules_that_give_it_to_nobody():
+    checkout = Flag("new-checkout")
+    checkout.roll_out(variants={"blue": 1})
+    assert "on for nobody yet" in dref("rollout", checkout.name).err
+    assert dref("rollout", checkout.name, "--percent", "5").err == ""

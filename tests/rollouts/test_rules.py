@@ -5,6 +5,7 @@ from datetime import UTC, date, datetime
 from enum import Enum
 
 import pytest
+from asgiref.sync import async_to_sync
 from django.contrib.auth.models import Group, User
 from django.db import IntegrityError, transaction
 from django.utils.translation import gettext_lazy
@@ -47,6 +48,7 @@ def ann(beta):
         ("pro", Plan.PRO, "free"),
         (Plan.PRO, Plan.PRO, "free"),
         ("true", True, False),
+        (7, 7.0, 7.5),
         ("Yes", gettext_lazy("Yes"), gettext_lazy("No")),
     ],
 )
@@ -66,20 +68,17 @@ def test_a_relation_is_a_list(checkout, ann, beta):
 @pytest.mark.parametrize(
     "rules",
     [
-        {"variants": {"blue": 1}},
-        {"start": MAY},
-        {"until": JUNE},
+        {"percent": 5, "variants": ["blue", "green"]},
         {"exclude_users": [7]},
         {"percent_by": "company"},
-        {"percent": 5, "start": JUNE, "until": MAY},
         {"percent": 5, "start": date(2026, 1, 1)},
         {"percent": 5, "percent_by": "company", "cookie": "dwf_checkout"},
         {"percent": 5, "percent_by": ["company"]},
-        {"groups": [404]},
-        {"users": [User(username="unsaved")]},
+        {"percent": 5, "exclude_groups": [404]},
+        {"percent": 5, "exclude_users": [User(username="unsaved")]},
         {"where": "country=de"},
-        {"where": {"age": {"gt": 18}}},
-        {"where": {"age": lambda age: age > 18}},
+        {"percent": 5, "exclude_where": {"age": {"gt": 18}}},
+        {"percent": 5, "exclude_where": {"age": lambda age: age > 18}},
         {"where": {"dref.start": "x"}},
     ],
     ids="-".join,
@@ -89,6 +88,36 @@ def test_rules_that_cannot_match_are_refused(checkout, rules):
     with pytest.raises(InvalidValue):
         checkout.roll_out(**rules)
     assert (checkout.get(), checkout.rollout.get()) == (True, None)
+
+
+@pytest.mark.parametrize(
+    ("rules", "warning"),
+    [
+        ({"variants": {"blue": 1}}, "on for nobody yet"),
+        ({"start": MAY}, "on for nobody yet"),
+        ({"until": JUNE}, "on for nobody yet"),
+        ({"percent": 5, "start": JUNE, "until": MAY}, "start is not before until"),
+        ({"groups": [404]}, "no group with the primary key 404"),
+        ({"users": [User(username="unsaved")]}, "unsaved> matches nobody"),
+        ({"where": {"age": {"gt": 18}}}, "{'gt': 18} matches nobody"),
+        ({"where": {"age": lambda age: age > 18}}, "> matches nobody"),
+        ({"where": {"age": []}}, "'age' has no values"),
+        ({"percent": 0, "exclude_users": ["ann"]}, "no user can have the primary key 'ann'"),
+    ],
+)
+@pytest.mark.parametrize("is_async", [False, True])
+def test_other_rules_that_match_nobody_are_stored_with_a_warning(checkout, caplog, rules, warning, is_async):
+    (async_to_sync(checkout.aroll_out) if is_async else checkout.roll_out)(**rules)
+    assert [message for message in caplog.messages if warning in message]
+    assert checkout.rollout.get() is not None
+    assert not checkout.on({"key": 7, "age": 20})
+
+
+def test_variants_can_be_set_before_the_percentage(checkout, caplog):
+    checkout.roll_out(variants={"blue": 1})
+    caplog.clear()
+    checkout.roll_out(percent=100)
+    assert (checkout.variant(7), caplog.messages) == ("blue", [])
 
 
 def test_a_rollout_can_be_prepared_and_emptied(checkout):
@@ -134,6 +163,7 @@ def test_a_percentage_of_companies_keeps_each_together(checkout):
     checkout.roll_out(percent=99.9)
     assert all(variants(company) == each for company, each in before.items() if each != {None})
     assert variants(ACME) == variants(7)
+    assert all(variants(float(company)) == variants(company) for company in range(20))
     assert variants(None) == {None}
 
 

@@ -99,3 +99,9 @@ def test_mistakes_are_refused():
         flag_required(page)
     with pytest.raises(ImproperlyConfigured, match=r"Page\.required_flag"):
         Page.as_view()(RequestFactory().get("/"), number=7)
+
+
+@pytest.mark.parametrize("view", [View, FormView, APIView])
+def test_mixin_after_the_view_class_is_refused_since_it_would_guard_nothing(view):
+    with pytest.raises(ImproperlyConfigured, match="before"):
+        type("Pay", (view, FlagRequiredMixin), {"required_flag": "checkout"})

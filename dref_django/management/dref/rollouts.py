@@ -8,16 +8,18 @@ from typing import Any, Final, cast
 
 from django.apps import apps
 from django.contrib.auth import get_user_model
-from django.core.management.base import BaseCommand, CommandParser
+from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.db import DatabaseError
 
 from dref_django.core.arguments import as_list
+from dref_django.refs import catalog
 from dref_django.refs.history import acting
 from dref_django.rollouts import rollout
 from dref_django.rollouts.audience import GROUP_RULES, may_be_user_key, unknown_groups
-from dref_django.rollouts.flag import flag_for
+from dref_django.rollouts.flag import Flag, flag_for
 from dref_django.rollouts.texts import read_conditions
 
+from . import exits
 from .arguments import add_new, add_ref, doubt_about_name, known_name, ref_name, user_name
 from .printing import write_json
 from .terminal import one_line
@@ -61,10 +63,14 @@ class Rollout(BaseCommand):
         elif before is None and (doubt := doubt_about_name(options)):
             self.stderr.write(f"Warning: {doubt} An unknown flag is off.")
         if rules:
+            _refuse_other_ref(flag)
             rules |= self._lists(rules, before or rollout.Rollout())
             with acting(f"{user_name()} (shell)"):
                 flag.roll_out(**cast("rollout.Rules", rules))
-        if unknown := unknown_groups(flag.rollout.get()):
+        after = flag.rollout.get()
+        for doubt in [] if after is None else after.doubts():
+            self.stderr.write(one_line(f"Warning: {doubt}"))
+        if unknown := unknown_groups(after):
             self.stderr.write(f"Warning: there is no group {' or '.join(map(repr, unknown))}, so it matches nobody.")
         if options["json"]:
             shown = {"name": options["name"], "for_everybody": flag.for_everybody.get(), "state": flag.state()}
@@ -85,6 +91,14 @@ class Rollout(BaseCommand):
                     f"who signs in. --{rule.replace('_', '-')} takes primary keys, not e-mail addresses or names."
                 )
         return lists
+
+
+def _refuse_other_ref(flag: Flag) -> None:
+    """A rollout deletes the value that is stored under the flag's name."""
+    found = catalog.find(flag.name, using=flag.using)
+    if found is not None and found.type not in ("bool", "bool | None"):
+        message = f"{found.label!r} is no flag: its type is {found.type}. Nothing was changed."
+        raise CommandError(message, returncode=exits.USAGE)
 
 
 def _split(words: Iterable[object], known: Collection[str], exists: Callable[[str], bool]) -> list[str]:

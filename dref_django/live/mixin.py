@@ -28,7 +28,7 @@ from dref_django.streams.stream import Stream
 
 from . import policy
 from .policy import WATCH
-from .sessions import session_key, user_of
+from .sessions import login_of
 from .view import view_of
 
 logger = logging.getLogger("dref_django")
@@ -75,7 +75,7 @@ class DRefConsumerMixin:
 
     async def dref_allows(self, ref_name: str, action: str = WATCH) -> bool:
         """Reloads the connection's user, and returns whether `DREF_POLICY` allows the action."""
-        user = await user_of(session_key(self.scope.get("session")), self.scope.get("user"))
+        _, user = await login_of(self.scope.get("session"), self.scope.get("user"))
         return ref_name in await policy.allowed(policy.configured().allows, user, [ref_name], action)
 
     async def _dref_listen(self, stream: Stream[Any]) -> None:

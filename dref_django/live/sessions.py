@@ -12,7 +12,7 @@ from importlib import import_module
 from typing import Any, NamedTuple, TypeAlias
 
 from django.conf import settings
-from django.contrib.auth import get_user
+from django.contrib.auth import SESSION_KEY, get_user
 from django.contrib.auth.models import AnonymousUser
 from django.contrib.auth.signals import user_logged_out
 from django.http import HttpRequest
@@ -101,13 +101,14 @@ async def login_of(session: Any, user: Any) -> tuple[Login, Any]:
     is_unloaded = issubclass(type(user), LazyObject) and user._wrapped is empty
     if not key and not is_unloaded and getattr(user, "pk", None) is None:
         return Login("", user), AnonymousUser() if user is None else user
-    return await in_thread(_read_login, key, user)
+    return await in_thread(_read_login, session, user)
 
 
-def _read_login(key: str, user: Any) -> tuple[Login, Any]:
-    if key:
+def _read_login(session: Any, user: Any) -> tuple[Login, Any]:
+    if key := session_key(session):
         of_session = _session_user(key)
-        if user is None or user == of_session:
+        # `session` has its data from the handshake. So a user who has logged out since is not taken for a token's.
+        if user is None or user == of_session or session.get(SESSION_KEY) == str(getattr(user, "pk", None)):
             return Login(key, None), of_session
         if not of_session.is_authenticated:
             key = ""

@@ -192,9 +192,9 @@ async def test_logging_out_ends_the_rights_at_once() -> None:
 
 
 @pytest.mark.django_db(transaction=True)
+@pytest.mark.usefixtures("default_policy")
 @pytest.mark.parametrize("session_is", ["absent", "anonymous", "another user's"])
-async def test_user_of_a_middleware_counts_until_the_session_is_logged_out(session_is, settings):
-    settings.DREF_POLICY = "dref_django.live.policy.Policy"
+async def test_user_of_a_middleware_counts_until_the_session_is_logged_out(session_is):
     users, http, session = get_user_model().objects, HttpClient(), None
     await users.acreate(username="ann", is_staff=True, is_superuser=True)
     if session_is == "another user's":
@@ -208,3 +208,15 @@ async def test_user_of_a_middleware_counts_until_the_session_is_logged_out(sessi
         if session_is == "another user's":
             await sync_to_async(http.logout)()
             await stream.expect("error", code="forbidden", names=["anything"])
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.usefixtures("default_policy")
+async def test_user_who_has_logged_out_since_the_handshake_has_no_rights():
+    ann, http = await get_user_model().objects.acreate(username="ann", is_staff=True, is_superuser=True), HttpClient()
+    await http.aforce_login(ann)
+    session = await http.asession()
+    await session.akeys()  # as the authentication has
+    await sync_to_async(http.logout)()
+    async with listening("name=anything", ann, session=session) as stream:
+        await stream.expect("error", code="forbidden", names=["anything"])

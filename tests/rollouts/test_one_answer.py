@@ -239,14 +239,16 @@ def test_everybody_who_asks_gets_the_same_answer(way, people, settings, caplog):
 
 
 @pytest.mark.parametrize("is_signed_in", [False, True])
-def test_a_token_counts_beside_a_session_cookie(people, settings, caplog, is_signed_in):
+def test_a_token_counts_beside_a_session_cookie(people, settings, is_signed_in):
     settings.MIDDLEWARE = [*MIDDLEWARE[:2], *AUTHENTICATION["token middleware"], MIDDLEWARE[2]]
-    browsers = {user: Browser(user, "token middleware") for user in people}
-    for browser in browsers.values():
+    flag.roll_out(users=[3])
+    for user in (people[0], people[2]):
+        browser = Browser(user, "token middleware")
         if is_signed_in:
             browser.client.force_login(people[0])
         browser.client.session.save()
-    check_table(people, lambda user: {"view": browsers[user].get("sync"), **browsers[user].websocket()}, caplog)
+        answers = {"view": browser.get("sync"), **browser.websocket()}
+        assert answers == dict.fromkeys(answers, user.pk == 3)
 
 
 def test_with_tokens_of_rest_framework(people, caplog):

@@ -64,6 +64,13 @@ def test_moves_with_values_and_with_time(page, site):
     wait_for_numbers(page, 0, 1, 2)
 
 
+def test_the_lowest_chart_has_a_scale(page, site):
+    lines = {"one": added(series("test.a"), 2300), "other": added(series("test.b"), 1)}
+    show(page, site, '{% dref_chart one other style="height: auto" %}', **lines)
+    page.wait_for(f"{CHART}.plot.axes[1]._splits?.length")
+    assert page.evaluate(f"{CHART}.plot.axes[1]._splits.length") > 1
+
+
 def test_a_series_of_another_back_end(page, site, settings):
     settings.DREF_BACKENDS = {"stats": "memory"}
     backends.get_backend("stats").clock = site.clock

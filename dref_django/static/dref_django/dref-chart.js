@@ -164,6 +164,8 @@ export class Figure {
     const font = `11px ${getComputedStyle(this.host).fontFamily}`;
     const grid = { stroke: ink("grid"), width: 1 };
     const axis = { stroke: text, font, ticks: { show: false } };
+    // Round steps are up to 2.5 times apart. With more space than this, a low chart would have no label but 0.
+    const space = (_plot, _axis, _low, _high, pixels) => Math.min(28, pixels / 2.5);
     return {
       width,
       height,
@@ -174,7 +176,7 @@ export class Figure {
       scales: { x: { time: false, range: () => this.range }, y: { range: (_, low, high) => this.heights(low, high) } },
       axes: [
         { ...axis, grid: { show: false }, size: 22, splits: (plot) => this.ticks(plot), values: (_, at) => at.map(this.tickText, this) },
-        { ...axis, grid, size: wide, gap: 6, space: 28, incrs: () => this.steps(), values: (_, ticks) => ticks.map((tick) => this.number(tick)) },
+        { ...axis, grid, size: wide, gap: 6, space, incrs: () => this.steps(), values: (_, ticks) => ticks.map((tick) => this.number(tick)) },
       ],
       series: [{}, ...this.seriesOptions(ink)],
     };

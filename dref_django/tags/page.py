@@ -12,6 +12,7 @@ from django.utils.safestring import SafeString
 
 from dref_django.live import limits
 
+from .blocks import BlockNode
 from .elements import attributes_of
 
 STATES: Final = ("idle", "connecting", "connected", "reconnecting", "stale")
@@ -43,6 +44,10 @@ def dref_script(context: Context, nonce: str = "") -> SafeString:
         own["data-dref-events-url"] = root + bounds.events_url
     modules = {name: static(f"dref_django/dref-{name}.js") for name in (*MODULES, *MODULES_ON_DEMAND)}
     own |= {f"data-dref-{name}": address for name, address in modules.items()}
+    if (page := getattr(context, "template", None)) and page.nodelist.get_nodes_by_type(BlockNode):
+        own["data-dref-has-blocks"] = ""
     allowed = {} if found is None else {"nonce": found}
     preloads = ([attributes_of({"rel": "modulepreload", "href": modules[name]}, allowed)] for name in MODULES)
-    return format_html("<script{}></script>{}", attributes_of(own, allowed), format_html_join("", "<link{}>", preloads))
+    links = format_html_join("", "<link{}>", preloads)
+    # If this comment does not arrive, dref-elements.js knows that those of blocks were removed, too.
+    return format_html("<script{}></script><!--dref-->{}", attributes_of(own, allowed), links)

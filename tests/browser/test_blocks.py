@@ -1,6 +1,7 @@
 """`{% dref_block %}` in a real browser, under a policy that allows no inline code and no Trusted Types policy."""
 
 import json
+import re
 import threading
 from contextlib import ExitStack
 
@@ -9,10 +10,11 @@ from django.conf import settings
 from django.contrib import messages
 from django.db import transaction
 from django.http import HttpResponse, HttpResponseRedirect
+from django.template import engines
 
 from dref_django import Counter, DRef, Series, is_refresh, track
 from dref_django.testing import isolate
-from tests.browser.site import serving
+from tests.browser.site import PAGE, serving
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 from tests.templatetags.test_block import wait_until_near
@@ -32,6 +34,9 @@ PROBE = """
 window.busy = 0;
 window.frames_ = [];
 window.waits = [];
+window.warned = [];
+const warn = console.warn;
+console.warn = (...given) => { warned.push(given[0]); warn(...given); };
 const later = setTimeout;
 window.setTimeout = (call, ms, ...more) => {
   if (call.name !== "refresh") return later(call, ms, ...more);
@@ -107,6 +112,7 @@ def test_one_request_serves_all_blocks_and_the_socket_carries_no_value(site, vis
     assert site.refreshes == ["/orders/?page=2&q=--%3E"]
     assert "confidential" not in page.evaluate("frames_.join()")
     assert not page.complaints
+    assert "minifier" not in page.evaluate("warned.join()")
 
 
 def test_thousand_rows_in_one_transaction_cost_one_request(site, visit):
@@ -240,6 +246,15 @@ def test_page_whose_module_for_blocks_does_not_load_is_not_live(site, chrome):
         change(site, text="second")
         page.call("Network.setBlockedURLs", urls=[])
         page.wait_for(f"document.querySelector('#text').textContent === 'second' && {LIVE}")
+
+
+@pytest.mark.parametrize(("body", "state"), [(PLAIN, STALE), ("{% include inner %}", LIVE)], ids=["own", "included"])
+def test_page_says_that_a_minifier_has_removed_its_comments(site, visit, body, state):
+    site.context["inner"] = engines["django"].from_string("{% load dref %}" + PLAIN)
+    whole = engines["django"].from_string(PAGE % (body + "{% dref changed %}"))
+    site.before = lambda request: HttpResponse(re.sub("<!--.*?-->", "", whole.render(site.context, request)))
+    page = visit(until=state)
+    assert "HTML minifier" in page.evaluate("warned.join()")
 
 
 def test_block_whose_ref_is_denied_is_marked(visit):

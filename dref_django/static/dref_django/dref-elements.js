@@ -207,4 +207,11 @@ export function define(core, OPTIONS) {
   const finder = new MutationObserver((records) => findBlock(records.flatMap(({ addedNodes }) => [...addedNodes])));
   finder.observe(document, { childList: true, subtree: true });
   findBlock([document]);
+
+  // {% dref_script %} writes a comment after its element. It knows of blocks only in the view's own template.
+  const script = document.querySelector("script[data-dref-block]");
+  if (script && ![...script.parentNode.childNodes].some((node) => node.nodeType === Node.COMMENT_NODE && node.data === "dref")) {
+    console.warn("dref: this page has lost its comments, so no {% dref_block %} can work in it. An HTML minifier must keep them.");
+    if (script.hasAttribute("data-dref-has-blocks")) markStale(document.createElement("div"), "minified");
+  }
 }

@@ -40,6 +40,11 @@ def series_for(name: str, using: str = conf.DEFAULT_ALIAS) -> Series:
     return declared_series(using).get(name) or undeclared(name, using)
 
 
+def declaring_alias(name: str) -> str | None:
+    """The first back end on which this process declares a series of that name."""
+    return next((alias for alias in conf.aliases() if name in declared_series(alias)), None)
+
+
 def listed(name: str, using: str = conf.DEFAULT_ALIAS) -> Listed:
     series = series_for(name, using)
     (reply,) = backends.get_backend(using).execute([Read(head_name(name))])

@@ -23,7 +23,7 @@ from dref_django.live import changed
 from dref_django.refs.in_templates import value_of
 from dref_django.refs.ref import DRef
 
-from .elements import RefArgument, as_ref, carried
+from .elements import RefArgument, as_ref, carried, warn_once
 
 CLOCK_SKEW: Final = 60.0
 """Seconds by which the back end's clock may be behind this host's."""
@@ -67,6 +67,8 @@ class BlockNode(template.Node):
             raise template.TemplateSyntaxError(
                 "dref_block got an empty name. Is its variable missing from the context?"
             )
+        if prefixes := [ref.name for ref in refs if ref.name.endswith("*")]:
+            warn_once(f"dref_block takes no prefix: it follows only a ref whose very name is {prefixes[0]!r}")
         options = {name: each.resolve(context) for name, each in self._options.items()}
         request, serving = getattr(context, "request", None) or context.get("request"), served()
         refresh = serving.refresh if serving else ""

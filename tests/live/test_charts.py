@@ -4,9 +4,12 @@ import pytest
 
 from dref_django import backends
 from dref_django.backends.retry import NotSent
+from dref_django.live.wire import ALIAS_SEPARATOR
+from dref_django.tags.series_charts import series_chart
 from dref_django.testing import isolate
 from tests.live.client import Client
 from tests.series.conftest import NOON, clock_at, every_backend, series  # noqa: F401
+from tests.templatetags.test_charts import lines
 
 pytestmark = pytest.mark.asyncio
 NAME = "dref.series:test.revenue?window=3m&step=1m"
@@ -97,3 +100,20 @@ async def test_what_cannot_be_drawn_is_marked_and_logged(options, caplog):
         await client.watch(name)
         assert await client.value(name) == {"problem": "invalid-chart"}
     assert "is not current" in caplog.text
+
+
+async def test_a_series_of_another_back_end_needs_its_own_ticket(settings):
+    settings.DREF_BACKENDS = {"stats": "memory"}
+    both = [series(name, using="stats") for name in ("test.a", "test.b")]
+    own, other = lines(series_chart(both, "3m", "", {}))
+    key = own["name"] + ALIAS_SEPARATOR + "stats"
+    async with Client() as client:
+        await client.expect("hello")
+        await client.say("watch", names=[key])
+        await client.expect("error", code="invalid-name")
+        await client.say("watch", tickets={key: other["data-ticket"]})
+        await client.expect("error", code="invalid-ticket", names=[key])
+        await client.expect("watching", names=[])
+        await client.say("watch", tickets={key: own["data-ticket"]})
+        await client.expect("watching", names=[key])
+        assert (await client.value(key))["total"] == 0

@@ -45,3 +45,9 @@ def test_says_what_is_wrong(arguments, code, message):
     outcome = dref("series", *arguments)
     assert outcome.code == code
     assert message in outcome.err
+
+
+def test_names_the_back_end_on_which_a_series_is_declared(settings):
+    settings.DREF_BACKENDS = {"stats": "memory"}
+    hits = series("hits", using="stats")
+    assert "--using stats" in dref("series", hits.name).err

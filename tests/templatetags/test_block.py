@@ -14,6 +14,7 @@ import dref_django
 from dref_django import Counter, DRef, backends, is_refresh
 from dref_django.live.changed import ChangeSource
 from dref_django.streams.hub import get_hub
+from dref_django.tags.elements import warn_once
 from dref_django.testing import isolate
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
@@ -48,6 +49,12 @@ def wait_until_near(ref):
 
 def states(html):
     return [json.loads(text) for text in re.findall(r"<!--dref-block ([^<>]*)-->", html)]
+
+
+def test_a_prefix_is_logged_since_a_block_would_wait_for_ever(caplog):
+    warn_once.cache_clear()
+    render("{% dref_block 'shop.*' %}{% enddref_block %}")
+    assert "takes no prefix" in caplog.text
 
 
 def test_content_is_escaped_and_no_name_ends_the_comment():

@@ -102,3 +102,26 @@ def test_a_page_waits_once_for_a_back_end_that_is_away(request, monkeypatch, cap
         found = lines(chart("one other", one=series("one"), other=series("other")))
     assert [(each["name"].partition("?")[2], each["value"]) for each in found] == [("window=1d&step=5m", None)] * 2
     assert caplog.text.count("without its points") == 1
+
+
+@pytest.mark.parametrize(
+    ("tag", "warns"),
+    [
+        ('{% dref "test.sales" %}', True),
+        ('{% dref_block "test.sales" %}{% enddref_block %}', True),
+        ('{% dref_chart "test.pageviews" %}', True),
+        ('{% dref_chart "test.pageviews" using="stats" %}', False),
+        ('{% dref "test.twice" %}', False),
+    ],
+)
+def test_the_name_of_a_series_that_is_taken_for_a_ref_is_logged(settings, caplog, tag, warns):
+    settings.DREF_BACKENDS = {"stats": "memory"}
+    warn_once.cache_clear()
+    _declared = (
+        series("test.sales"),
+        series("test.pageviews", using="stats"),
+        series("test.twice"),
+        Counter("test.twice"),
+    )
+    Template("{% load dref %}" + tag).render(Context())
+    assert ("but it is a series" in caplog.text) is warns

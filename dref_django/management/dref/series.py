@@ -36,7 +36,9 @@ class Series(BaseCommand):
             return self._list(options["using"], options["json"])
         listed = catalog.listed(options["name"], options["using"])
         if not listed.resolutions:
-            raise CommandError(f"The series {options['name']!r} is neither declared nor stored.", returncode=exits.NO)
+            alias = catalog.declaring_alias(options["name"])
+            why = f"is on another back end: add --using {alias}" if alias else "is neither declared nor stored"
+            raise CommandError(f"The series {options['name']!r} {why}.", returncode=exits.NO)
         try:
             window = span("--window", options["window"] or listed.usual_window)
             step = options["step"] and span("--step", options["step"])

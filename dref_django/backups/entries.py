@@ -17,7 +17,7 @@ from dref_django.exceptions import DRefError
 from dref_django.locks import election, partitions, presence_publisher
 from dref_django.refs.base import BaseRef
 from dref_django.refs.declared import known_ref
-from dref_django.schedules import states
+from dref_django.schedules import states, wakeups
 from dref_django.series.copying import is_copied_page
 
 C = TypeVar("C", bound=Add | Delete | Write)
@@ -38,6 +38,7 @@ _OWNERS: Final = FIELD_RECORDS + "owner/"
 RECEIPT_SUFFIX: Final = GROUP_SEPARATOR + MARKERS + COPIED_SUFFIX
 """Ends the names of the entries of `receipts.py`, and makes them reserved."""
 _INTERVENTIONS: Final = grouped(states.GROUP, states.GROUP)
+_WAKEUPS: Final = (_INTERVENTIONS, grouped(wakeups.RECENT, states.GROUP))
 
 
 class Refused(DRefError):
@@ -50,7 +51,7 @@ class EmptySource(Refused):
 
 def is_portable(name: str) -> bool:
     is_local = name.startswith((*_LOCAL, _OWNERS)) or name.endswith(RECEIPT_SUFFIX) or is_copied_page(name)
-    return not (is_local or name == _INTERVENTIONS or marks.is_mark(name))
+    return not (is_local or name in _WAKEUPS or marks.is_mark(name))
 
 
 def declaration(name: str, *aliases: str) -> BaseRef[Any] | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import tzinfo
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Any, Final, Literal, TypeVar, cast, get_args
 
 from django.dispatch import Signal
@@ -89,7 +89,13 @@ def schedules(using: str | None = None) -> list[Schedule]:
 
 
 def find_schedule(name: str) -> Schedule | None:
-    return next((each for each in DECLARED if each.name == name), None)
+    return _by_name(DECLARED[-1]).get(name) if DECLARED else None
+
+
+@lru_cache(maxsize=1)
+def _by_name(newest: Schedule) -> dict[str, Schedule]:
+    """`newest` is the key of the cache, so the index is made again after a declaration."""
+    return {each.name: each for each in reversed(DECLARED.copy())}
 
 
 def schedule(

@@ -17,6 +17,7 @@ from dref_django.refs.transactions import transaction
 from .declared import schedules
 from .rules import State
 from .states import GROUP, TIMES, changed_times, stored_under
+from .wakeups import RECENT
 
 logger = logging.getLogger("dref_django")
 
@@ -42,7 +43,7 @@ class Leftover:
 
 def find(using: str) -> list[Leftover]:
     """Sorted by name."""
-    known = {GROUP, TIMES, *(name for schedule in schedules(using) for name in schedule.names)}
+    known = {GROUP, TIMES, RECENT, *(name for schedule in schedules(using) for name in schedule.names)}
     stored = pages(backends.get_backend(using), Scan(PREFIX, limit=PAGE, values=False))
     names = {row.name.removeprefix(PREFIX) for page in stored for row in page}
     return [_leftover(name, using) for name in sorted(names - known)]

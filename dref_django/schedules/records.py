@@ -18,8 +18,9 @@ from .rules import Outcome, Request, Run, State, is_late, stuck_run, wake_at
 from .sessions import SESSION as SESSION
 from .sessions import older_schedulers
 from .sessions import schedulers as schedulers
-from .states import changed_times, copies_of, interventions, newest, state_of
+from .states import changed_times, copies_of, newest, state_of
 from .times import Times, read_times, times_of, with_times
+from .wakeups import announce
 
 logger = logging.getLogger("dref_django")
 
@@ -167,7 +168,7 @@ def _act(name: str, actor: str, what: str, function: Callable[[State, datetime],
         if new is not None:
             for ref in copies_of(schedule):
                 ref.set(new)
-            interventions(schedule.using).increment()
+            announce(schedule)
         return new is not None
 
     changed = change()

@@ -31,12 +31,14 @@ from dref_django.refs.ref import AT_ONCE
 from . import leftovers, reports
 from .clock import MEASURE_EVERY, BackendClock
 from .declared import Schedule, schedule_declared, schedules
+from .looks import Looks
 from .rules import Claimant, State, Step, claim, give_back, replaced_at, wake_at
 from .running import Change, Runner
 from .sessions import FreeLeases, Session, new_session_name, older_schedulers
-from .states import KnownState, KnownTimes, adopt_all, interventions, mend, read, write
+from .states import KnownState, KnownTimes, adopt_all, mend, read, write
 from .tasks import database_of
 from .timetable import EPOCH
+from .wakeups import Wakeups
 from .workers import Workers
 
 logger = logging.getLogger("dref_django")
@@ -67,9 +69,10 @@ class Scheduler:
         self._using = using
         self._backend = backends.get_backend(using)
         self._known: dict[str, KnownState] = {}
+        self._stored_under: dict[str, list[str]] = {}
+        """The known schedules, by their present and former names."""
         self._times = KnownTimes(using)
-        self._looks = dict.fromkeys((schedule.name for schedule in schedules(using)), EPOCH)
-        """When to check each schedule next, by name."""
+        self._looks = Looks()
         self._has_new_schedules = True
         self._suspended: set[str] = set()
         """Schedules whose changed times do not count, because a scheduler of an earlier release runs."""
@@ -82,8 +85,7 @@ class Scheduler:
         self._wakes = Waker()
         self._supervisor = Supervisor("starting schedules", using)
         self._workers = Workers(threads, self._wakes.set)
-        self._interventions = interventions(using)
-        self._interventions_seen = -1
+        self._wakeups = Wakeups(using)
         self._unwritten: dict[str, list[Change]] = {}
         self._join_failed: set[str] = set()
         """Schedules whose task could not be enqueued in one transaction with the claim."""
@@ -105,7 +107,7 @@ class Scheduler:
 
     def _follow(self) -> None:
         if not self._stopping.is_set():
-            with self._interventions.on_change(lambda _: self._wakes.set()):
+            with self._wakeups.counter.on_change(lambda _: self._wakes.set()):
                 while not self._stopping.is_set():
                     self._sleep(self._step())
 
@@ -162,15 +164,17 @@ class Scheduler:
         if not self._known:
             leftovers.report(self._using)
         self._known |= known
-        self._looks = {name: self._looks.get(name, EPOCH) for name in self._known}
+        for schedule in new:
+            self._looks[schedule.name] = EPOCH
+            for name in schedule.names:
+                self._stored_under.setdefault(name, []).append(schedule.name)
 
     def _look(self, session: LockHandle, clock: BackendClock) -> float:
         """Claims due schedules if threads are free. Otherwise, or if many results are pending, writes run results."""
         self._collect_events()
         now, free = clock.now(), self._free_threads()
-        due = [name for name, at in self._looks.items() if at <= now]
-        if due and free and len(self._unwritten) < AT_ONCE:
-            some = [self._known[name] for name in due[:AT_ONCE]]
+        if free and len(self._unwritten) < AT_ONCE and (due := self._looks.due(now, AT_ONCE)):
+            some = [self._known[name] for name in due]
             read(some)
             mend(some)
             self._follow_times(some)
@@ -181,20 +185,20 @@ class Scheduler:
             steps = {known: Step(state) for known in some if (state := self._state_of(known)) is not None}
         self._carry_out(steps, now, session, clock)
         limits = self._workers.report_stuck(now)
-        later = [at for at in self._looks.values() if at > now]
-        is_due = len(later) < len(self._looks)
+        first = self._looks.first()
+        is_due = first is not None and first <= now
         if is_due and self._free_threads():
             return 0
         if self._unwritten:
             return RESULT_DELAY if is_due else 0
+        later = [] if first is None or is_due else [first]  # if one is due, the end of a run wakes this thread
         return max((min([now + timedelta(seconds=MEASURE_EVERY), *later, *limits]) - clock.now()).total_seconds(), 0)
 
     def _collect_events(self) -> None:
-        if (count := self._interventions.peek()) != self._interventions_seen:
-            if count == 0:  # keep it above 0, so that schedulers see a change if the back end loses its data
-                self._interventions.set_if_absent(1)
-            self._interventions_seen = count or -1
-            self._looks = dict.fromkeys(self._known, EPOCH)
+        changed = self._wakeups.take()
+        for stored in self._known if changed is None else changed:
+            for name in self._stored_under.get(stored, ()):
+                self._looks[name] = EPOCH
         for name, change in self._workers.results():
             if change is None:  # nothing to record: check the schedule again
                 self._looks[name] = EPOCH

@@ -148,11 +148,11 @@ class KnownState:
 
 def read(some: Sequence[KnownState]) -> None:
     """Refreshes the states and the changed times in one round trip, so that they are of one moment."""
-    _read([*(each for known in some for each in known.copies), some[0].times.entry])
+    read_entries([*(each for known in some for each in known.copies), some[0].times.entry])
     some[0].times.keep()
 
 
-def _read(entries: Sequence[Entry[Any]]) -> None:
+def read_entries(entries: Sequence[Entry[Any]]) -> None:
     """A damaged entry does not prevent reading the others."""
     commands = [Read(entry.ref.name, entry.version or None) for entry in entries]
     try:
@@ -164,7 +164,7 @@ def _read(entries: Sequence[Entry[Any]]) -> None:
             entries[0].version = ABSENT  # or the next read would answer UNCHANGED
             return entries[0].give_up(error)
         for entry in entries:
-            _read([entry])
+            read_entries([entry])
     else:
         for entry, reply in zip(entries, replies, strict=True):
             entry.take(reply)

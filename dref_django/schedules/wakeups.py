@@ -1,0 +1,80 @@
+"""Tells running schedulers which schedules somebody has paused, resumed, changed or asked to run.
+
+Each such intervention raises one counter, which all schedulers watch. The same transaction adds the schedule's names to
+a short list. If that list explains the whole change of the counter, a scheduler reads only those states. Otherwise it
+reads all: an earlier release or a restore has raised the counter, the back end has lost data, or the list is too short.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from itertools import dropwhile
+from typing import Final
+
+from dref_django.core.names import grouped
+from dref_django.exceptions import InvalidValue
+from dref_django.refs.base import undeclared
+from dref_django.refs.ref import DRef
+
+from .declared import Schedule
+from .states import GROUP, Entry, interventions, read_entries
+
+RECENT: Final = f"{GROUP}.recent"
+KEPT: Final = 16
+"""The length of the list. Each intervention writes all of it again."""
+
+
+@dataclass(frozen=True)
+class Intervention:
+    names: tuple[str, ...]
+    follows: int
+    """The counter's version before. Its value would not do: that repeats after the back end has lost data."""
+    count: int
+    """The counter's value afterwards."""
+
+
+def recent(using: str) -> DRef[list[Intervention]]:
+    """The newest last."""
+    return undeclared(DRef[list[Intervention]](None, [], type=list[Intervention], using=using), grouped(RECENT, GROUP))
+
+
+def announce(schedule: Schedule) -> None:
+    """Call it in the transaction that changes the schedule's state."""
+    counter, ref = interventions(schedule.using), recent(schedule.using)
+    try:
+        earlier = ref.get()
+    except InvalidValue:  # it only saves reads, and must not prevent a pause
+        earlier = []
+    follows = counter.version()
+    ref.set([*earlier, Intervention(schedule.names, follows, counter.increment())][-KEPT:])
+
+
+class Wakeups:
+    """What one scheduler has seen of the interventions on its back end."""
+
+    def __init__(self, using: str) -> None:
+        self.counter = interventions(using)
+        self._count = Entry(self.counter, "the count of changes to schedules cannot be read")
+        self._recent = Entry(recent(using), "all schedules are read again, since the recent changes cannot be read")
+        self._seen: tuple[int, int] | None = None
+        """The counter's value and version."""
+
+    def take(self) -> set[str] | None:
+        """Returns the names whose states were changed since the last call. None: any state may have changed."""
+        count = self.counter.peek()  # also the first time: it waits until the counter is watched, `on_change` does not
+        if self._seen is not None and count == self._seen[0]:
+            return set()
+        read_entries([self._count, self._recent])
+        if not self._count.value:  # keep it above 0, so that schedulers see a change if the back end loses its data
+            self._seen = None
+            self.counter.set_if_absent(1)
+            read_entries([self._count])
+        before, self._seen = self._seen, (self._count.value or 0, self._count.version)
+        if before is None:
+            return None
+        if before == self._seen:  # the notification of what was read last time has not arrived yet
+            return set()
+        since = list(dropwhile(lambda each: each.follows != before[1], self._recent.value or ()))
+        steps = [each.count - before[0] for each in since]
+        is_explained = bool(since) and since[-1].count == self._seen[0] and steps == list(range(1, len(since) + 1))
+        return {name for each in since for name in each.names} if is_explained else None

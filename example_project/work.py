@@ -27,7 +27,7 @@ SHY: Final = 2 * PERIOD
 FACTS: Final = 5
 """Every so many beats the leader asks the back end about itself, and tells so many facts."""
 STEPS: Final = 10
-PROOFREADING: Final = 30.0  # seconds
+PROOFREADING: Final = float(os.environ.get("DREF_DEMO_PROOFREADING", "30"))  # seconds
 STEP: Final = 0.3  # seconds
 
 

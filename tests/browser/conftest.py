@@ -10,6 +10,7 @@ import pytest
 from example_project.demo import PROCESSES, Demo
 from tests.browser.chrome import Chrome
 from tests.browser.module import Module
+from tests.support.patience import FOR_EVER
 
 GetDemo = Callable[[str], Demo]
 
@@ -23,7 +24,8 @@ def chrome() -> Iterator[Chrome]:
 @pytest.fixture(scope="session")
 def get_demo(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GetDemo]:
     started: dict[str, Demo] = {}
-    with ExitStack() as stack:
+    with ExitStack() as stack, pytest.MonkeyPatch.context() as patch:
+        patch.setenv("DREF_DEMO_PROOFREADING", str(FOR_EVER))
 
         def get(backend: str) -> Demo:
             if backend not in started:

@@ -127,7 +127,7 @@ class Staff:
 
 
 def proofread(staff: Staff) -> None:
-    """Holds LOCK, or waits for it, half a minute long unless it is broken."""
+    """Holds LOCK, or waits for it, until it is broken."""
     staff.visit("example_project/article/")
     staff.page.click(".action-select")
     staff.page.evaluate("void (document.querySelector('[name=action]').value = 'proofread')")

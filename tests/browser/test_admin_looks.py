@@ -44,7 +44,7 @@ def look(staff: Staff, name: str, pictures: Path, others: Path) -> None:
         staff.page.screenshot(picture)
         assert struct.unpack(">II", picture.read_bytes()[16:24])[0] == WIDTH
     staff.page.look(width=360, height=800, scheme="light")
-    assert staff.page.evaluate("document.documentElement.scrollWidth <= innerWidth"), f"{name} scrolls sideways"
+    assert staff.page.evaluate("document.documentElement.scrollWidth") <= 360, f"{name} scrolls sideways"
 
 
 def test_pages_have_no_fault_and_fit_their_window(
@@ -69,7 +69,7 @@ def test_pages_have_no_fault_and_fit_their_window(
         for name, page in pages.items():
             staff.visit(page)
             look(staff, name, pictures, tmp_path)
-        proofread(staff)  # half a minute, so only now
+        proofread(staff)
         awaited(staff, LOCKS, LOCK, TOKEN, "")
         look(staff, "locks", pictures, tmp_path)
         staff.press(f"#content a[href*='name={LOCK}&']")

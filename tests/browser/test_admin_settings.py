@@ -47,7 +47,7 @@ def look(staff, name, folder):
         staff.page.look(width=width, height=900, scheme=scheme)
         staff.page.wait_for("document.getAnimations().length === 0")
         assert faults(staff.page, within="#content-main") == []
-        assert staff.page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+        assert staff.page.evaluate("document.documentElement.scrollWidth") <= width
         staff.page.screenshot(folder / f"admin-{name}-{scheme if width > 400 else 'phone'}.png")
     staff.page.look(width=1200, height=900, scheme="light")
 

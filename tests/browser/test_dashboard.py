@@ -145,7 +145,7 @@ def test_page_fits_its_window(chrome: Chrome, get_demo: GetDemo, width: int) -> 
         page.look(width=width, height=900, scheme="light")
         opened(page, get_demo("raft").addresses[0])
         page.wait_for(DRAWN)
-        assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), "it scrolls sideways"
+        assert page.evaluate("document.documentElement.scrollWidth") <= width, "it scrolls sideways"
 
 
 def test_message_on_one_page_appears_in_the_chat_of_another(chrome: Chrome, get_demo: GetDemo) -> None:

@@ -22,7 +22,6 @@ TESTS = [
     "tests/tracking",
     "tests/templatetags",
     "tests/rollouts/test_caches.py",
-    "tests/deployments/test_project_settings.py",
 ]
 """What speaks to the servers, and what stands closest to Django."""
 CHOICE = ["-m", "not heavy", "-k", "not RaftCluster"]  # its three processes take long, and one node tells as much here

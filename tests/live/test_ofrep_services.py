@@ -69,6 +69,7 @@ def flag(settings):
 def connect(settings):
     settings.ALLOWED_HOSTS = ["127.0.0.1"]
     server, providers = LiveServer("127.0.0.1"), []  # not the fixture, whose thread would outlive these tests
+    server.thread.httpd.daemon_threads = False  # so that stop() waits for the requests' threads
 
     def connect(**headers):
         providers.append(OFREPProvider(server.url, headers_factory=lambda: headers, timeout=PATIENCE))

@@ -1,5 +1,6 @@
 """One visitor has one answer, whoever asks and however the project authenticates."""
 
+import ninja
 import pytest
 from asgiref.sync import async_to_sync
 from channels.auth import AuthMiddlewareStack
@@ -257,8 +258,6 @@ def test_with_tokens_of_rest_framework(people, caplog):
 
 
 def test_with_tokens_of_ninja(people, caplog):
-    ninja = pytest.importorskip("ninja")
-
     router = ninja.Router()
 
     @router.get("/", auth=lambda request: user_of(request.headers["Authorization"]))

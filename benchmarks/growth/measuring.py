@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
 import logging
+import shutil
 import statistics
 import tempfile
 import time
@@ -55,9 +57,12 @@ def measure(backend: str, names: list[str]) -> list[Figure]:
 
     logging.disable(logging.WARNING)  # of the locks that are left at the end
     figures = []
+    root = tempfile.mkdtemp()
+    atexit.register(shutil.rmtree, root, ignore_errors=True)  # what a kind leaves may still use its Raft node
     with _serving(backend, any(KINDS[name].needs_database for name in names)) as (setting, servers):
         for name in names:
-            with tempfile.TemporaryDirectory() as folder, closing(asyncio.new_event_loop()) as loop:
+            with closing(asyncio.new_event_loop()) as loop:
+                folder = f"{root}/{name}"
                 own = setting | {"KEY_PREFIX": name} | ({"OPTIONS": {"DATA_DIR": folder}} if backend == "raft" else {})
                 with override_settings(DREF_BACKENDS={"default": own}, SILENCED_SYSTEM_CHECKS=["dref.W110"]):
                     kind = KINDS[name](loop)  # keeps its locks until the back end is discarded

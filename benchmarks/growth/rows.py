@@ -55,7 +55,7 @@ class Rows(Kind):
 
         rows = self.rows
         page = [rows.create(title="own", views=1) for _ in range(PAGE)]
-        row, own = page[0], rows.filter(pk__lte=page[-1].pk)
+        row, own = page[0], rows.filter(pk__range=(page[0].pk, page[-1].pk))
 
         def assign() -> None:
             row.note = "assigned"

@@ -31,12 +31,7 @@ class Schedules(Kind):
         self.last = f"other.{some[-1]}"
 
     def calls(self) -> Calls:
-        from dref_django.schedules.records import pause, resume
-
-        return {
-            "declare a schedule": lambda: self.dref.schedule(every=SELDOM, name=new_name())(int),
-            "pause, resume": lambda: (pause(self.last, "ann"), resume(self.last, "ann")),
-        }
+        return {"declare a schedule": lambda: self.dref.schedule(every=SELDOM, name=new_name())(int)}
 
 
 class Scheduled(Schedules):
@@ -45,11 +40,14 @@ class Scheduled(Schedules):
     is_stored = True
 
     def calls(self) -> Calls:
-        from dref_django.schedules.records import run_now
+        from dref_django.schedules.records import pause, resume, run_now
 
         started = threading.Semaphore(0)
         self.dref.schedule(every=SELDOM, name="own")(started.release)
-        return {"run now": lambda: (run_now("own", "ann"), started.acquire(timeout=LONG))}
+        return {
+            "run now": lambda: (run_now("own", "ann"), started.acquire(timeout=LONG)),
+            "pause, resume": lambda: (pause(self.last, "ann"), resume(self.last, "ann")),
+        }
 
     @contextmanager
     def running(self) -> Iterator[None]:

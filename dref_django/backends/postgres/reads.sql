@@ -3,4 +3,5 @@
 SELECT w.place, e.num, CASE WHEN e.version IS DISTINCT FROM w.known AND NOT w.find THEN e.data END,
     e.num IS NOT NULL OR e.data IS NOT NULL, e.version, e.deadline, dref_now($3), CASE WHEN w.find THEN dref_marks(e) END
 FROM unnest($2::text[], $4::bigint[], $5::boolean[]) WITH ORDINALITY AS w (name, known, find, place)
-JOIN dref_entry AS e ON e.space = $1 AND e.name = w.name
+-- OFFSET 0 keeps this a lookup per name. A join that was planned for a tiny table reads the whole space.
+CROSS JOIN LATERAL (SELECT t.* FROM dref_entry AS t WHERE t.space = $1 AND t.name = w.name OFFSET 0) AS e

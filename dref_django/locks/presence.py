@@ -136,7 +136,7 @@ class Presence:
         rows: list[Row] = []
         yield from scan(Scan(prefix_of(self.name), limit=presence_publisher.PAGE, values=True), rows.extend)
         entries: dict[str, Data] = {row.name: row.data for row in rows if row.data is not None}
-        live = yield from live_sessions(sorted(map(session_of, entries)))
+        live = yield from live_sessions(sorted(set(map(session_of, entries))))
         return _members({name: data for name, data in entries.items() if session_of(name) in live})
 
 

@@ -5,7 +5,8 @@ The lease "presence:<session>" shows that the process is alive; it is renewed wi
 lease is held. So idle members cost nothing, and those of a dead process expire with its lease. A session is used once:
 a process whose lease was lost begins a new session and writes all its entries again.
 
-Joins and leaves that happen during a write are included in the next write.
+Members beyond `PART` go into further entries, "<name> <number> <session>". Joins and leaves that happen during a
+write are included in the next write.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import logging
 import threading
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from itertools import chain, count
 from typing import Any, Final
 
 from dref_django.backends.base import Backend
@@ -40,6 +42,8 @@ GROUP: Final = "dref.presence"
 """The reserved group of the entries; on a Redis Cluster they share a slot, so that one write takes many names."""
 BATCH: Final = 100
 PAGE: Final = 500
+PART: Final = 500
+"""The most members in one entry, since each join or leave encodes its entry again."""
 CLOSE_TIMEOUT: Final = 1.0
 
 Info = dict[str, Any]
@@ -62,7 +66,7 @@ def lease_of(session: str) -> str:
 
 
 class _LocalMembers:
-    """The members that this process has under one name."""
+    """The members of one entry."""
 
     def __init__(self) -> None:
         self.counts: dict[str, int] = {}
@@ -84,6 +88,9 @@ class PresencePublisher:
         self._ttl = ttl
         self._mutex = threading.Lock()
         self._members: dict[str, _LocalMembers] = {}
+        """By the name of the list, or of a further part of it: the name, the separator and a number."""
+        self._parts: dict[str, list[str]] = {}
+        """The keys of `_members` for each list."""
         self._dirty: set[str] = set()
         self._waiting: list[Future[None]] = []
         self._writing = False
@@ -99,30 +106,55 @@ class PresencePublisher:
         """Adds the member. The future completes when the entry is written. Raises `ValueTooLarge`."""
         pair = json.dumps({member: info}, sort_keys=True, separators=(",", ":"))[1:-1].encode("ascii")
         with self._mutex:
-            state = self._members.setdefault(name, _LocalMembers())
+            part = self._part_of(name, member) or self._part_with_room(name)
+            state = self._members[part]
             before = state.pairs.get(member)
-            size = state.size + _size(pair) - (0 if before is None else _size(before))
+            growth = _size(pair) - (0 if before is None else _size(before))
+            size = sum(map(self._size_of, self._parts[name])) + growth
             if size > self._backend.params.max_value_size:
                 raise ValueTooLarge(
                     f"presence {name!r}: one process has more members there than one value can hold: {size:,} bytes, "
                     f"and MAX_VALUE_SIZE is {self._backend.params.max_value_size:,}"
                 )
             state.counts[member] = state.counts.get(member, 0) + 1
-            state.pairs[member], state.size = pair, size
-            return self._schedule(name, changed=before != pair)
+            state.pairs[member], state.size = pair, state.size + growth
+            return self._schedule(part, changed=before != pair)
 
     def leave(self, name: str, member: str) -> tuple[bool, Future[None]]:
         """Undoes one `join`. Returns whether the member had joined, and a future for the write."""
         with self._mutex:
-            state = self._members.get(name)
-            if state is None or member not in state.counts:
+            part = self._part_of(name, member)
+            if part is None:
                 return False, self._schedule(name, changed=False)
+            state = self._members[part]
             state.counts[member] -= 1
             gone = not state.counts[member]
             if gone:
                 del state.counts[member]
                 state.size -= _size(state.pairs.pop(member))
-            return True, self._schedule(name, changed=gone)
+            return True, self._schedule(part, changed=gone)
+
+    def _part_of(self, name: str, member: str) -> str | None:
+        return next((part for part in self._parts.get(name, ()) if member in self._members[part].counts), None)
+
+    def _part_with_room(self, name: str) -> str:
+        """Readers of every release merge all entries below a list's prefix, so they need not know about parts."""
+        parts = self._parts.setdefault(name, [])
+        for part in parts:
+            if len(self._members[part].counts) < PART:
+                return part
+        further = (f"{name}{GROUP_SEPARATOR}{number}" for number in count(1))
+        part = next(each for each in chain([name], further) if each not in self._members)
+        parts.append(part)
+        self._members[part] = _LocalMembers()
+        return part
+
+    def _forget(self, part: str) -> None:
+        name = part.partition(GROUP_SEPARATOR)[0]
+        del self._members[part]
+        self._parts[name].remove(part)
+        if not self._parts[name]:
+            del self._parts[name]
 
     def _schedule(self, name: str, *, changed: bool) -> Future[None]:
         """Schedules a write; the caller holds the mutex. Without a change, the future still awaits a running write."""
@@ -223,7 +255,7 @@ class PresencePublisher:
             for name in names:
                 state = self._members.get(name)
                 if state is not None and not state.counts:
-                    del self._members[name]
+                    self._forget(name)
                     state = None
                 encoded[name] = None if state is None else state.encoded()
             return encoded
@@ -246,7 +278,7 @@ class PresencePublisher:
     def close(self) -> None:
         """Deletes this process's entries at exit, so that watchers notice at once."""
         with self._mutex:
-            names, self._members = list(self._members), {}
+            names, self._members, self._parts = list(self._members), {}, {}
         commands = [
             Delete(entry_of(name, self._session), op=new_idempotency_key()) for name in names[:BATCH] if self._session
         ]

@@ -106,6 +106,23 @@ class TestMembers:
         assert room.count() == 1000
         assert writes < 500
 
+    def test_join_rewrites_only_a_part_of_a_long_list(self, any_backend, peer, monkeypatch) -> None:
+        monkeypatch.setattr("dref_django.locks.presence_publisher.PART", 2)
+        here, there = Presence("room", ttl=FOR_EVER), Presence("room", using=peer)
+        for member in "abcde":
+            here.join(member)
+        here.join("c", {"again": True})
+        assert entries(any_backend) == 3
+        assert there.list() == {"a": {}, "b": {}, "c": {"again": True}, "d": {}, "e": {}}
+        assert [here.leave(member) for member in "abcz"] == [True, True, True, False]
+        assert (entries(any_backend), list(there.list())) == (2, ["c", "d", "e"])
+        for member in "fgh":
+            here.join(member)
+        with there.changes(timeout=PATIENCE) as changes:
+            assert list(next(changes).members) == list("cdefgh")
+        assert all(here.leave(member) for member in "cdefgh")
+        assert entries(any_backend) == 0
+
     def test_many_rooms_of_one_process(self, any_backend: Backend) -> None:
         rooms = [Presence(f"room-{number}") for number in range(250)]
 

@@ -157,13 +157,13 @@ class RowRef(DRef[T]):
         is_same = self._decode(self.name, reply.data) == shown
         return Staged(value, expected_version(reply), reply.data) if is_same else None
 
-    def _change(self, command: Write | Add | Delete) -> Flow[Reply]:
+    def _change(self, command: Write | Add | Delete, history: int = 0) -> Flow[Reply]:
         if isinstance(self._note_of_row(), Staged):
             raise UnsavedRow(
                 f"{self!r} was assigned a value that is not written yet and would replace this change. It is written "
                 "when the save() of the row commits; on_commit() changes it after that."
             )
-        reply = yield from super()._change(command)
+        reply = yield from super()._change(command, history)
         if self._row is None:
             early_writes.note_write(self._bind().backend, command, reply)
         return reply

@@ -379,9 +379,13 @@ class DRef(BaseRef[T]):
                 with suppress(DRefError):  # then the lease expires; the update's result is unaffected
                     yield Release(grant.lease, grant.owner)
 
-    def _change(self, command: Write | Add | Delete) -> Flow[Reply]:
-        """Every change of the value passes here; the record of it, if any, is written in the same step."""
-        reply: Reply = (yield from recorded(self.name, command, self._history)) if self._history else (yield command)
+    def _change(self, command: Write | Add | Delete, history: int = 0) -> Flow[Reply]:
+        """Every change of the value passes here; the record of it, if any, is written in the same step.
+
+        `history`: how many records to keep, if the ref does not declare that.
+        """
+        history = self._history or history
+        reply: Reply = (yield from recorded(self.name, command, history)) if history else (yield command)
         if is_refresh() and reply.status is Status.APPLIED and unit_of_work.current.get() is None:
             yield from echoes.note(self.name, reply.version)
         return reply

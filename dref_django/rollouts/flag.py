@@ -26,7 +26,7 @@ from dref_django.core.names import GROUP_SEPARATOR, HISTORY_SUFFIX, RESERVED
 from dref_django.exceptions import InvalidValue
 from dref_django.refs.base import FormOptions, checked_default, form_options, undeclared
 from dref_django.refs.declared import declared_names, known_ref
-from dref_django.refs.history import begin, recorded
+from dref_django.refs.history import begin
 from dref_django.refs.on_commit import FlagOnCommit
 from dref_django.refs.ref import DRef
 from dref_django.streams.callbacks import Subscription
@@ -260,15 +260,15 @@ class Flag(DRef[bool]):
         overridden = self._overridden()
         return (yield from super()._get(max_staleness)) if overridden is None else overridden.on
 
-    def _change(self, command: Write | Add | Delete) -> Flow[Reply]:
+    def _change(self, command: Write | Add | Delete, history: int = 0) -> Flow[Reply]:
         """A flag that has a rollout keeps a history: switching it off is a step of the rollout."""
         if not self._history and self.can_roll_out:
             bound = self._bind()
             # A transaction cannot read the rules: they may be in another slot of a Redis Cluster.
             rules = bound.hub.copy_of(self.rollout.name) if bound.in_transaction() else (yield Read(self.rollout.name))
             if rules is not None and rules.data is not None:
-                return (yield from recorded(self.name, command, HISTORY))
-        return (yield from super()._change(command))
+                history = HISTORY
+        return (yield from super()._change(command, history))
 
     def _overridden(self) -> Decision | None:
         return overrides.get((self._using, self.name))

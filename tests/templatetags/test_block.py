@@ -11,8 +11,10 @@ from django.urls import re_path
 from django.views.decorators.cache import cache_page
 
 import dref_django
-from dref_django import Counter, DRef, backends, is_refresh
+from dref_django import Counter, DRef, Flag, backends, is_refresh
+from dref_django.core.commands import Read
 from dref_django.live.changed import ChangeSource
+from dref_django.refs import echoes
 from dref_django.streams.hub import get_hub
 from dref_django.tags.elements import warn_once
 from dref_django.testing import isolate
@@ -158,3 +160,12 @@ def test_pages_are_told_which_changes_a_refresh_made(any_backend, client, serve,
         hear(ref.version())
     finally:
         source.close()
+
+
+def test_refresh_that_sets_a_flag_with_a_rollout_makes_an_echo(client, serve):
+    flag = Flag("beta")
+    flag.roll_out(percent=10)
+    serve(lambda request: (flag.set(True), HttpResponse())[1])
+    client.get("/", headers=REFRESH)
+    (noted,) = backends.get_backend().execute([Read(echoes.record_of("beta"))])
+    assert echoes.versions_in(noted.data) == [flag.version()]

@@ -1,7 +1,6 @@
 """A site in the test's own process, whose one page is a template that the test gives it."""
 
 import socket
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -19,8 +18,7 @@ from django.urls import re_path
 from dref_django import is_refresh
 from dref_django.live.consumers import DRefConsumer
 from dref_django.live.policy import Policy
-from tests.support.patience import PATIENCE
-from tests.support.processes import wait_until
+from tests.support.live_site import uvicorn_in_a_thread
 
 PAGE = (
     "{%% load dref cache %%}<!doctype html><html lang='en'><head><link rel='icon' href='data:,'>{%% dref_script %%}"
@@ -65,12 +63,6 @@ def serving(**settings: Any) -> Iterator[Site]:
         site.address = f"http://127.0.0.1:{listener.getsockname()[1]}/"
         sockets = AuthMiddlewareStack(URLRouter([re_path("dref/ws/", DRefConsumer.as_asgi())]))
         application = ProtocolTypeRouter({"http": ASGIStaticFilesHandler(ASGIHandler()), "websocket": sockets})
-        server = uvicorn.Server(uvicorn.Config(application, log_config=None, lifespan="off", ws="websockets-sansio"))
-        thread = threading.Thread(target=server.run, kwargs={"sockets": [listener]}, daemon=True)
-        thread.start()
-        try:
-            wait_until(lambda: server.started, "the site to start", PATIENCE)
+        config = uvicorn.Config(application, log_config=None, lifespan="off", ws="websockets-sansio")
+        with uvicorn_in_a_thread(config, listener):
             yield site
-        finally:
-            server.should_exit = True
-            thread.join(PATIENCE)

@@ -53,19 +53,25 @@ def live_site(django_db_blocker, *, serves_static=True):
             websocket = AuthMiddlewareStack(URLRouter([path("dref/ws/", DRefConsumer.as_asgi())]))
             application = ProtocolTypeRouter({"http": http, "websocket": websocket})
             config = uvicorn.Config(application, log_config=None, lifespan="off", ws_ping_interval=None)
-            server = uvicorn.Server(config)
-            thread = threading.Thread(target=server.run, args=([listener],), daemon=True)
             with warnings.catch_warnings():
                 warnings.filterwarnings("ignore", module="uvicorn|websockets")
                 warnings.filterwarnings("ignore", "StreamingHttpResponse must consume")  # static files
-                thread.start()
-                try:
-                    wait_until(lambda: server.started, "uvicorn to start", PATIENCE)
+                with uvicorn_in_a_thread(config, listener):
                     yield site
-                finally:
-                    server.should_exit = True
-                    thread.join(PATIENCE)
-            assert not thread.is_alive(), "a connection has outlived its page"
+
+
+@contextmanager
+def uvicorn_in_a_thread(config, listener):
+    server = uvicorn.Server(config)
+    thread = threading.Thread(target=server.run, args=([listener],), daemon=True)
+    thread.start()
+    try:
+        wait_until(lambda: server.started, "uvicorn to start", PATIENCE)
+        yield
+    finally:
+        server.should_exit = True
+        thread.join(PATIENCE)
+    assert not thread.is_alive(), "a connection has outlived its page"
 
 
 @contextmanager

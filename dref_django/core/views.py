@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import wraps
-from typing import Any, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
 
 from asgiref.sync import iscoroutinefunction
+from django.conf import settings
 from django.http import HttpResponseBase
+from django.utils.module_loading import import_string
 
 V = TypeVar("V", bound=Callable[..., Any])
+
+LOGIN_MIDDLEWARE: Final = "django.contrib.auth.middleware.LoginRequiredMiddleware"
 
 
 class _EveryAlias(frozenset[str]):
@@ -42,3 +47,13 @@ def endpoint(view: V) -> V:
 def _uncached(response: HttpResponseBase) -> HttpResponseBase:
     response.setdefault("Cache-Control", "no-store")
     return response
+
+
+def has_login_middleware() -> bool:
+    """Whether `LoginRequiredMiddleware` or a subclass is installed. Goes by names: a project may lack the auth app."""
+    for path in settings.MIDDLEWARE:
+        with suppress(ImportError):
+            bases = getattr(import_string(path), "__mro__", ())
+            if any(f"{base.__module__}.{base.__name__}" == LOGIN_MIDDLEWARE for base in bases):
+                return True
+    return False

@@ -4,7 +4,7 @@ A change goes from the hub through `fanout` (encoded once per process) into the 
 and over a websocket or Server-Sent Events to dref.js.
 
     messages       wire, view, frames          docs/protocol.md describes the protocol
-    delivery       fanout, outbox
+    delivery       fanout, outbox, derived
     permissions    policy, origin, sessions, database, tickets, refusals
     one page       connection, watches, writes, rooms
     transports     consumers and routing (need the extra `channels`), sse, mixin (for a project's own consumers)

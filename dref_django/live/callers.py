@@ -12,7 +12,6 @@ from typing import Any, Final, TypeAlias
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
-from django.contrib.auth.middleware import LoginRequiredMiddleware
 from django.contrib.auth.models import AnonymousUser
 from django.core.exceptions import ImproperlyConfigured
 from django.http import HttpRequest
@@ -21,7 +20,7 @@ from django.utils.module_loading import import_string
 from django.views.decorators.debug import sensitive_variables
 
 from dref_django.core.arguments import bare
-from dref_django.core.views import V, endpoint
+from dref_django.core.views import V, endpoint, has_login_middleware
 
 from . import policy
 from .sse import is_login_required
@@ -113,12 +112,7 @@ async def authenticate(request: HttpRequest) -> Any:
     user = getattr(request, "user", AnonymousUser())
     if await sync_to_async(getattr)(user, "is_authenticated") or not _takes_credentials():
         return user
-    return None if _sent_keys(request) or (is_login_required() and _has_login_middleware()) else user
-
-
-def _has_login_middleware() -> bool:
-    installed = map(import_string, settings.MIDDLEWARE)
-    return any(isinstance(each, type) and issubclass(each, LoginRequiredMiddleware) for each in installed)
+    return None if _sent_keys(request) or (is_login_required() and has_login_middleware()) else user
 
 
 @sensitive_variables()

@@ -9,15 +9,14 @@ Pages watch the name "dref.changed:<name>", like a ref with the value `{"version
 
 from __future__ import annotations
 
-import time
 from typing import Any, Final
 
 from dref_django.backends.base import Backend
-from dref_django.core.codecs import get_codec
-from dref_django.locks.lease import new_owner
 from dref_django.refs import echoes
 from dref_django.streams.change import RawChange
 from dref_django.streams.hub import get_hub
+
+from .derived import DerivedValue
 
 PREFIX: Final = "dref.changed:"
 
@@ -33,11 +32,9 @@ class ChangeSource:
     every = True
 
     def __init__(self, name: str, backend: Backend) -> None:
-        self._name, self._ref = name, name.removeprefix(PREFIX)
+        self._ref = name.removeprefix(PREFIX)
         self._hub = get_hub(backend)
-        self._codec = get_codec(backend.params.codec)
-        # Each process counts its own versions, so versions from another process are not comparable with them.
-        self._epoch, self._serial = new_owner(backend), 0
+        self._value = DerivedValue(name, backend)
         self._cause: int | None = None
         """The newest version that is certainly no echo, or of which that cannot be known."""
         self._later: dict[int, bool] = {}
@@ -74,6 +71,5 @@ class ChangeSource:
     def _send(self, version: int, cause: int) -> None:
         if self._sent != (version, cause):
             self._sent = version, cause
-            base, self._serial = self._serial, max(self._serial + 1, time.time_ns() // 1000)
-            data = self._codec.encode({"version": version, "cause": cause, "pages": len(self._receiver.outboxes)})
-            self._receiver.push(RawChange(self._name, self._serial, base, data, False, base == 0, self._epoch))
+            pages = len(self._receiver.outboxes)
+            self._receiver.push(self._value.change_to({"version": version, "cause": cause, "pages": pages}))

@@ -19,12 +19,10 @@ from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Flow, adrive
 from dref_django.core import event_loop
 from dref_django.core.backoff import RETRY
-from dref_django.core.codecs import get_codec
 from dref_django.core.futures import Future
 from dref_django.core.supervisor import Supervisor
 from dref_django.core.waker import Waker
 from dref_django.exceptions import DRefError
-from dref_django.locks.lease import new_owner
 from dref_django.series import reading
 from dref_django.series.buckets import Statistic, checked_statistic
 from dref_django.series.catalog import series_for
@@ -35,6 +33,7 @@ from dref_django.series.spans import DAY, span, spelt
 from dref_django.streams.change import RawChange
 from dref_django.streams.hub import get_hub
 
+from .derived import DerivedValue
 from .view import view_of
 
 logger = logging.getLogger("dref_django")
@@ -122,10 +121,7 @@ class Points:
 
     def __init__(self, name: str, backend: Backend) -> None:
         self._name, self._backend = name, backend
-        self._codec = get_codec(backend.params.codec)
-        # Each process counts its own versions, so versions from another process are not comparable with them.
-        self._epoch = new_owner(backend)
-        self._version = 0
+        self._value = DerivedValue(name, backend)
         self._sent: dict[str, Any] = {}
         self._changed = Waker()
         self._is_ended = False
@@ -187,6 +183,5 @@ class Points:
 
     def _send(self, receiver: Any, value: dict[str, Any]) -> None:
         if value != self._sent:
-            base, self._version = self._version, max(self._version + 1, time.time_ns() // 1000)
-            self._sent, data = value, self._codec.encode(value)
-            receiver.push(RawChange(self._name, self._version, base, data, False, base == 0, self._epoch))
+            self._sent = value
+            receiver.push(self._value.change_to(value))

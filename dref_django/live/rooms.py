@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-import time
 from collections.abc import Iterable
 from functools import partial
 from typing import Any, Final
@@ -17,15 +16,13 @@ from typing import Any, Final
 from dref_django.backends.base import Backend
 from dref_django.core import event_loop
 from dref_django.core.backoff import RETRY
-from dref_django.core.codecs import get_codec
 from dref_django.core.futures import Future
 from dref_django.core.supervisor import Supervisor
 from dref_django.exceptions import DRefError
-from dref_django.locks.lease import new_owner
-from dref_django.locks.presence import Presence, PresenceChange
-from dref_django.streams.change import RawChange
+from dref_django.locks.presence import Presence
 
 from . import policy as policies
+from .derived import DerivedValue
 from .policy import JOIN, EitherPolicy
 
 logger = logging.getLogger("dref_django")
@@ -114,10 +111,7 @@ class MemberList:
     def __init__(self, name: str, backend: Backend) -> None:
         self._name = name
         self._stream = Presence(room_of(name) or "", using=backend.params.alias).changes()
-        self._codec = get_codec(backend.params.codec)
-        # Each process counts its own versions, so versions from another process are not comparable with them.
-        self._epoch = new_owner(backend)
-        self._version = 0
+        self._value = DerivedValue(name, backend)
         self._supervisor = Supervisor("watching a room for pages", backend.params.alias)
         self._closed = False
 
@@ -134,15 +128,10 @@ class MemberList:
         while True:
             try:
                 async for change in self._stream:
-                    receiver.push(self._raw(change))
+                    receiver.push(self._value.change_to({"count": len(change.members), "members": change.members}))
                 if not self._closed:  # the hub ended the stream: its back end is out of use, for every page
                     receiver.end()
                 return
             except DRefError as error:
                 logger.warning("dref: %r cannot be watched for pages now: %s", self._name, error)
                 await asyncio.sleep(RETRY)
-
-    def _raw(self, change: PresenceChange) -> RawChange:
-        base, self._version = self._version, max(self._version + 1, time.time_ns() // 1000)
-        data = self._codec.encode({"count": len(change.members), "members": change.members})
-        return RawChange(self._name, self._version, base, data, False, base == 0, self._epoch)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Iterable, Iterator
 from inspect import unwrap
 from typing import Any, Final
@@ -11,11 +10,10 @@ from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.urls import URLPattern, URLResolver, get_resolver
-from django.utils.module_loading import import_string
 
+from dref_django.core.views import has_login_middleware
 from dref_django.live import policy
 
-MIDDLEWARE: Final = "django.contrib.auth.middleware.LoginRequiredMiddleware"
 FOR_METRICS: Final = "Route scrape_with_token(...), or login_not_required(scrape) where only Prometheus can reach it."
 FOR_HEALTH: Final = "Leave out details=True, or wrap the view in login_not_required() where only probes can reach it."
 FOR_POLICY: Final = (
@@ -26,7 +24,7 @@ FOR_POLICY: Final = (
 
 def check_routes(**_: Any) -> list[checks.CheckMessage]:
     """dref.W045: a view that programs call redirects them to the sign-in page."""
-    if not getattr(settings, "ROOT_URLCONF", None) or not any(map(_requires_login, settings.MIDDLEWARE)):
+    if not getattr(settings, "ROOT_URLCONF", None) or not has_login_middleware():
         return []
     try:
         hints = [(route, _hint(view)) for route, view in _routes(get_resolver().url_patterns)]
@@ -34,13 +32,6 @@ def check_routes(**_: Any) -> list[checks.CheckMessage]:
         return []
     text = "LoginRequiredMiddleware redirects anonymous clients of {!r} to the sign-in page."
     return [checks.Warning(text.format(route), hint=hint, id="dref.W045") for route, hint in hints if hint]
-
-
-def _requires_login(path: str) -> bool:
-    with contextlib.suppress(ImportError):
-        bases = getattr(import_string(path), "__mro__", ())
-        return any(f"{base.__module__}.{base.__name__}" == MIDDLEWARE for base in bases)
-    return False
 
 
 def _routes(patterns: Iterable[URLPattern | URLResolver], prefix: str = "") -> Iterator[tuple[str, Any]]:

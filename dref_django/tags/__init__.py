@@ -4,6 +4,7 @@ elements    what all tags share: their ref argument, what an element carries, at
 values      dref, dref_flag
 progress    dref_progress
 if_flag     if_flag
-charts      dref_chart
+blocks      dref_block
+charts      dref_chart; series_charts has its part for series
 page        dref_status, dref_script
 """

@@ -31,13 +31,13 @@ __all__ = ["OPTIONS", "STATES", "dref", "dref_chart", "dref_flag", "dref_script"
 register = template.Library()
 
 
-def _takes_refs(name: str, count: int | None = 1) -> None:
-    """Makes a simple tag resolve `ref=` and its first `count` arguments (None: all) to refs, not to their values."""
+def _takes_refs(name: str) -> None:
+    """Makes a simple tag resolve `ref=` and its first argument to refs, not to their values."""
     compile_ = register.tags[name]
 
     def compiled(parser: Any, token: Any) -> Any:
         node = compile_(parser, token)
-        node.args[:count] = [RefArgument(each) for each in node.args[:count]]
+        node.args[:1] = [RefArgument(each) for each in node.args[:1]]
         node.kwargs = {key: RefArgument(each) if key == "ref" else each for key, each in node.kwargs.items()}
         return node
 

@@ -1,0 +1,25 @@
+"""Values that this process makes for its pages, such as a room's members or a chart's points, as changes of a ref."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+from dref_django.backends.base import Backend
+from dref_django.core.codecs import get_codec
+from dref_django.locks.lease import new_owner
+from dref_django.streams.change import RawChange
+
+
+class DerivedValue:
+    """Each process counts its own versions. So it has an epoch of its own: those of another are not comparable."""
+
+    def __init__(self, name: str, backend: Backend) -> None:
+        self._name = name
+        self._codec = get_codec(backend.params.codec)
+        self._epoch = new_owner(backend)
+        self._version = 0
+
+    def change_to(self, value: Any) -> RawChange:
+        base, self._version = self._version, max(self._version + 1, time.time_ns() // 1000)
+        return RawChange(self._name, self._version, base, self._codec.encode(value), False, base == 0, self._epoch)

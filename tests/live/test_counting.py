@@ -39,7 +39,7 @@ async def test_sockets_subscriptions_and_rooms_are_those_of_now(settings: Any) -
         await second.expect("left")
         assert counts("default")[:4] == (2, 3, 0, 0)
     await eventually(lambda: counts("default")[:4] == (0, 0, 0, 0), "the sockets to be gone")
-    assert await Presence("tea").acount() == 0
+    await eventually(lambda: Presence("tea").count() == 0, "the leaving to be written")
 
 
 async def test_client_that_acknowledges_nothing_is_slow_until_it_does(limits: Any) -> None:

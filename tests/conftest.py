@@ -23,10 +23,10 @@ from django.db import connections
 from hypothesis import strategies
 from psycopg import sql
 
-from dref_django import migrations
 from dref_django.backends import Backend, Params
 from dref_django.backends.memory import MemoryBackend
 from dref_django.backends.raft.backend import RaftBackend
+from dref_django.migrations._scripts import EVERYTHING
 from dref_django.schedules import declared
 from tests.backends.raft.clusters import ClusterServer
 from tests.settings import postgres_alias
@@ -105,11 +105,10 @@ def postgres_server() -> Iterator[HasUrl]:
 def postgres_tables(postgres_server: HasUrl) -> Iterator[str]:
     """An alias of DATABASES for a database with our tables that Django's tests do not rename."""
     name = f"dref_tests_{secrets.token_hex(6)}"
-    tables = b"".join(Path(migrations.__path__[0], f"postgres_{each}.sql").read_bytes() for each in ("0001", "0006"))
     with psycopg.connect(postgres_server.url, autocommit=True) as connection:
         connection.execute(sql.SQL("CREATE DATABASE {}").format(sql.Identifier(name)))
         with psycopg.connect(postgres_server.url, dbname=name) as own:
-            own.execute(tables)
+            own.execute(EVERYTHING)
         known = connections.settings
         known[name] = {**known["pg"], **postgres_alias(postgres_server.url), "NAME": name}
         yield name

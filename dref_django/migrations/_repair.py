@@ -15,8 +15,7 @@ from django.db import ProgrammingError, router, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.migrations.loader import MigrationLoader
 
-from ._layout_2 import UPGRADE
-from ._restarts import FORWARDS
+from ._scripts import in_place
 
 logger: Final = logging.getLogger("dref_django")
 
@@ -33,8 +32,7 @@ def complete(connection: BaseDatabaseWrapper, verbosity: int, stdout: TextIO | N
             missing = _missing(connection)
             if not missing or not _is_migrated(connection):
                 return
-            cursor.execute(UPGRADE)
-            cursor.execute(FORWARDS)
+            cursor.execute(in_place())
             made = sorted(missing - _missing(connection))
     except ProgrammingError as error:  # a project on another back end may have faked our migrations for lack of rights
         logger.warning("the tables of dref_django in DATABASES[%r] could not be completed: %s", connection.alias, error)

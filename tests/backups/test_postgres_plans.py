@@ -2,8 +2,11 @@
 
 import time
 
+import psycopg
+
 from dref_django.backends.postgres.connections import open_connection
 from dref_django.backends.postgres.statements import READS
+from dref_django.migrations._scripts import EVERYTHING
 from tests.support.patience import PATIENCE
 
 
@@ -28,3 +31,22 @@ def test_reading_several_names_looks_each_one_up(new_store):
         plan = connection.execute("EXPLAIN EXECUTE reads('s', '{a,b}', NULL, '{0,0}', '{f,f}')").fetchall()
     (lookup,) = (line for (line,) in plan if "Index Cond" in line)
     assert "name = " in lookup
+
+
+def test_batch_reads_only_its_own_names_after_the_table_has_grown(postgres_server):
+    """Its plans are cached while the table is tiny."""
+    batch = (
+        "SELECT * FROM dref_batch('s', NULL, '{1,1}', '{a,b}', NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL)"
+    )
+    read = "SELECT pg_stat_get_xact_tuples_returned('dref_entry_pkey'::regclass)"
+    with psycopg.connect(postgres_server.url) as connection, connection.transaction(force_rollback=True):
+        connection.execute("CREATE SCHEMA growing; SET search_path = growing; SET enable_seqscan = off")
+        connection.execute("SET plan_cache_mode = force_generic_plan")
+        connection.execute(EVERYTHING)
+        connection.execute(batch)
+        connection.execute("INSERT INTO dref_entry (space, name, version) SELECT 's', generate_series(1, 1000), 1")
+        (before,) = connection.execute(read).fetchone()
+        connection.execute(batch)
+        (after,) = connection.execute(read).fetchone()
+        assert 0 < after - before < 50
+        assert connection.execute("SELECT count(*) FROM dref_entry").fetchone() == (1000,)

@@ -13,7 +13,6 @@ import sys
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager
-from pathlib import Path
 from typing import Any, ClassVar, Protocol
 from urllib.parse import urlsplit
 
@@ -21,7 +20,7 @@ import psycopg
 import redis
 from django.db import connections
 
-from dref_django import backends, migrations
+from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.base import Params
 from dref_django.backends.postgres import PostgresBackend
@@ -29,6 +28,7 @@ from dref_django.backends.postgres.channels import Channels
 from dref_django.backends.raft.backend import RaftBackend
 from dref_django.backends.redis.keys import Keys
 from dref_django.core.commands import Read
+from dref_django.migrations._scripts import EVERYTHING
 from tests.backends.raft.clusters import ClusterServer
 from tests.faults.driver import Program, Worker, program, run_python
 from tests.settings import postgres_alias
@@ -288,10 +288,8 @@ class PostgresLab(ServerLab):
     @staticmethod
     def migrate(server: PostgresServer) -> None:
         """Makes the tables."""
-        (folder,) = migrations.__path__
         with psycopg.connect(server.url) as connection:
-            for script in ("postgres_0001.sql", "postgres_0006.sql"):
-                connection.execute(Path(folder, script).read_bytes())
+            connection.execute(EVERYTHING)
 
     def _options(self, url: str) -> dict[str, Any]:
         return {"DATABASE_ALIAS": "pg"}

@@ -17,8 +17,7 @@ from dref_django.backends.postgres.address import Address
 from dref_django.core import event_loop
 from dref_django.core.commands import Add, Read
 from dref_django.exceptions import Unavailable
-from dref_django.migrations._layout_2 import CREATE
-from dref_django.migrations._restarts import FORWARDS
+from dref_django.migrations._scripts import EVERYTHING
 from dref_django.streams.hub import Hub
 from tests.backends.deadlines import two_attempts
 from tests.backends.postgres.conftest import OP
@@ -79,7 +78,7 @@ SETUPS = {
 def server():
     with PostgresServer(fsync=False) as server:
         with psycopg.connect(server.url) as admin:
-            admin.execute(SET_UP + CREATE + FORWARDS)
+            admin.execute(SET_UP + EVERYTHING)
         rules = server.dir / "data" / "pg_hba.conf"
         rules.write_text("host all shop,weak 127.0.0.1/32 password\n" + rules.read_text())
         yield server.restart()

@@ -4,6 +4,7 @@
 - `Conflict`: another writer was first. Nothing was changed; read again and retry.
 - `OutcomeUnknown`: the reply was lost and it cannot be proven whether the mutation was applied.
 - `Unavailable`: the back end cannot be reached in time; the operation was *not* applied.
+- `Unsupported`: a kind of `Unavailable`: the back end cannot do this until somebody migrates or upgrades it.
 - `LockTimeout`: the lock was not free within `timeout` seconds (also a `TimeoutError`).
 - `LockLost`: the lock was held once and is no longer proven to be.
 - `NotFound`: there is no value and the ref has no default.
@@ -35,6 +36,10 @@ class OutcomeUnknown(DRefError):
 
 class Unavailable(DRefError):
     """The back end cannot be reached within its time limit. The command was not applied."""
+
+
+class Unsupported(Unavailable):
+    """The back end, its database or its cluster lacks a command. Nothing was changed; the message names the cure."""
 
 
 class LockTimeout(DRefError, TimeoutError):

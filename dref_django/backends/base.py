@@ -22,11 +22,11 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol, TypeAlias
 from django.conf import settings
 
 from dref_django.core.clock import SYSTEM, Clock
-from dref_django.core.commands import Acquire, Command, Notice, Release, Reply, Wake, check_batch
+from dref_django.core.commands import SINCE, Acquire, Command, Notice, Release, Reply, Wake, check_batch
 from dref_django.core.deprecation import OldMember
 from dref_django.core.lifecycle import Stage, current_pid, register, same_process
 from dref_django.core.runner import arun, run
-from dref_django.exceptions import DRefError, Unavailable
+from dref_django.exceptions import DRefError, Unavailable, Unsupported
 
 from .contents import Contents, all_rows
 from .retry import Attempt, NotSent, ReplyLost, redeliver
@@ -179,6 +179,13 @@ class Backend(ABC):
     def after_fork(self) -> None:
         """In the child: forgets (never closes) what belongs to the parent."""
 
+    def supports(self, command_type: type[Command]) -> bool:
+        """Whether `send` implements this command. By default not those of later releases (`commands.SINCE`). No I/O.
+
+        If the server turns out to lack what a supported command needs, `send` raises `Unsupported`.
+        """
+        return command_type not in SINCE
+
     def at_exit(self) -> None:  # noqa: B027
         """When the interpreter exits, after counters were flushed and locks released: sends what still waits."""
 
@@ -310,9 +317,19 @@ class Backend(ABC):
         if not same_process[0]:
             current_pid()  # runs the fork hooks in a process forked by uWSGI
         check_batch(commands)
+        for command in commands:
+            if type(command) in SINCE and not self.supports(type(command)):
+                raise self._unsupported(type(command))
         if now is None and self.clock is not SYSTEM:
             now = self.clock.now()
         return now
+
+    def _unsupported(self, command_type: type[Command]) -> Unsupported:
+        return Unsupported(
+            f"{self.params.setting}: {type(self).__name__} lacks the command {command_type.__name__}. Nothing was "
+            "changed. Logs need Append, and limits need Take. Implement it and say so in the method `supports` (a "
+            "wrapper asks the back end that it wraps), or choose another back end with `using=`."
+        )
 
     def _observe(
         self, commands: Sequence[Command], started: float, replies: Sequence[Reply], error: BaseException | None

@@ -51,6 +51,9 @@ class MemoryBackend(Backend):
     async def asend(self, commands: Sequence[Command], now: int | None, timeout: float) -> list[Reply]:
         return self.send(commands, now, timeout)
 
+    def supports(self, command_type: type[Command]) -> bool:
+        return True
+
     def feed(self, sink: Sink) -> MemoryFeed:
         return MemoryFeed(self, sink)
 

@@ -4,7 +4,7 @@
 - The reply was lost, and the batch changes no entry (reads) or is idempotent (leases): send it again.
 - The reply was lost, and the batch changes entries: never send it again. Each change stored its idempotency key in its
   entry in the same atomic step. Finding one key proves that the whole batch was applied. Not finding it proves nothing:
-  `OutcomeUnknown`.
+  `OutcomeUnknown`. A Take stores no key, so its outcome is always unknown.
 
 This is written once, as a generator that yields attempts; `Backend.execute` and `aexecute` run it.
 """
@@ -16,7 +16,7 @@ from collections.abc import Generator, Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from dref_django.core.backoff import Backoff
-from dref_django.core.commands import MUTATIONS, Add, Check, Command, Delete, Find, Release, Reply, Status
+from dref_django.core.commands import MUTATIONS, Add, Append, Check, Command, Delete, Find, Release, Reply, Status, Take
 from dref_django.exceptions import DRefError, OutcomeUnknown
 
 if TYPE_CHECKING:
@@ -49,6 +49,11 @@ def redeliver(backend: Backend, commands: Sequence[Command], error: NotSent | Re
     pause, backoff = 0.0, Backoff(FIRST_PAUSE, LONGEST_PAUSE)
     while True:
         if isinstance(error, ReplyLost):
+            if commands and isinstance(take := commands[0], Take):
+                raise OutcomeUnknown(
+                    f"{take.name!r}: the connection was lost before the reply came, so the try may have been counted.",
+                    name=take.name,
+                ) from error
             if any(isinstance(command, MUTATIONS) for command in commands):
                 return (yield from _prove(backend, commands, error, deadline))
             lost = True
@@ -101,6 +106,6 @@ def _recovered(command: Command, proof: Iterator[Reply], unknown: OutcomeUnknown
     mark = next(proof)
     if mark.status is not Status.APPLIED:
         raise unknown
-    if isinstance(command, Add):
+    if isinstance(command, (Add, Append)):
         return mark
     return mark._replace(data=None, existed=isinstance(command, Delete) or mark.data == 1)

@@ -36,6 +36,13 @@ BATCH_BYTES: Final = 4 << 20
 """The approximate limit, in bytes, of the values that one request writes or reads (see `in_batches`)."""
 RESERVATION: Final = 1_000_000
 """Microseconds for which a free lease is reserved for the waiter that was woken. Then the next waiter may have it."""
+NUMBER_SIZE: Final = 8
+"""Bytes of the number with which the entry of an `Append` begins."""
+MAX_NUMBER: Final = 2**53
+"""The highest number that `Append` gives out. Like the next two bounds, it keeps the doubles of Lua exact."""
+MAX_LIMIT: Final = 10**15 - 1
+MAX_PERIOD: Final = 3660 * 86_400_000_000
+"""Microseconds of the longest window (ten years)."""
 
 ABSENT: Final = 0
 """As `expect`: there must be no value."""
@@ -58,6 +65,13 @@ class Splice(NamedTuple):
     start: int
     end: int
     replacement: bytes
+
+
+class Window(NamedTuple):
+    """At most `limit` in any span of `period` microseconds, which must be whole milliseconds."""
+
+    period: int
+    limit: int
 
 
 # --- commands on entries -----------------------------------------------------------------------------------------
@@ -130,6 +144,48 @@ class Expire:
     name: str
     ttl: int | None
     op: bytes = b""
+
+
+@dataclass(slots=True)
+class Append:
+    """Raises the number with which the value begins, inserts `record` after it, and returns it. Keeps the deadline.
+
+    The value is bytes: the last number (8 bytes, big-endian), then the records, newest first. Watchers get a splice.
+    WRONG_KIND for an integer, for fewer than 8 bytes, or if the number would exceed `MAX_NUMBER`. Else OVERFLOW if
+    there is no value, or if it would have more than `max_size` bytes. Neither changes anything.
+    """
+
+    name: str
+    record: bytes
+    max_size: int
+    op: bytes = b""
+
+
+@dataclass(slots=True)
+class Take:
+    """Counts `cost` in all windows if each has room for it, by the rule in `windows.py`. Must be alone in its batch.
+
+    `Reply.data` is what remains in the tightest window. OVERFLOW changes nothing, and `Reply.left` is the time after
+    which the cost fits. Both replies have no other fields. WRONG_KIND if the value was not written by a Take.
+
+    It makes a new version, but no notice, and leaves the idempotency keys as they are. The entry expires when all its
+    counts have ended. A back end may then forget it at once, without `RETENTION`, and need not list it in a Scan.
+
+    Raises ValueError when it is made with windows or a cost that can never work.
+    """
+
+    name: str
+    cost: int
+    windows: tuple[Window, ...]
+
+    def __post_init__(self) -> None:
+        if not self.windows or len({window.period for window in self.windows}) < len(self.windows):
+            raise ValueError(f"a Take needs one or more windows, each with a period of its own: {self.windows!r:.200}")
+        for period, limit in self.windows:
+            if not 0 < period <= MAX_PERIOD or period % 1000:
+                raise ValueError(f"a period must be whole milliseconds, up to ten years, not {period} microseconds")
+            if not 1 <= self.cost <= limit <= MAX_LIMIT:
+                raise ValueError(f"1 <= cost <= limit <= {MAX_LIMIT:,} must hold; cost: {self.cost}, limit: {limit}")
 
 
 @dataclass(slots=True)
@@ -230,22 +286,24 @@ class ScanLeases:
 
 
 Command: TypeAlias = (
-    Read | Check | Write | Add | Delete | Expire | Find | Scan
+    Read | Check | Write | Add | Delete | Expire | Append | Take | Find | Scan
     | Acquire | Renew | Release | Inspect | Break | ScanLeases
 )  # fmt: skip
 
-SINCE: Final[dict[type[Command], int]] = {}
+SINCE: Final[dict[type[Command], int]] = {Append: 2, Take: 2}
 """Commands that later releases have added, and the version of the rules (`store.VERSION`) that brought each."""
 
 # Which commands may share a batch, checked by `check_batch`:
 # - reads: Read, Find. One round trip per node; the values need not be of the same moment.
-# - a change: Check, Write, Add, Delete, Expire, Read. One atomic step, all or nothing: the first command that fails
-#   has its own status, all others are ABORTED. A name is changed at most once, and either read or changed.
+# - a change: Check, Write, Add, Delete, Expire, Append, Read. One atomic step, all or nothing: the first command that
+#   fails has its own status, all others are ABORTED. A name is changed at most once, and either read or changed.
 # - leases: Acquire, Renew, Release, Inspect, Break. Applied in order, each independently, in one round trip.
-# - Scan, ScanLeases: alone.
+# - Take, Scan, ScanLeases: alone.
 
-MUTATIONS: Final = (Write, Add, Delete, Expire)
+MUTATIONS: Final = (Write, Add, Delete, Expire, Append)
 """Commands that carry an idempotency key and are never sent twice."""
+CHANGES: Final = (*MUTATIONS, Take)
+"""All commands that change an entry. A Take is never sent twice either, and nothing can prove that it was applied."""
 LEASE_COMMANDS: Final = (Acquire, Renew, Release, Inspect, Break, ScanLeases)
 """Commands that are idempotent by (owner, token) and may be sent again."""
 
@@ -293,8 +351,8 @@ class LeaseInfo(NamedTuple):
 class Reply(NamedTuple):
     """The reply to one command.
 
-    - `data`: the value for Read, the sum for Add; after CONFLICT, OVERFLOW and WRONG_KIND the current value, so that a
-      retry needs no extra read. Write, Delete and Expire return none.
+    - `data`: the value for Read, the sum for Add, the number for Append; after CONFLICT, OVERFLOW and WRONG_KIND the
+      current value, so that a retry needs no extra read. Write, Delete and Expire return none. `Take` differs.
     - `version`: after the command. A later write of an absent name will have a higher one; 0 if it never had a value.
     - `left`: the remaining time to live, None for ever. For a lease, the time until it expires or a retry may succeed.
     - `existed`: whether there was a value before.
@@ -340,8 +398,8 @@ class Notice(NamedTuple):
     left: int | None = None
 
 
-def notice_of(command: Write | Add | Delete | Expire, reply: Reply, base: int, number: int | None) -> Notice:
-    """The notice of a change. `base`: the version before it; `number`: the new value, if that is an integer."""
+def notice_of(command: Write | Add | Delete | Expire | Append, reply: Reply, base: int, number: int | None) -> Notice:
+    """The notice of a change. `base`: the version before it; `number`: the new value if an integer, or Append's."""
     name, version, left = command.name, reply.version, reply.left
     match command:
         case Delete():
@@ -350,6 +408,9 @@ def notice_of(command: Write | Add | Delete | Expire, reply: Reply, base: int, n
             return Notice(name, version, base, Patch.SPLICE, None, splice, left)
         case Write(data=(int() | bytes()) as data):
             return Notice(name, version, base, Patch.FULL, data, None, left)
+        case Append(record=record) if number is not None:
+            head = Splice(0, NUMBER_SIZE, number.to_bytes(NUMBER_SIZE, "big") + record)
+            return Notice(name, version, base, Patch.SPLICE, None, head, left)
         case Expire() if number is None:
             return Notice(name, version, base, Patch.SPLICE, None, Splice(0, 0, b""), left)
         case _:
@@ -376,7 +437,7 @@ def check_batch(commands: Sequence[Command]) -> None:
     others: set[str] = set()
     leases = 0
     for command in commands:
-        if isinstance(command, (Scan, ScanLeases)):
+        if isinstance(command, (Take, Scan, ScanLeases)):
             raise ValueError(f"{type(command).__name__} must be alone in its batch")
         if isinstance(command, LEASE_COMMANDS):
             leases += 1

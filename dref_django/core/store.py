@@ -7,7 +7,8 @@ The main rules:
 
 - A new version is max(last version + 1, now), so versions rise across deletion, re-creation and restarts.
 - An expired entry counts as absent, at version + 1, even while it waits for garbage collection. Deleted and expired
-  entries are kept for `RETENTION`, so that versions do not fall when the clock is set back.
+  entries are kept for `RETENTION`, so that versions do not fall when the clock is set back. Those of `Take` are
+  not: anybody may cause new ones, and nobody compares their versions.
 - An expired lease is free. The first waiter of its queue may take it.
 """
 
@@ -24,11 +25,14 @@ from .commands import (
     INT_MAX,
     INT_MIN,
     KEEP,
+    MAX_NUMBER,
+    NUMBER_SIZE,
     RETENTION,
     RING_SIZE,
     SINCE,
     Acquire,
     Add,
+    Append,
     Break,
     Check,
     Command,
@@ -48,6 +52,7 @@ from .commands import (
     ScanLeases,
     Splice,
     Status,
+    Take,
     Wake,
     Write,
     check_batch,
@@ -56,9 +61,10 @@ from .commands import (
 from .leases import Lease
 from .sorted_names import SortedNames
 from .splices import apply_splice
+from .windows import take
 
-VERSION: Final = 1
-"""The version of the command set, and of the rules here and in `leases.py`.
+VERSION: Final = 2
+"""The version of the command set, and of the rules here, in `leases.py` and in `windows.py`.
 
 The nodes of an embedded cluster apply the same commands and must come to the same state, also while two releases run
 side by side. So a release that adds a command (`commands.SINCE`) or changes what one does raises this number, and a
@@ -75,7 +81,7 @@ SWEEP = 2
 
 
 class Mark(NamedTuple):
-    """A remembered idempotency key. Its command made `version`. `result`: the sum of an Add, else 1 if it existed."""
+    """A remembered idempotency key. Its command made `version`. `result`: its reply's data, else 1 if it existed."""
 
     op: bytes
     version: int
@@ -91,6 +97,8 @@ class Entry(NamedTuple):
     deadline: int | None
     """Microseconds. For a deleted entry, the time of its deletion."""
     ring: tuple[Mark, ...]
+    retention: int = RETENTION
+    """Microseconds for which it is kept after its deadline."""
 
 
 class View(NamedTuple):
@@ -233,12 +241,12 @@ class Store:
         entry = self._entries.get(name)
         if entry is None:
             return NEVER
-        data, version, deadline, ring = entry
+        data, version, deadline, ring, retention = entry
         if deadline is None:
             return View(data, version, None, ring)
         if deadline > now and data is not None:
             return View(data, version, deadline - now, ring)
-        if deadline + RETENTION <= now:
+        if deadline + retention <= now:
             return NEVER
         return View(None, version if data is None else version + 1, None, ring)
 
@@ -249,7 +257,7 @@ class Store:
             self._names.add(name)
         self._entries[name] = entry
         if entry.deadline is not None:
-            self._sweep_at(entry.deadline + RETENTION, name)
+            self._sweep_at(entry.deadline + entry.retention, name)
 
     def _undo(self) -> None:
         for name, entry in self._unfinished.items():
@@ -277,10 +285,10 @@ class Store:
             self._swept_later.discard(name)
             entry = self._entries.get(name)
             if entry is not None and entry.deadline is not None:
-                if entry.deadline + RETENTION <= now:
+                if entry.deadline + entry.retention <= now:
                     self._forget(name)
                 else:
-                    self._sweep_at(entry.deadline + RETENTION, name)
+                    self._sweep_at(entry.deadline + entry.retention, name)
             lease = self._leases.get(name)
             if lease is not None:
                 if lease.is_forgotten(now):
@@ -320,7 +328,7 @@ class Store:
         total = (command.initial if view.data is None else view.data) + command.amount
         if not INT_MIN <= total <= INT_MAX:
             raise Failed(_current(Status.OVERFLOW, view))
-        return self._change(command, view, total, _deadline(KEEP, view, now), now)
+        return self._change(command, view, total, _deadline(KEEP, view, now), now, total)
 
     def _delete(self, command: Delete, now: int) -> Reply:
         view = self._view(command.name, now)
@@ -335,19 +343,49 @@ class Store:
             raise Failed(_current(Status.CONFLICT, view))
         return self._change(command, view, view.data, _deadline(command.ttl, view, now), now)
 
+    def _append(self, command: Append, now: int) -> Reply:
+        view = self._view(command.name, now)
+        if view.data is None:
+            raise Failed(_current(Status.OVERFLOW, view))
+        if isinstance(view.data, int) or len(view.data) < NUMBER_SIZE:
+            raise Failed(_current(Status.WRONG_KIND, view))
+        number = int.from_bytes(view.data[:NUMBER_SIZE], "big") + 1
+        if number > MAX_NUMBER:
+            raise Failed(_current(Status.WRONG_KIND, view))
+        if len(view.data) + len(command.record) > command.max_size:
+            raise Failed(_current(Status.OVERFLOW, view))
+        data = number.to_bytes(NUMBER_SIZE, "big") + command.record + view.data[NUMBER_SIZE:]
+        return self._change(command, view, data, _deadline(KEEP, view, now), now, number)
+
+    def _take(self, command: Take, now: int) -> Reply:
+        view = self._view(command.name, now)
+        try:
+            remaining, wait, data, deadline = take(view.data, command.cost, command.windows, now)
+        except ValueError:
+            raise Failed(_current(Status.WRONG_KIND, view)) from None
+        if wait:
+            raise Failed(Reply(Status.OVERFLOW, remaining, left=wait))
+        self._put(command.name, Entry(data, max(view.version + 1, now), deadline, view.ring, retention=0))
+        return Reply(Status.APPLIED, remaining)
+
     def _change(
-        self, command: Write | Add | Delete | Expire, view: View, data: Data | None, deadline: int | None, now: int
+        self,
+        command: Write | Add | Delete | Expire | Append,
+        view: View,
+        data: Data | None,
+        deadline: int | None,
+        now: int,
+        result: int | None = None,
     ) -> Reply:
-        """Stores the command's result as a new version, and adds a notice for watchers."""
+        """Stores `data` as a new version, and adds a notice for watchers. `result` is the data of the reply."""
         version, existed = max(view.version + 1, now), view.data is not None
-        number = data if isinstance(data, int) else None
-        total = number if isinstance(command, Add) else None
+        number = data if isinstance(data, int) else result
         ring = view.ring
         if command.op:
-            ring = (*ring[-(RING_SIZE - 1) :], Mark(command.op, version, int(existed) if total is None else total))
+            ring = (*ring[-(RING_SIZE - 1) :], Mark(command.op, version, int(existed) if result is None else result))
         self._put(command.name, Entry(data, version, deadline, ring))
         left = None if data is None or deadline is None else deadline - now
-        reply = Reply(Status.APPLIED, total, version, left, existed)
+        reply = Reply(Status.APPLIED, result, version, left, existed)
         self._events.append(notice_of(command, reply, view.version, number))
         return reply
 
@@ -452,6 +490,8 @@ _RULES: dict[type, Callable[..., Reply]] = {
     Add: Store._add,
     Delete: Store._delete,
     Expire: Store._expire,
+    Append: Store._append,
+    Take: Store._take,
     Find: Store._find,
     Scan: Store._scan,
     Acquire: Store._lease_command,

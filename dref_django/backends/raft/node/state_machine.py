@@ -32,7 +32,7 @@ import msgpack
 
 from dref_django.backends.raft.encoding import UnknownKind, decode_commands, encode_replies
 from dref_django.backends.raft.requests import Answer, Request
-from dref_django.core.commands import Command, Reply, Scan, ScanLeases, check_batch
+from dref_django.core.commands import RETENTION, Command, Reply, Scan, ScanLeases, check_batch
 from dref_django.core.leases import Lease, Waiter
 from dref_django.core.store import READS, VERSION, Entry, Event, Image, Mark, Store, needed_version
 from dref_django.exceptions import DRefError
@@ -130,7 +130,7 @@ class Capture(NamedTuple):
         for space, image in self.spaces.items():
             yield (space, len(image.entries), len(image.leases), len(image.sweeps))
             for name, entry in image.entries.items():
-                yield (name, *entry)
+                yield (name, *(entry[:-1] if entry.retention == RETENTION else entry))  # version 1 has no such field
             yield from image.leases
             yield from image.sweeps
 
@@ -299,8 +299,8 @@ class StateMachine:
 def _image(unpacker: Any, entries: int, leases: int, sweeps: int) -> Image:
     loaded = {}
     for _ in range(entries):
-        name, data, version, deadline, ring = unpacker.unpack()
-        loaded[name] = Entry(data, version, deadline, tuple(map(Mark._make, ring)))
+        name, data, version, deadline, ring, *retention = unpacker.unpack()
+        loaded[name] = Entry(data, version, deadline, tuple(map(Mark._make, ring)), *retention)
     images = []
     for _ in range(leases):
         image = Lease(*unpacker.unpack())

@@ -1,0 +1,104 @@
+"""The rule of `Take`: never more than `limit` in any span of `period`. Pure functions; Lua and SQL follow them.
+
+An entry holds a flat JSON array of triples (period, end, count), times in milliseconds: `count` was taken, and counts
+in the window of this period until `end`. `take` does this:
+
+1. It drops the triples that have ended.
+2. If a window's sum plus the cost exceeds its limit, it refuses, and nothing is written.
+3. Else it appends a triple for each window, with end = now + period + 1. That triple absorbs those of its period that
+   end in the same sixteenth of the period, so a window has 18 triples at most, and room returns up to a sixteenth late.
+   It also absorbs those that end later, which exist only after the clock was set back.
+
+Triples of other periods stay until they end: during a deploy, two releases may use one name with different windows.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from .commands import Data, Window
+
+SLICES: Final = 16
+"""Into how many parts a period is divided."""
+
+_TRIPLE: Final = rb"[1-9][0-9]{0,11},[1-9][0-9]{0,12},[1-9][0-9]{0,14}"  # short enough for the doubles of Lua
+_STORED: Final = re.compile(rb"\[%b(?:,%b)*\]" % (_TRIPLE, _TRIPLE))
+
+
+class Tally(NamedTuple):
+    """One triple of the stored form. Times are in milliseconds."""
+
+    period: int
+    end: int
+    taken: int
+
+
+class Room(NamedTuple):
+    """What a window, or the tightest of several, has left."""
+
+    remaining: int
+    wait: int
+    """Microseconds until the cost fits; 0 if it fits now."""
+
+
+class Decision(NamedTuple):
+    remaining: int
+    """In the tightest window, after this decision."""
+    wait: int = 0
+    """Microseconds until the cost fits. 0: it was taken, and the entry gets `data` and `deadline`."""
+    data: bytes = b""
+    deadline: int = 0
+
+
+def take(data: Data | None, cost: int, windows: Sequence[Window], now: int) -> Decision:
+    """Applies the rule to an entry's data at `now` (microseconds). Raises ValueError if `take` did not write it."""
+    tallies = read_tallies(data, now)
+    rooms = [room_in(window, tallies, now, cost) for window in windows]
+    remaining = min(room.remaining for room in rooms)
+    if remaining < cost:
+        return Decision(remaining, max(room.wait for room in rooms))
+    for window in windows:
+        tallies = _counted(tallies, window.period // 1000, cost, now // 1000)
+    stored = b"[%b]" % b",".join([b"%d,%d,%d" % tally for tally in tallies])
+    return Decision(remaining - cost, 0, stored, max(map(_slice_end, tallies)) * 1000)
+
+
+def read_tallies(data: Data | None, now: int) -> list[Tally]:
+    """The triples that still count at `now` (microseconds). Raises ValueError if `take` did not write the data."""
+    if data is None:
+        return []
+    if isinstance(data, int) or not _STORED.fullmatch(data):
+        raise ValueError(f"not the counts of a limit: {data!r:.50}")
+    numbers = map(int, data[1:-1].split(b","))
+    return [Tally(*triple) for triple in zip(numbers, numbers, numbers, strict=True) if triple[1] * 1000 > now]
+
+
+def room_in(window: Window, tallies: Sequence[Tally], now: int, cost: int = 1) -> Room:
+    """What the window has left, and when `cost` fits: when the newest triple has ended that leaves no room for it."""
+    remaining, wait, period = window.limit, 0, window.period // 1000
+    for tally in reversed(tallies):
+        if tally.period == period:
+            remaining -= tally.taken
+            if remaining < cost and not wait:
+                wait = tally.end * 1000 - now
+    return Room(max(remaining, 0), wait)
+
+
+def _counted(tallies: Sequence[Tally], period: int, cost: int, now: int) -> list[Tally]:
+    end = now + period + 1
+    newest = end * SLICES // period
+    kept = []
+    for tally in tallies:
+        if tally.period == period and tally.end * SLICES // period >= newest:
+            cost += tally.taken
+        else:
+            kept.append(tally)
+    return [*kept, Tally(period, end, cost)]
+
+
+def _slice_end(tally: Tally) -> int:
+    """The end, rounded up to the next sixteenth. A deadline that seldom moves spares PostgreSQL its index updates."""
+    following = tally.end * SLICES // tally.period + 1
+    return (following * tally.period + SLICES - 1) // SLICES

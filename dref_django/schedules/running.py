@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
-import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from datetime import timedelta
@@ -14,10 +13,10 @@ from enum import Enum, auto
 from functools import partial
 from typing import Any, Final, TypeAlias
 
-from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.db import connections, transaction
 
 from dref_django.core.backoff import Backoff
+from dref_django.core.jobs import await_job, text_of
 from dref_django.core.waker import Waker
 from dref_django.locks.handle import LockHandle
 from dref_django.refs.transactions import join_transaction
@@ -37,9 +36,6 @@ LONGEST_PAUSE: Final = 5.0
 
 Change: TypeAlias = Callable[[State], State | None]
 """Records a run's result in a state. Returns None if the state needs no change."""
-
-awaited: Final[dict[int, Awaitable[Any]]] = {}
-"""The async job of each worker thread. While it waits, its frames are not on the thread's stack."""
 
 
 class CurrentRun:
@@ -103,7 +99,7 @@ class Runner:
             self._report_end(current, left.__cause__)
             return partial(give_back, run=self.run)
         except BaseException as error:
-            change = self._ending(Outcome.FAILED, error=_text_of(error))
+            change = self._ending(Outcome.FAILED, error=text_of(error))
             self._report_end(current, error)
         else:
             change = self._ending(Outcome.OK, queued=queued)
@@ -162,7 +158,7 @@ class Runner:
             if tasks.have_ended(self.schedule.job, queued.ids):
                 return False
         except Exception as error:
-            self._log(logging.WARNING, "unchecked", f"cannot ask whether its last task has ended: {_text_of(error)}")
+            self._log(logging.WARNING, "unchecked", f"cannot ask whether its last task has ended: {text_of(error)}")
             return False
         if self.clock.now() - queued.since <= timedelta(seconds=limit):
             return True
@@ -179,7 +175,7 @@ class Runner:
                 left = (deadline - self.clock.now()).total_seconds()
                 if left <= 0 or not tasks.may_try_again(self.schedule.job, error, may_double=self.schedule.retry):
                     raise
-                self._log(logging.WARNING, "delayed", f"is not enqueued yet, and tried again: {_text_of(error)}")
+                self._log(logging.WARNING, "delayed", f"is not enqueued yet, and tried again: {text_of(error)}")
                 connections.close_all()  # one that has failed would fail again
                 if not self._pause(min(pauses.next(), left)):
                     raise _NotEnqueued from error
@@ -218,26 +214,7 @@ class Runner:
         reports.log(level, event, self.schedule, self.run.planned, text, **more)
 
 
-def _text_of(error: BaseException) -> str:
-    try:
-        text = str(error)
-    except Exception:
-        text = "(its text cannot be read)"
-    return f"{type(error).__name__}: {text}".encode(errors="backslashreplace").decode()  # no codec takes surrogates
-
-
 def _finished(result: Any) -> Any:
     if inspect.isawaitable(result):  # iscoroutinefunction() would miss an async function inside a sync decorator
-        return asyncio.run(_await(result))  # not async_to_sync(): the process could not end before the job
+        return asyncio.run(await_job(result))  # not async_to_sync(): the process could not end before the job
     return result
-
-
-async def _await(job: Awaitable[Any]) -> Any:
-    """Awaits the job. Its database calls run on one thread, which no other job shares."""
-    async with ThreadSensitiveContext():
-        awaited[threading.get_ident()] = job
-        try:
-            return await job
-        finally:
-            awaited.pop(threading.get_ident(), None)
-            await sync_to_async(connections.close_all)()

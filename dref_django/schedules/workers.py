@@ -3,23 +3,21 @@
 from __future__ import annotations
 
 import logging
-import sys
 import threading
-import traceback
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import datetime
-from types import CoroutineType, FrameType
 
 from django.db import connections
 
+from dref_django.core.jobs import place_of
 from dref_django.core.threads import job_queue, start_thread
 
 from . import reports
 from .declared import Schedule
 from .rules import Run, stuck_at
-from .running import Change, awaited
+from .running import Change
 
 logger = logging.getLogger("dref_django")
 
@@ -67,7 +65,7 @@ class Workers:
         for job in [job for job, at in self._stuck_at.items() if at <= now]:
             del self._stuck_at[job]
             seconds = (now - job.run.started).total_seconds()
-            text = f"is stuck: it has not ended after {seconds:.0f} s{_place_of(job)}"
+            text = f"is stuck: it has not ended after {seconds:.0f} s{place_of(job.thread)}"
             reports.log(logging.ERROR, "stuck", job.schedule, job.run.planned, text, dref_seconds=seconds)
         return list(self._stuck_at.values())
 
@@ -85,18 +83,3 @@ class Workers:
                 logger.exception("dref: schedule %r failed", job.schedule.name)
             self._ended.append((job, change))
             self._wake()
-
-
-def _place_of(job: Job) -> str:
-    frame = sys._current_frames().get(job.thread)  # none under gevent
-    lines = traceback.StackSummary.extract(_waiting_frames(awaited.get(job.thread))).format()
-    if not lines and frame is not None:
-        lines = traceback.format_stack(frame)
-    return ". It is at:\n" + "".join(lines) if lines else ""
-
-
-def _waiting_frames(coroutine: object) -> Iterator[tuple[FrameType, int]]:
-    """The frames and lines of a coroutine and of those that it awaits. Nothing for one that is running."""
-    while isinstance(coroutine, CoroutineType) and not coroutine.cr_running and (frame := coroutine.cr_frame):
-        yield frame, frame.f_lineno
-        coroutine = coroutine.cr_await

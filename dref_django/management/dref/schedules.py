@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import logging
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -27,6 +26,7 @@ from . import exits
 from .arguments import add_json, number, user_name
 from .printing import duration, write_json, write_table
 from .signals import run_until_ended
+from .terminal import show_log
 
 HEADS = ("NAME", "WHEN", "NEXT (UTC)", "LAST (UTC)", "TOOK", "OUTCOME", "HOST")
 ACTIONS: Final[dict[str, Callable[[str, str], bool]]] = {
@@ -64,20 +64,10 @@ class Schedule(BaseCommand):
             raise CommandError(
                 "There are no schedules: declare them in the schedules.py of an app.", returncode=exits.NO
             )
-        _show_runs(options["verbosity"])
+        show_log(options["verbosity"])
         gc.collect()
         gc.freeze()  # else each full collection scans all modules again, which delays due schedules by 50 ms
         run_until_ended([Scheduler(using, threads=options["threads"], stop_within=options["grace"]) for using in used])
-
-
-def _show_runs(verbosity: int) -> None:
-    """Without a handler of the project's, Python would print only warnings."""
-    logger = logging.getLogger("dref_django")
-    if verbosity and not logger.hasHandlers():
-        handler = logging.StreamHandler()
-        handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
-        logger.addHandler(handler)
-        logger.setLevel(logger.level or logging.INFO)
 
 
 class Schedules(BaseCommand):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import re
 import threading
 import time
@@ -111,3 +112,13 @@ def reporting_silence(stdout: Output, stderr: Output) -> Iterator[None]:
     finally:
         ended.set()
         thread.join(SILENCE)
+
+
+def show_log(verbosity: int) -> None:
+    """Prints our log lines from INFO up. Without a handler of the project's, Python would print only warnings."""
+    logger = logging.getLogger("dref_django")
+    if verbosity and not logger.hasHandlers():
+        handler = logging.StreamHandler()
+        handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
+        logger.addHandler(handler)
+        logger.setLevel(logger.level or logging.INFO)

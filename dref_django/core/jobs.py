@@ -1,0 +1,52 @@
+"""Runs a project's function in the background, and describes how it failed or where it hangs."""
+
+from __future__ import annotations
+
+import sys
+import threading
+import traceback
+from collections.abc import Awaitable, Iterator
+from types import CoroutineType, FrameType
+from typing import Any, Final
+
+from asgiref.sync import ThreadSensitiveContext, sync_to_async
+from django.db import connections
+
+_awaited: Final[dict[int, Awaitable[Any]]] = {}
+"""The async job of each thread. While it waits, its frames are not on the thread's stack."""
+
+
+async def await_job(job: Awaitable[Any]) -> Any:
+    """Awaits the job. Its database calls run on one thread, which no other job shares."""
+    async with ThreadSensitiveContext():
+        _awaited[threading.get_ident()] = job
+        try:
+            return await job
+        finally:
+            _awaited.pop(threading.get_ident(), None)
+            await sync_to_async(connections.close_all)()
+
+
+def text_of(error: BaseException) -> str:
+    """The class and the message of an error, as text that can be stored."""
+    try:
+        text = str(error)
+    except Exception:
+        text = "(its text cannot be read)"
+    return f"{type(error).__name__}: {text}".encode(errors="backslashreplace").decode()  # no codec takes surrogates
+
+
+def place_of(thread: int) -> str:
+    """The stack of a thread's job, to end a log line with; "" if it is not known."""
+    frame = sys._current_frames().get(thread)  # none under gevent
+    lines = traceback.StackSummary.extract(_waiting_frames(_awaited.get(thread))).format()
+    if not lines and frame is not None:
+        lines = traceback.format_stack(frame)
+    return ". It is at:\n" + "".join(lines) if lines else ""
+
+
+def _waiting_frames(coroutine: object) -> Iterator[tuple[FrameType, int]]:
+    """The frames and lines of a coroutine and of those that it awaits. Nothing for one that is running."""
+    while isinstance(coroutine, CoroutineType) and not coroutine.cr_running and (frame := coroutine.cr_frame):
+        yield frame, frame.f_lineno
+        coroutine = coroutine.cr_await

@@ -15,11 +15,13 @@
 `backend` starts on an empty key prefix; one object may serve the whole module, since every test uses names of its own.
 A second fixture, `peer`, may return another back end object on the same data, as another process would have; by default
 it is `backend`. Every test of a command runs twice, through `execute` and through `aexecute`. Ordering is tested only
-if the back end declares it (`ordered_notices`, `fifo_waiters`). This package needs pytest.
+if the back end declares it (`ordered_notices`, `fifo_waiters`), and so are Append and Take (`supports`). This package
+needs pytest.
 """
 
 from __future__ import annotations
 
+from .appends import AppendContract
 from .batches import BatchContract
 from .contract import NOW, Client, Contract
 from .entries import EntryContract
@@ -27,9 +29,12 @@ from .feeds import FeedContract
 from .leases import LeaseContract
 from .listener import Listener
 from .scans import ScanContract
+from .takes import TakeContract
 
 __all__ = ["NOW", "BackendConformance", "Client", "Contract", "Listener"]
 
 
-class BackendConformance(EntryContract, BatchContract, ScanContract, LeaseContract, FeedContract):
+class BackendConformance(
+    EntryContract, BatchContract, ScanContract, LeaseContract, FeedContract, AppendContract, TakeContract
+):
     """Every promise of `dref_django.backends.base.Backend`, as tests. Subclass it with a fixture `backend`."""

@@ -10,10 +10,14 @@ from dref_django.core.commands import (
     INT_MAX,
     INT_MIN,
     KEEP,
+    MAX_LIMIT,
+    MAX_NUMBER,
+    MAX_PERIOD,
     RESERVATION,
     RETENTION,
     Acquire,
     Add,
+    Append,
     Break,
     Check,
     Command,
@@ -25,6 +29,8 @@ from dref_django.core.commands import (
     Release,
     Renew,
     Splice,
+    Take,
+    Window,
     Write,
     check_batch,
 )
@@ -152,6 +158,34 @@ def _rolled_entry(dice: Random) -> Command:
             return Find(name, op or bytes(8))
         case _:
             return Read(name, pick(_EXPECTED))
+
+
+def rolled_batch_with_appends(dice: Random) -> list[Command]:
+    while True:
+        rolls = [dice.choice((_rolled_append, _rolled_append, _rolled_entry)) for _ in range(dice.choice((1, 1, 2, 3)))]
+        if may_stand_together(commands := [roll(dice) for roll in rolls]):
+            return commands
+
+
+def _rolled_append(dice: Random) -> Command:
+    """Or the write that an append needs first."""
+    pick = dice.choice
+    name, op = pick(NAMES), pick((b"", pick(range(12)).to_bytes(8, "big")))
+    if dice.random() < 0.3:
+        return Write(name, pick((0, 0, 254, 2**32 - 1, MAX_NUMBER - 2)).to_bytes(8, "big"), None, pick(_TTLS), op)
+    return Append(name, dice.randbytes(pick((0, 1, 10, 40))), pick((9, 18, 60, 1000, 1000)), op)
+
+
+def rolled_take(dice: Random, name: str) -> Take:
+    """Periods and limits change from one to the next, as they may during a deploy."""
+    periods = dice.sample((1000, 7000, 1_000_000, 1_000_000 + 1000, 60_000_000, MAX_PERIOD), dice.choice((1, 1, 2, 3)))
+    windows = tuple(Window(period, dice.choice((1, 3, 3, 10, 10, 50, MAX_LIMIT))) for period in periods)
+    most = min(window.limit for window in windows)
+    return Take(name, min(most, dice.choice((1, 1, 1, 1, 1, 2, 3, most))), windows)
+
+
+def rolled_step_between_takes(dice: Random) -> int:
+    return dice.choice((0, 0, 1, 999, 1000, 30_000, 62_500, 400_000, 4_000_000, -1, -70_000, -2_000_000))
 
 
 def rolled_lease(dice: Random) -> Acquire | Renew | Release | Break | Inspect:

@@ -17,10 +17,24 @@ import hypothesis
 import pytest
 from hypothesis import HealthCheck
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
+from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule, run_state_machine_as_test
 
 from dref_django.backends import Backend
-from dref_django.core.commands import Command, Data, Notice, Patch, Reply, Scan, ScanLeases, Status, Wake, Write
+from dref_django.core.commands import (
+    Append,
+    Command,
+    Data,
+    Notice,
+    Patch,
+    Read,
+    Reply,
+    Scan,
+    ScanLeases,
+    Status,
+    Take,
+    Wake,
+    Write,
+)
 from dref_django.core.splices import apply_splice
 from dref_django.core.store import Event, Store
 from dref_django.testing.conformance import NOW, Client, Listener
@@ -32,9 +46,12 @@ from .commands import (
     data,
     resolved,
     rolled_batch,
+    rolled_batch_with_appends,
     rolled_lease,
     rolled_step,
+    rolled_step_between_takes,
     rolled_step_of_a_bad_clock,
+    rolled_take,
     steps,
 )
 
@@ -97,6 +114,25 @@ class Story(RuleBasedStateMachine):
         for _ in range(STORM // 2):
             now += rolled_step_of_a_bad_clock(dice)
             self._apply([replace(rolled_lease(dice), name=f"clock.{self.leases}")], now)
+
+    @precondition(lambda self: self.lab.backend.supports(Append))
+    @rule(seed=st.integers(0, 2**32))
+    def append(self, seed: int) -> None:
+        dice = Random(seed)
+        for _ in range(STORM // 2):
+            self.now += rolled_step(dice)
+            self._apply(rolled_batch_with_appends(dice))
+
+    @precondition(lambda self: self.lab.backend.supports(Take))
+    @rule(seed=st.integers(0, 2**32))
+    def take(self, seed: int) -> None:
+        """Apart from the story: a back end need not list these entries, nor remember the versions of expired ones."""
+        dice, store, now, name = Random(seed), Store(), self.now, f"limit.{next(self.lab.marks)}"
+        for _ in range(STORM // 3):
+            now += rolled_step_between_takes(dice)
+            for command in (rolled_take(dice, name), Read(name)):
+                (expected,), _ = store.apply([command], now)
+                assert self.lab.client(command, now=now)._replace(version=0) == expected._replace(version=0), command
 
     def _apply(self, batch: list[Command], now: int | None = None) -> None:
         now = self.now if now is None else now

@@ -20,10 +20,12 @@ window.WebSocket = class {
 };
 // The waits before a reconnection are noted; they, and those that a test names, are passed over.
 window.hurried = ["connect"];
+window.endless = []; // names of waits that never end
 const later = window.setTimeout;
 window.setTimeout = (call, ms, ...more) => {
   if (call.name === "connect") delays.push(ms);
   window.lastTimer = ms;
+  if (endless.includes(call.name)) return later(() => {});
   return later(call, hurried.includes(call.name) ? 0 : ms, ...more);
 };
 window.passed = 0; // milliseconds, by which a test has moved the page's clock

@@ -25,6 +25,7 @@ from tests.browser.staff import (
     logged_in,
     proofread,
 )
+from tests.browser.test_restarts import is_here
 
 SEES_REFS: Final = {SUPERUSER, "viewer", "changer"}
 SEES_LOCKS: Final = SEES_REFS | {"breaker"}
@@ -84,10 +85,10 @@ def test_presence_shows_who_has_the_dashboard_open_and_health_what_the_back_end_
 ) -> None:
     with chrome.page() as visitor, logged_in(chrome, demo, "viewer") as staff:
         visitor.open(demo.addresses[-1])
-        visitor.wait_for("document.querySelectorAll('#here li').length > 0")
-        here = visitor.evaluate("[...document.querySelectorAll('#here li')].map((one) => one.textContent.trim())")
+        name = visitor.text("label[for=text]").removeprefix("Say something as ")
+        visitor.wait_for(is_here(name))  # the others are pages of earlier tests, which are leaving
         room = awaited(staff, f"{REFS}presence/", "demo", 1, "0")
-        assert set(here) & set(room[2].split(", "))
+        assert name in room[2].split(", ")
         staff.visit(f"{REFS}health/")
         assert staff.texts(".dref-state") == ["READY"]
         assert {"a read takes", "listener of this process"} <= set(staff.texts(".dref-facts dt"))

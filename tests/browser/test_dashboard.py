@@ -1,5 +1,6 @@
 """The dashboard in a real browser, served by real processes: what one page changes, the others show."""
 
+import json
 import struct
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -9,6 +10,8 @@ import pytest
 from example_project.demo import Demo, Visitor
 from tests.browser.chrome import Chrome, Page
 from tests.browser.conftest import GetDemo
+from tests.support.patience import PATIENCE
+from tests.support.processes import wait_until
 from tests.support.proxy import TcpProxy
 
 LIVE = "document.documentElement.dataset.drefStatus === 'connected'"
@@ -31,6 +34,16 @@ def opened(page: Page, address: str) -> Page:
 
 def number(page: Page, selector: str) -> int:
     return int(page.text(selector).replace(",", ""))
+
+
+def once(page: Page, condition: str) -> str:
+    """A condition that stays true once the given one has held, which may be too briefly for the test to see it."""
+    noted = f"noted[{json.dumps(condition)}]"
+    page.evaluate(
+        f"window.noted ??= {{}}; new MutationObserver(() => {{ {noted} ||= {condition}; }})"
+        ".observe(document, { subtree: true, attributes: true, childList: true, characterData: true })"
+    )
+    return noted
 
 
 def port_of(address: str) -> int:
@@ -114,8 +127,9 @@ def test_cut_that_missed_nothing_sends_nothing_again(demo: Demo, chrome: Chrome)
         )
         before = page.evaluate("window.calls")
         accepted = proxy.accepted
+        was_lost = once(page, LOST)
         proxy.cut()
-        page.wait_for(LOST)
+        page.wait_for(was_lost)
         page.wait_for(LIVE)
         assert proxy.accepted > accepted
         visitor = Visitor(demo.addresses[-1])
@@ -204,13 +218,21 @@ def test_report_is_written_once_at_a_time(chrome: Chrome, get_demo: GetDemo) -> 
     with chrome.page() as page:
         opened(page, demo.addresses[0])
         ports = [str(port) for port in demo.ports]
-        page.click("#start-report")
-        page.wait_for(f"{ports}.includes(document.querySelector('#report').textContent)")
+        has_begun = once(page, f"{ports}.includes(document.querySelector('#report').textContent)")
+        has_moved = once(page, "document.querySelector('#progress').value > 0")
+        was_refused = once(page, "document.querySelector('#activity').textContent.includes('that is being written')")
         visitor = Visitor(demo.addresses[-1])
         visitor.load()
-        visitor.post("report/")
-        page.wait_for("document.querySelector('#activity').textContent.includes('a report that is being written')")
-        page.wait_for("document.querySelector('#progress').value > 0")
+        page.click("#start-report")
+        page.wait_for(has_begun)
+
+        def is_refused() -> bool:
+            """A request that comes after the report's three seconds starts another one."""
+            visitor.post("report/")
+            return bool(page.evaluate(was_refused))
+
+        wait_until(is_refused, "a second report to be refused", PATIENCE)
+        page.wait_for(has_moved)
         page.wait_for_text("#report", "idle")
         assert not page.complaints
 
@@ -248,8 +270,9 @@ def test_pictures_of_the_cluster(chrome: Chrome, get_demo: GetDemo, pictures: Pa
             visitor.load()
             page.wait_for("!window.drawnAt || Date.now() - window.drawnAt > 6000")
             page.evaluate("void (window.drawnAt = Date.now())")
+        is_under_way = once(page, "document.querySelector('#progress').value >= 40")
         visitors[-1].post("report/")
-        page.wait_for("document.querySelector('#progress').value >= 40")
+        page.wait_for(is_under_way)
         for scheme, width in (("light", 1200), ("dark", 1200), ("light", 390)):
             page.look(width=width, height=900, scheme=scheme)
             page.wait_for(DRAWN)

@@ -114,7 +114,7 @@ def test_server_that_accepts_and_then_closes_is_not_tried_ever_faster(module: Mo
 
 def test_watching_more_does_not_cut_the_wait_for_the_next_try_short(module: Module) -> None:
     module.greeted("a")
-    module.run("void (window.hurried = [])")
+    module.run("void endless.push('connect')")
     module.drop()
     module.watch("b")
     module.call("dref.increment('c')")

@@ -66,7 +66,7 @@ def test_without_a_connection_the_html_of_the_server_is_newer(module: Module, re
     module.sockets(1)
     module.greet()
     module.snapshot("a", "42")
-    module.run("void (window.hurried = [])")
+    module.run("void endless.push('connect')")
     module.drop()
     replace()
     module.wait_for("document.querySelector('dref-value').textContent === 'served'")

@@ -127,7 +127,7 @@ class TestLate:
         thread.start()
         try:
             assert running.wait(PATIENCE)
-            assert health.check().state is State.READY
+            wait_until(lambda: health.check().state is State.READY, "the scheduler's listener", PATIENCE)
             adopt_all([KnownState(Schedule("billing", print, every=1))], datetime.now(UTC))
             schedule(every=1, grace=0.5, name="billing")(print)
             wait_until(lambda: health.check().state is State.LATE, "the delay to be noticed", PATIENCE)

@@ -64,8 +64,13 @@ def test_task_in_the_database_is_enqueued_exactly_once(request: pytest.FixtureRe
         runs = state.get().runs
         assert all(run.outcome is Outcome.OK for run in runs)
         assert all((later.planned - run.planned).total_seconds() == 1 for run, later in pairwise(runs))
-        seconds = (runs[-1].planned - before[0].planned).total_seconds()
-        assert rows(postgres_server.url, alias) == seconds + 1
+
+        def has_a_row_for_each_second() -> bool:
+            """The server may still carry out the last commit of the killed host."""
+            seconds = (state.get().runs[-1].planned - before[0].planned).total_seconds()
+            return rows(postgres_server.url, alias) == seconds + 1
+
+        wait_until(has_a_row_for_each_second, "as many tasks as runs", PATIENCE)
 
 
 FOLLOWING = """

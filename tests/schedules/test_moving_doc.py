@@ -22,6 +22,7 @@ from dref_django.schedules.declared import schedules
 from dref_django.schedules.rules import Outcome
 from dref_django.schedules.scheduler import Scheduler
 from dref_django.schedules.timetable import Cron
+from dref_django.testing import ManualClock
 from tests.support.examples import run_examples
 from tests.support.kinds import installed, make
 from tests.support.patience import PATIENCE
@@ -73,7 +74,8 @@ def assert_every_job_runs(request: pytest.FixtureRequest) -> None:
     assert check_schedules() == []
     names = [schedule.name for schedule in schedules()]
     assert len(names) == 7
-    with installed(make("memory", request)):
+    with installed(make("memory", request)) as backend:
+        backend.clock = ManualClock()  # or a job whose minute begins meanwhile would run twice
         scheduler = Scheduler("default")
         thread = threading.Thread(target=scheduler.run)
         thread.start()

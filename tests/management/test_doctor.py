@@ -11,6 +11,7 @@ from dref_django.backends import Backend
 from tests.management.conftest import dref
 from tests.settings import NOWHERE_REDIS
 from tests.support.kinds import installed, make
+from tests.support.probes import patient_probes  # noqa: F401
 
 NOWHERE = {"BACKEND": "redis", "TIMEOUT": 0.3, "OPTIONS": {"URL": NOWHERE_REDIS}}
 

@@ -22,7 +22,7 @@ from tests.backends.redis.conftest import command
 from tests.faults.time_limits import time_limit
 from tests.management.conftest import dref
 from tests.support.kinds import installed, make
-from tests.support.patience import PATIENCE
+from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 from tests.support.rewriting import rewriting
 from tests.support.servers import HasUrl, PostgresServer, RedisServer
@@ -116,10 +116,10 @@ class TestPostgres:
     def test_behind_a_pooler(
         self, request: pytest.FixtureRequest, place: dict[str, Any], monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        hurry("_listener", monkeypatch)
+        monkeypatch.setattr(probes, "PATIENCE", 0.5)  # only the notification is waited for in vain, not the write
         with PgBouncer(int(place["PORT"])) as pooler:
             place["PORT"] = str(pooler.port)
-            with installed(make("postgres", request, options={"DATABASE_ALIAS": self.alias})):
+            with installed(make("postgres", request, options={"DATABASE_ALIAS": self.alias}, heartbeat=FOR_EVER)):
                 assert set(found()) == {"dref.W030", "dref.W035", "dref.E072"}
 
     def test_whose_user_has_not_all_rights(
@@ -170,7 +170,8 @@ class TestRaft:
     def test_with_two_voters_and_then_without_a_leader(self, tmp_path: Path) -> None:
         with Cluster(tmp_path, 2, bare=True) as cluster:
             processes = cluster.start_all()
-            with installed(client_of(cluster)):
+            with installed(client_of(cluster)), pytest.MonkeyPatch.context() as patch:
+                patch.setattr("dref_django.backends.raft.cluster.diagnosis.TIMEOUT", PATIENCE)
                 messages = found()
                 assert set(messages) == {"dref.W061"}
                 assert "has 2 voters" in messages["dref.W061"]

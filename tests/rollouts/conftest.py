@@ -1,6 +1,7 @@
 import pytest
 
 from dref_django import Flag
+from dref_django.refs import base
 from dref_django.rollouts import facts
 from dref_django.testing import isolate
 from tests.support.patience import PATIENCE
@@ -8,10 +9,11 @@ from tests.support.patience import PATIENCE
 
 @pytest.fixture
 def checkout():
-    with isolate():
+    with isolate({"BACKEND": "memory", "TIMEOUT": PATIENCE}):
         yield Flag("checkout")
 
 
 @pytest.fixture(autouse=True)
 def _patient_event_loop(monkeypatch):
     monkeypatch.setattr(facts, "LONGEST_WAIT", PATIENCE)
+    monkeypatch.setattr(base, "LONGEST_BLOCK", PATIENCE)

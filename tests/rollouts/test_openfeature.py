@@ -36,7 +36,7 @@ from tests.support.servers import RedisServer
 
 @pytest.fixture
 def client() -> Iterator[OpenFeatureClient]:
-    with isolate():
+    with isolate({"BACKEND": "memory", "TIMEOUT": PATIENCE}):
         api.set_provider_and_wait(DRefProvider())
         yield api.get_client()
         api.clear_providers()

@@ -12,5 +12,6 @@ def patient_probes(monkeypatch):
     monkeypatch.setattr(diagnosis, "TIMEOUT", PATIENCE)
     monkeypatch.setattr(diagnosis, "GAUGES_TIMEOUT", PATIENCE)
     monkeypatch.setattr(health.HealthView, "timeout", PATIENCE)
+    monkeypatch.setattr(health.ping, "__defaults__", (PATIENCE,))
     for check in (health.check, health.check_all):
         monkeypatch.setitem(check.__kwdefaults__, "timeout", PATIENCE)

@@ -1,0 +1,1 @@
+"""Logs of events: numbered, bounded, and read on from a position, so that a reader who was away misses nothing."""

@@ -1,0 +1,62 @@
+"""A log's declaration together with its back end: what reading and writing both need."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+from dref_django import backends
+from dref_django.core.codecs import Schema, get_codec
+from dref_django.exceptions import ValueTooLarge
+
+from .bounds import Bounds
+from .events import checksum
+from .pages import CODECS, EMPTY_SIZE, HEADER, PAGE_SIZE, open_name
+
+
+class Binding:
+    """Valid for one `backends.generation`."""
+
+    def __init__(self, name: str, using: str, bounds: Bounds | None, type_: Any, codec: str | None) -> None:
+        self.generation = backends.generation
+        self.backend = backends.get_backend(using)
+        self.name = name
+        self.open = open_name(name)
+        self.checksum = checksum(name)
+        self.bounds = bounds
+        """As declared. None: those that are stored count."""
+        self.lives_until = float("-inf")
+        """Up to this monotonic time, the open page is known to outlive an event that is appended to it."""
+
+        most = self.backend.params.max_value_size
+        self.schema = Schema(name, type_, get_codec(codec or self.backend.params.codec), most)
+        self._codec = next((number for number, each in CODECS.items() if get_codec(each) is self.schema.codec), 0)
+        self._schemas = {0: self.schema, self._codec: self.schema}
+
+        max_bytes = bounds.max_bytes if bounds and bounds.max_bytes else most * 8
+        self.page_size = min(PAGE_SIZE, most, EMPTY_SIZE + max_bytes // 8)
+        self._largest, self._limit = min((most - EMPTY_SIZE, "MAX_VALUE_SIZE"), (max_bytes, "its max_bytes"))
+
+    def now(self) -> int:
+        """Microseconds since 1970, by this process's clock or by that of a test."""
+        return self.backend.clock.now() or time.time_ns() // 1000
+
+    def encode(self, value: object) -> tuple[int, bytes]:
+        """The codec and the bytes of a record. Raises `InvalidValue` and `ValueTooLarge`."""
+        data = self.schema.encode(value)
+        if isinstance(data, int):
+            data = self.schema.codec.encode(data)
+        if len(data) + HEADER.size > self._largest:
+            raise ValueTooLarge(
+                f"{self.name}: the encoded event has {len(data)} bytes, more than the {self._largest - HEADER.size} "
+                f"that {self._limit} allows. Store the data elsewhere, and append its key"
+            )
+        return self._codec, data
+
+    def decode(self, codec: int, data: bytes) -> Any:
+        """With the codec that wrote the record, so a log stays readable when its codec is changed."""
+        schema = self._schemas.get(codec)
+        if schema is None:
+            writer = get_codec(CODECS[codec]) if codec in CODECS else self.schema.codec
+            schema = self._schemas[codec] = Schema(self.name, self.schema.type_, writer, self.schema.max_size)
+        return schema.decode(data)

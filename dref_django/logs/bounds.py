@@ -1,0 +1,84 @@
+"""How much a log keeps, and what happens when a deploy changes that."""
+
+from __future__ import annotations
+
+from functools import reduce
+from typing import Any, Final, NamedTuple
+
+from dref_django.core.arguments import as_number
+from dref_django.core.clock import seconds
+from dref_django.core.commands import INT_MAX
+
+SECOND: Final = 1_000_000
+GRACE: Final = 7 * 86_400 * SECOND
+"""Microseconds for which events stay stored after a declaration has stopped asking for them: a deploy may be undone."""
+FEWEST_BYTES: Final = 1000
+
+
+class Bounds(NamedTuple):
+    """An event is kept while it is within all of these. 0: there is no such bound."""
+
+    keep: int = 0
+    max_bytes: int = 0
+    ttl: int = 0
+    """Microseconds."""
+
+    def __str__(self) -> str:
+        shown = {"keep": self.keep, "max_bytes": self.max_bytes, "ttl": self.ttl / SECOND}
+        return ", ".join(f"{option}={value:.15g}" for option, value in shown.items() if value)
+
+    def widened(self, other: Bounds) -> Bounds:
+        """The tightest bounds that keep all that either of the two keeps."""
+        return Bounds(*(max(pair) if all(pair) else 0 for pair in zip(self, other, strict=True)))
+
+    def covers(self, other: Bounds) -> bool:
+        return self.widened(other) == self
+
+
+DEFAULT: Final = Bounds(keep=10_000)
+
+
+class Terms(NamedTuple):
+    """The bounds as a log stores them."""
+
+    bounds: Bounds = DEFAULT
+    """Of the latest declaration."""
+    former: Bounds = Bounds()
+    until: int = 0
+    """The time up to which the events within `former` stay stored, too. 0: there are no former bounds."""
+
+    @property
+    def in_force(self) -> list[Bounds]:
+        """An event is removed when it is outside each of these."""
+        return [self.bounds, self.former] if self.until else [self.bounds]
+
+    @property
+    def ttl(self) -> int:
+        return reduce(Bounds.widened, self.in_force).ttl
+
+    def under(self, declared: Bounds | None, now: int) -> Terms:
+        """What a writer with this declaration stores. Without one, it leaves the bounds as they are."""
+        bounds = declared or self.bounds
+        earlier = self.in_force if now < self.until else [self.bounds]
+        wider = [each for each in earlier if not bounds.covers(each)]
+        if not wider:
+            return Terms(bounds)
+        return Terms(bounds, reduce(Bounds.widened, wider), now + GRACE if self.bounds in wider else self.until)
+
+
+def declared_bounds(name: str, keep: Any, max_bytes: Any, ttl: Any) -> Bounds | None:
+    """Reads the options of a log; None if it has none of them. Raises ValueError."""
+    where = f"of the log {name!r}"
+    bounds = Bounds(
+        0 if keep is None else whole_number(f"keep {where}", keep, 1, "keep=100_000 (for an age, use ttl=)"),
+        0 if max_bytes is None else whole_number(f"max_bytes {where}", max_bytes, FEWEST_BYTES, "max_bytes=50_000_000"),
+        0 if ttl is None else round(seconds(f"ttl {where}", ttl, 0.001) * SECOND),
+    )
+    return bounds if any(bounds) else None
+
+
+def whole_number(what: str, given: Any, least: int, example: str) -> int:
+    number = as_number(given)
+    if type(number) is not int or not least <= number <= INT_MAX:
+        raise ValueError(f"{what} must be a whole number, {least} or more, as in {example}, not {given!r}")
+    return number

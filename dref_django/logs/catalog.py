@@ -1,0 +1,38 @@
+"""Finds logs by their names, for the admin, the shell and pages."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from dref_django import backends
+from dref_django.backends import settings as conf
+from dref_django.backends.recipes import pages
+from dref_django.core.commands import Read, Scan
+
+from .log import Log, declared_logs, known_log, undeclared
+from .pages import REGISTER, open_name
+
+
+def log_for(name: str, using: str = conf.DEFAULT_ALIAS) -> Log[Any]:
+    """The declared log of that name, or one without a type that has the stored bounds."""
+    return known_log(name, using) or undeclared(name, using)
+
+
+def declaring_alias(name: str) -> str | None:
+    """The first back end on which this process declares a log of that name."""
+    return next((alias for alias in conf.aliases() if known_log(name, alias)), None)
+
+
+def is_stored(name: str, using: str = conf.DEFAULT_ALIAS) -> bool:
+    return backends.get_backend(using).execute([Read(open_name(name))])[0].data is not None
+
+
+def stored_names(prefix: str = "", using: str = conf.DEFAULT_ALIAS) -> list[str]:
+    """Sorted. It reads one row per log, and none of their pages."""
+    found = pages(backends.get_backend(using), Scan(REGISTER + prefix, limit=1000))
+    return [row.name.removeprefix(REGISTER) for rows in found for row in rows]
+
+
+def names(prefix: str = "", using: str = conf.DEFAULT_ALIAS) -> list[str]:
+    """Of all logs that are declared or stored, sorted."""
+    return sorted({*stored_names(prefix, using), *(name for name in declared_logs(using) if name.startswith(prefix))})

@@ -1,0 +1,79 @@
+"""Follows a log: reads what is there, then waits for more.
+
+A follower watches the open page through the hub. The newest copy has the whole page, so skipped changes lose nothing,
+and a follower that keeps up sends no request. One that is further behind reads the filed pages.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final, TypeVar
+
+from dref_django.backends.recipes import Flow
+from dref_django.core.clock import Duration, clock
+from dref_django.exceptions import DRefError
+from dref_django.streams.watchers import Look, Watcher
+
+from .events import Event
+from .reading import Cursor
+
+T = TypeVar("T")
+
+AHEAD: Final = 1000
+"""The most events that a follower holds before they are asked for."""
+
+
+class Follower(Watcher[Event[T]]):
+    """The events and gaps of a log, in order: `for`, `async for`, `with` and `async with`.
+
+    Iteration ends after `timeout` seconds without an event (None: never), when the follower is closed, or when its back
+    end is discarded. With `poll`, it reads after that many quiet seconds, in case a notification was lost.
+    """
+
+    def __init__(self, cursor: Cursor[T], timeout: Duration | None = None, poll: float | None = None) -> None:
+        backend = cursor.binding.backend
+        super().__init__(lambda: backend, timeout, name=cursor.binding.open)
+        self._cursor, self._poll = cursor, poll
+        self._ready: deque[Event[T]] = deque()
+        self._must_read = True
+        self._read_at = 0.0
+
+    def _open(self) -> Flow[None]:
+        """Also fixes where "the last events" begin, so that none after the start of a `with` block is missed."""
+        if self._find_backend().is_joined():
+            raise DRefError(
+                f"the log {self._cursor.binding.name!r} cannot be followed within join_transaction(), where events "
+                "may be rolled back. Use read(), or follow it outside."
+            )
+        yield from super()._open()
+        if self._cursor.position is None and not self._is_over():
+            yield from self._read()
+
+    def _look(self) -> Flow[Look[Event[T]]]:
+        if not self._ready:
+            self._take_change()
+            if self._must_read or (self._poll is not None and not self._ready and self._until_poll() == 0):
+                yield from self._read()
+        return Look((self._ready.popleft(),)) if self._ready else Look(None, self._until_poll())
+
+    def _take_change(self) -> None:
+        change = self._buffer.pop()
+        if change is None or self._must_read:
+            return
+        if change.gap or change.data is None:
+            self._must_read = True
+        elif change.version > self._cursor.version:
+            self._must_read = True  # also if the page cannot be read
+            if (events := self._cursor.take(change.data, AHEAD)) is not None:
+                self._hold(events)
+
+    def _read(self) -> Flow[None]:
+        self._must_read = True
+        self._hold((yield from self._cursor.fetch(AHEAD)))
+
+    def _hold(self, events: list[Event[T]]) -> None:
+        self._ready.extend(events)
+        self._must_read, self._read_at = not self._cursor.is_at_end, clock()
+
+    def _until_poll(self) -> float | None:
+        return None if self._poll is None else max(self._read_at + self._poll - clock(), 0)

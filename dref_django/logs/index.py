@@ -1,0 +1,91 @@
+"""Finds the page of an event by its number, however many pages there are.
+
+The index comes in parts: the entry `pages:<n>` lists the pages whose last number, divided by `SPAN`, is n. A page has
+fewer events than `SPAN`, so the page of an event is in one of two parts that follow from its number.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from dref_django.backends.recipes import Flow
+from dref_django.core.commands import Read, Reply
+
+from .pages import Page, damaged, index_name
+
+SPAN: Final = 512
+AT_ONCE: Final = 8
+"""The most parts that one request reads."""
+ITEM: Final = struct.Struct(">QQQIq?")
+
+
+class Filed(NamedTuple):
+    """A page as the index lists it."""
+
+    first: int
+    last: int
+    offset: int
+    size: int
+    """The bytes of its records."""
+    newest: int
+    """The latest time among its events."""
+    expires: bool
+    """Whether its entry has a time to live."""
+
+    @classmethod
+    def of(cls, page: Page, expires: bool) -> Filed:
+        newest = max(time for _, time, _, _ in page.records())
+        return cls(page.first, page.last, page.offset, len(page.body), newest, expires)
+
+
+def packed(pages: Iterable[Filed]) -> bytes:
+    return b"".join(ITEM.pack(*each) for each in pages)
+
+
+class Index:
+    """The pages that were filed before an open page. Each part is read once."""
+
+    def __init__(self, open_page: Page) -> None:
+        self._log, self._end = open_page.log, open_page.first
+        self._top = (self._end - 1) // SPAN
+        self.parts: dict[int, Reply] = {}
+
+    def load(self, parts: Iterable[int]) -> Flow[None]:
+        if missing := sorted(set(parts) - self.parts.keys()):
+            replies = yield [Read(index_name(self._log, part)) for part in missing]
+            self.parts.update(zip(missing, replies, strict=True))
+
+    def listed(self, part: int) -> list[Filed]:
+        data = self.parts[part].data or b""
+        if isinstance(data, int) or len(data) % ITEM.size:
+            raise damaged(self._log)
+        return [each for each in map(Filed._make, ITEM.iter_unpack(data)) if each.last < self._end]
+
+    def parts_for(self, start: int, count: int) -> range:
+        """The parts that list the pages of `count` events from `start` on, or of as many as one request can find."""
+        if start >= self._end:
+            return range(0)
+        return range(start // SPAN, min((start + count - 1) // SPAN + 1, start // SPAN + AT_ONCE - 1, self._top) + 1)
+
+    def following(self, start: int, count: int = 1, since: int = 0) -> Flow[list[Filed]]:
+        """The next pages that have events from the number `start` and the time `since` on. Empty if there is none."""
+        while parts := self.parts_for(start, count):
+            yield from self.load(parts)
+            if found := [each for part in parts for each in self._young(part, since) if each.last >= start]:
+                return found
+            start = SPAN * (yield from self._first_living(parts.stop, since))
+        return []
+
+    def _young(self, part: int, since: int) -> list[Filed]:
+        return [each for each in self.listed(part) if each.newest >= since]
+
+    def _first_living(self, low: int, since: int) -> Flow[int]:
+        """Skips the parts that have expired, by bisection: they expire in their order."""
+        high = self._top + 1
+        while low < high:
+            middle = (low + high) // 2
+            yield from self.load([middle])
+            low, high = (low, middle) if self._young(middle, since) else (middle + 1, high)
+        return low

@@ -1,0 +1,245 @@
+"""`Log`, and the logs that this process has declared."""
+
+from __future__ import annotations
+
+import itertools
+import weakref
+from types import UnionType
+from typing import Any, Final, Generic, TypedDict, TypeVar, Unpack, overload
+
+from dref_django import backends
+from dref_django.backends import settings as conf
+from dref_django.backends.recipes import Flow, adrive, drive
+from dref_django.core.clock import Duration
+from dref_django.core.commands import check_name
+from dref_django.core.lifecycle import same_process
+from dref_django.exceptions import DRefError, InvalidName
+from dref_django.refs import unit_of_work
+from dref_django.refs.on_commit import after_commit
+
+from . import reading, writing
+from .binding import Binding
+from .bounds import Bounds, declared_bounds, whole_number
+from .events import Event, Position, position_in
+from .following import Follower
+from .reading import Cursor, Info
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+LONGEST_NAME: Final = 100
+"""Characters. The name is part of those of the stored entries."""
+
+_declared: Final[weakref.WeakValueDictionary[tuple[str, str], weakref.WeakValueDictionary[int, Log[Any]]]] = (
+    weakref.WeakValueDictionary()
+)
+"""By (back-end alias, name): the logs in the order of their declaration. Each keeps its inner dictionary alive."""
+_numbers: Final = itertools.count()
+
+
+class Options(TypedDict, total=False):
+    keep: int | None
+    max_bytes: int | None
+    ttl: Duration | None
+    codec: str | None
+    using: str
+
+
+class Log(Generic[T]):
+    """Events in one order, which every process can append to, and read from where it has stopped::
+
+        orders = Log("orders", type=OrderPaid, keep=100_000)
+        orders.on_commit().append(OrderPaid(7))
+        for event in orders.follow(after=position): ...
+
+    - `type`, `codec`, `using`: as for a `DRef`.
+    - `keep`, `max_bytes`, `ttl`: the most events, their most bytes, and their greatest age in seconds. Without any of
+      the three, the log has the bounds that are stored with it, and a new one keeps 10,000 events.
+
+    A reader whose next events are gone gets a gap in their place; see `Event`. Every method raises `Unavailable` when
+    the back end cannot be reached within its TIMEOUT.
+    """
+
+    _type: Any = None
+    _codec: str | None = None
+    _bounds: Bounds | None = None
+    _bound: Binding | None = None
+
+    @overload
+    def __init__(self, name: str, *, type: type[T], **options: Unpack[Options]) -> None: ...
+    @overload  # a union does not tell a type checker which type it is: `log: Log[Paid | None] = Log(...)` does
+    def __init__(self, name: str, *, type: UnionType, **options: Unpack[Options]) -> None: ...
+    @overload
+    def __init__(self: Log[Any], name: str, *, type: None = None, **options: Unpack[Options]) -> None: ...
+    def __init__(
+        self,
+        name: str,
+        *,
+        type: Any = None,  # noqa: A002 -- the name in the public API
+        keep: int | None = None,
+        max_bytes: int | None = None,
+        ttl: Duration | None = None,
+        codec: str | None = None,
+        using: str = conf.DEFAULT_ALIAS,
+    ) -> None:
+        self.name = checked_name(name)
+        self.using = using
+        self._type, self._codec = type, codec
+        self._bounds = declared_bounds(name, keep, max_bytes, ttl)
+        self._namesakes = _declared.setdefault((using, name), weakref.WeakValueDictionary())
+        self._namesakes[next(_numbers)] = self
+
+    def __repr__(self) -> str:
+        using = "" if self.using == conf.DEFAULT_ALIAS else f", using={self.using!r}"
+        return f"Log({self.name!r}{using})"
+
+    def __getstate__(self) -> dict[str, Any]:
+        """A copy, also one that another process unpickles, binds to the back end by itself."""
+        return {name: value for name, value in vars(self).items() if name not in ("_bound", "_namesakes")}
+
+    # --- writing ------------------------------------------------------------------------------------------------
+
+    def append(self, value: T) -> Position:
+        """Stores an event, and returns its position. Within `join_transaction()` it is part of that transaction.
+
+        Raises `InvalidValue` or `ValueTooLarge` before anything is sent, and `OutcomeUnknown` if the reply was lost and
+        the event is not found. It is never stored twice.
+        """
+        return self._run(_append(self._changing("on_commit().append()"), value))
+
+    async def aappend(self, value: T) -> Position:
+        return await self._arun(_append(self._changing("on_commit().append()"), value))
+
+    def on_commit(self, using: str | None = None, *, robust: bool = False) -> LogOnCommit[T]:
+        """`orders.on_commit().append(event)` appends when the transaction of the database `using` commits.
+
+        If the process dies right after the commit, the event is lost (on postgres, `join_transaction()` prevents that).
+        """
+        return LogOnCommit(self, using, robust)
+
+    def clear(self) -> None:
+        """Removes all events. The numbers go on, and every reader with an earlier position gets a gap."""
+        self._run(writing.trim(self._changing("clear() after it"), clear=True))
+
+    async def aclear(self) -> None:
+        await self._arun(writing.trim(self._changing("clear() after it"), clear=True))
+
+    def trim(self) -> None:
+        """After the bounds were lowered: removes the events beyond them now, and not a week later."""
+        self._run(writing.trim(self._changing("trim() after it")))
+
+    async def atrim(self) -> None:
+        await self._arun(writing.trim(self._changing("trim() after it")))
+
+    def delete(self) -> None:
+        """Removes the log with its stored bounds. The next append begins a new one, at number 1."""
+        self._run(writing.delete(self._changing("delete() after it")))
+
+    async def adelete(self) -> None:
+        await self._arun(writing.delete(self._changing("delete() after it")))
+
+    # --- reading ------------------------------------------------------------------------------------------------
+
+    def read(
+        self, *, after: Position | str | None = None, last: int | None = None, limit: int | None = None
+    ) -> list[Event[T]]:
+        """The events `after` a position, or the `last` so many, or else all; the oldest first, and up to `limit`.
+
+        Raises ValueError for a position of another log, and for text that is no position.
+        """
+        return self._run(self._read(after, last, limit))
+
+    async def aread(
+        self, *, after: Position | str | None = None, last: int | None = None, limit: int | None = None
+    ) -> list[Event[T]]:
+        return await self._arun(self._read(after, last, limit))
+
+    def follow(
+        self, *, after: Position | str | None = None, last: int | None = None, timeout: Duration | None = None
+    ) -> Follower[T]:
+        """What `read` returns, and then each event to come, for `for` and `async for`. `last=0` begins now.
+
+        It ends after `timeout` seconds without an event (None: never), or when it is closed.
+        """
+        return Follower(self._cursor(after, last), timeout)
+
+    afollow = follow
+
+    def info(self) -> Info:
+        """The first and the last position, and the count and the bytes of the events."""
+        return self._run(reading.info(self._bind()))
+
+    async def ainfo(self) -> Info:
+        return await self._arun(reading.info(self._bind()))
+
+    # --- for the other parts of dref_django ---------------------------------------------------------------------
+
+    def _cursor(self, after: Position | str | None = None, last: int | None = None) -> Cursor[T]:
+        if after is not None and last is not None:
+            raise ValueError(f"{self!r}: pass after= or last=, not both")
+        position = None if after is None else position_in(self.name, after)
+        return Cursor(self._bind(), position, None if last is None else whole_number("last", last, 0, "last=50"))
+
+    def _read(self, after: Position | str | None, last: int | None, limit: int | None) -> Flow[list[Event[T]]]:
+        limits = [] if limit is None else [whole_number("limit", limit, 1, "limit=100")]
+        cursor = self._cursor(after, last)
+        limits += [] if cursor.last is None else [cursor.last]
+        return reading.read(cursor, min(limits, default=None))
+
+    def _bind(self) -> Binding:
+        bound = self._bound
+        if bound is None or bound.generation != backends.generation or not same_process[0]:
+            bound = self._bound = Binding(self.name, self.using, self._bounds, self._type, self._codec)
+        return bound
+
+    def _changing(self, instead: str) -> Binding:
+        if unit_of_work.current.get() is not None:
+            raise DRefError(f"{self!r} cannot be changed in a transaction(), which may run again. Use {instead}.")
+        return self._bind()
+
+    def _run(self, flow: Flow[R]) -> R:
+        return drive(self._bind().backend, flow)
+
+    async def _arun(self, flow: Flow[R]) -> R:
+        return await adrive(self._bind().backend, flow)
+
+
+class LogOnCommit(Generic[T]):
+    """Appends when the transaction commits, and never after a rollback. The value is encoded at the call."""
+
+    def __init__(self, log: Log[T], using: str | None, robust: bool) -> None:
+        self._log, self._using, self._robust = log, using, robust
+
+    def append(self, value: T) -> None:
+        after_commit(self._log, _append(self._log._bind(), value), self._using, self._robust)
+
+
+def _append(binding: Binding, value: object) -> Flow[Position]:
+    return writing.append(binding, *binding.encode(value))
+
+
+def checked_name(name: str) -> str:
+    if len(check_name(name)) > LONGEST_NAME:
+        raise InvalidName(f"the name of a log may have {LONGEST_NAME} characters, this one has {len(name)}")
+    return name
+
+
+def undeclared(name: str, using: str = conf.DEFAULT_ALIAS) -> Log[Any]:
+    """A log without a type, and with the bounds that are stored. It does not count as declared."""
+    log: Log[Any] = Log.__new__(Log)
+    log.name, log.using = checked_name(name), using
+    return log
+
+
+def known_log(name: str, using: str = conf.DEFAULT_ALIAS) -> Log[Any] | None:
+    """The log that this process has declared under the name, if any; the first of several."""
+    namesakes = _declared.get((using, name))
+    living = (reference() for reference in (namesakes.valuerefs() if namesakes is not None else ()))
+    return next((log for log in living if log is not None), None)
+
+
+def declared_logs(using: str = conf.DEFAULT_ALIAS) -> dict[str, Log[Any]]:
+    """By name."""
+    groups = [group for reference in _declared.valuerefs() if (group := reference()) is not None]
+    living = (reference() for group in groups for reference in reversed(group.valuerefs()))
+    return {log.name: log for log in living if log is not None and log.using == using}

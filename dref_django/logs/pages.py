@@ -1,0 +1,141 @@
+"""The stored form of a log: pages of events. See docs/format.md.
+
+Events are appended to the entry `open`. When that is full, one batch files it unchanged as `page:<first number>`, lists
+it in the index (`index.py`), and begins the next. `open` ends with all else that there is to know about the log, so a
+compare-and-set on it guards every change.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Final, NamedTuple, TypeAlias
+
+from dref_django.core.commands import OP_ID_SIZE, Data
+from dref_django.core.names import GROUP_SEPARATOR, RESERVED
+from dref_django.exceptions import InvalidValue
+
+from .bounds import Bounds, Terms
+
+PREFIX: Final = RESERVED + "log:"
+"""With the name of a log, the group of its entries."""
+REGISTER: Final = RESERVED + "logs" + GROUP_SEPARATOR
+"""With the name of a log, an entry that says that the log exists. Listing these does not walk over pages."""
+FORMAT: Final = 1
+PAGE_SIZE: Final = 8192
+"""The most bytes of a page, unless it has only one event."""
+NO_KEY: Final = bytes(OP_ID_SIZE)
+
+NUMBER: Final = struct.Struct(">Q")
+HEADER: Final = struct.Struct(">I8sqB")
+"""Of a record: the size of its value, its idempotency key, its time, its codec."""
+TRAILER: Final = struct.Struct(">8s12QB")
+EMPTY_SIZE: Final = NUMBER.size + TRAILER.size
+
+CODECS: Final = {1: "msgpack", 2: "json"}
+"""The codecs that a record names. Any other is 0, and left to the reader: stored data must not choose pickle."""
+
+Record: TypeAlias = tuple[bytes, int, int, bytes]
+"""Idempotency key, microseconds since 1970, codec, encoded value."""
+
+
+def entry_name(log: str, part: str) -> str:
+    return f"{PREFIX}{log}{GROUP_SEPARATOR}{part}"
+
+
+def open_name(log: str) -> str:
+    """It sorts before the log's other entries. PostgreSQL locks in that order, so writers cannot deadlock."""
+    return entry_name(log, "open")
+
+
+def page_name(log: str, first: int) -> str:
+    return entry_name(log, f"page:{first}")
+
+
+def index_name(log: str, part: int) -> str:
+    return entry_name(log, f"pages:{part}")
+
+
+def filed_prefix(log: str) -> str:
+    """What the names of the filed pages and of the index begin with."""
+    return entry_name(log, "page")
+
+
+def log_of(name: str) -> str | None:
+    """The log in whose group a stored entry is, if any."""
+    group, separator, _ = name.partition(GROUP_SEPARATOR)
+    return group.removeprefix(PREFIX) if separator and group.startswith(PREFIX) else None
+
+
+def damaged(log: str) -> InvalidValue:
+    return InvalidValue(
+        f"an entry of the log {log!r} is damaged, or was written by a newer release. Restore a backup, or delete the "
+        "log."
+    )
+
+
+def packed(key: bytes, time: int, codec: int, value: bytes) -> bytes:
+    return HEADER.pack(len(value), key, time, codec) + value
+
+
+class Page(NamedTuple):
+    """The events `first` to `last`, and the state of the log when the page was begun. The defaults: an absent log."""
+
+    log: str
+    last: int = 0
+    body: bytes = b""
+    """The records, the newest first."""
+    key_before: bytes = NO_KEY
+    """Of the event before `first`, so that its position can be checked after the event is gone."""
+    first: int = 1
+    previous: int = 0
+    """The first number of the page before this one; 0 if there is none."""
+    oldest: int = 1
+    """The pages before this number are removed."""
+    cleared: int = 0
+    """The last event that `clear()` has removed. Its page may still wait for deletion."""
+    offset: int = 0
+    """The bytes of all records before `first`."""
+    terms: Terms = Terms()
+
+    @classmethod
+    def of(cls, log: str, data: Data | None) -> Page:
+        if data is None:
+            return cls(log)
+        if isinstance(data, int) or len(data) < EMPTY_SIZE or data[-1] != FORMAT:
+            raise damaged(log)
+        end = len(data) - TRAILER.size
+        key, first, previous, oldest, cleared, offset, *numbers, until, _ = TRAILER.unpack_from(data, end)
+        (last,) = NUMBER.unpack_from(data)
+        if not 1 <= oldest <= first <= last + 1:
+            raise damaged(log)
+        terms = Terms(Bounds(*numbers[:3]), Bounds(*numbers[3:]), until)
+        return cls(log, last, data[NUMBER.size : end], key, first, previous, oldest, cleared, offset, terms)
+
+    def stored(self) -> bytes:
+        state = self.key_before, self.first, self.previous, self.oldest, self.cleared, self.offset
+        bounds, former, until = self.terms
+        return NUMBER.pack(self.last) + self.body + TRAILER.pack(*state, *bounds, *former, until, FORMAT)
+
+    def records(self, start: int = 0) -> list[Record]:
+        """Those from the number `start` on, the oldest first."""
+        body, place, found = self.body, 0, []
+        try:
+            for _ in range(max(start, self.first), self.last + 1):
+                size, key, time, codec = HEADER.unpack_from(body, place)
+                place += HEADER.size + size
+                found.append((key, time, codec, body[place - size : place]))
+        except struct.error as error:
+            raise damaged(self.log) from error
+        if place > len(body) or (start <= self.first and place < len(body)):
+            raise damaged(self.log)
+        found.reverse()
+        return found
+
+    def since(self, start: int) -> tuple[bytes, list[Record]]:
+        """The key of the event before `start`, and the records from `start` on."""
+        records = self.records(start - 1)
+        return (self.key_before, records) if start == self.first else (records[0][0], records[1:])
+
+    @property
+    def last_key(self) -> bytes:
+        return self.since(self.last + 1)[0]

@@ -1,0 +1,189 @@
+"""Reads a log on from a position, and marks each place where events are missing."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, Final, Generic, TypeVar
+
+from dref_django.backends.recipes import Flow
+from dref_django.core.commands import Data, Read, Reply, in_batches
+
+from .binding import Binding
+from .bounds import Bounds
+from .events import Event, Position, as_datetime
+from .index import AT_ONCE, SPAN, Index
+from .pages import Page, page_name
+
+T = TypeVar("T")
+
+MOST_EVENTS: Final = (AT_ONCE - 2) * SPAN
+"""Of one `Cursor.fetch`."""
+MOST_PAGES: Final = 100
+"""Of one request."""
+ELSEWHERE: Final = -1
+"""In the place of a number: the reader comes from events that this log does not have."""
+
+
+@dataclass(frozen=True, slots=True)
+class Info:
+    """What a log holds."""
+
+    first: Position | None
+    """Of the oldest event; None if there is none."""
+    last: Position
+    """The end of the log: the position of its newest event, if it has any."""
+    count: int
+    bytes: int
+    """Of the stored events. These include those beyond the bounds whose page is not removed yet."""
+    changed: datetime | None
+    """The time of the newest event."""
+    bounds: Bounds
+
+
+class Cursor(Generic[T]):
+    """A reader's place in a log.
+
+    It begins after a position. Without one, it begins with the `last` events, at the number `first`, or with the oldest
+    event, whichever is latest.
+    """
+
+    def __init__(
+        self, binding: Binding, after: Position | None = None, last: int | None = None, first: int = 1
+    ) -> None:
+        self.binding = binding
+        self.position = after
+        """After all that was returned. None only before the first `fetch`."""
+        self.is_at_end = False
+        """Whether there was nothing more when it last looked."""
+        self.version = 0
+        """Of the open page that `fetch` has read last."""
+        self.last, self._first = last, first
+
+    def fetch(self, limit: int = MOST_EVENTS) -> Flow[list[Event[T]]]:
+        """The next events and gaps: up to `limit`, and about `BATCH_BYTES`. Empty only at the end.
+
+        If it raises, the cursor has not moved.
+        """
+        reply: Reply = yield Read(self.binding.open)
+        page = Page.of(self.binding.name, reply.data)
+        first = self._first if self.last is None else max(self._first, page.last - self.last + 1)
+        walk = _Walk(self.binding, page, self.position, first)
+        yield from walk.run(min(limit, MOST_EVENTS))
+        self.version = reply.version
+        return self._moved(walk, limit)
+
+    def take(self, data: Data | None, limit: int = MOST_EVENTS) -> list[Event[T]] | None:
+        """Like `fetch` without a request, from a watcher's copy of the open page. None if `fetch` is needed.
+
+        A copy may be out of date, so it never proves a gap.
+        """
+        page, position = Page.of(self.binding.name, data), self.position
+        if position is None or not page.first - 1 <= position.number <= page.last:
+            return None
+        walk = _Walk(self.binding, page, position)
+        walk.finish()
+        return None if walk.end is None or any(event.gap for event in walk.events) else self._moved(walk, limit)
+
+    def _moved(self, walk: _Walk, limit: int) -> list[Event[T]]:
+        events = walk.events[:limit]
+        self.is_at_end = walk.end is not None and len(walk.events) <= limit
+        self.position = walk.end if self.is_at_end else events[-1].position
+        return events
+
+
+class _Walk:
+    """One pass over the pages of a log, as far as one state of its open page."""
+
+    def __init__(self, binding: Binding, open_page: Page, after: Position | None, first: int = 1) -> None:
+        self.events: list[Event[Any]] = []
+        self.end: Position | None = None
+        """Set when the open page is read, too."""
+        self.index = Index(open_page)
+        self._binding, self._open, self._now = binding, open_page, binding.now()
+
+        keep, _, ttl = binding.bounds or open_page.terms.bounds
+        self._since = self._now - ttl + 1 if ttl else 0
+        self._oldest = max(open_page.oldest, open_page.cleared + 1, open_page.last - keep + 1 if keep else 0)
+        self._next = self._oldest  # the next number to look at
+        self._expected: int | None = None  # the number that may follow without a gap; None: any
+        self._key: bytes | None = None  # of the event before the expected one
+        if after is None:
+            self._next = max(self._oldest, first)
+        elif after.number > open_page.last:
+            self._expected = ELSEWHERE
+        else:
+            self._expected, self._key = after.number + 1, after.key
+            self._next = max(self._oldest, self._expected)
+
+    def run(self, count: int) -> Flow[None]:
+        """Reads until it has `count` events, or some and a request's worth of pages, or is at the end."""
+        while self.end is None and not self.events:
+            filed = yield from self.index.following(self._next, count, self._since)
+            if filed:
+                wanted = [each for each in filed if each.first < max(self._next, filed[0].first) + count]
+                batch = next(in_batches(wanted, MOST_PAGES, lambda each: each.size))
+                replies: list[Reply] = yield [Read(page_name(self._binding.name, each.first)) for each in batch]
+                pages = [Page.of(self._binding.name, reply.data) for reply in replies if reply.data is not None]
+                if not all(map(self._add, pages)):
+                    continue
+                self._next = batch[-1].last + 1
+            if not filed or (self._next >= self._open.first and len(self.events) <= count):
+                self.finish()
+
+    def finish(self) -> None:
+        """Reads the open page. `end` stays None if the walk must begin again."""
+        page = self._open
+        if self._add(page):
+            self.end = Position(page.last, page.last_key, self._binding.checksum)
+            if self._expected not in (None, page.last + 1):
+                self._add_gap(page.last, self.end.key)
+
+    def _add(self, page: Page) -> bool:
+        """Takes the events of a page. False if the walk must begin again at the oldest event."""
+        start = max(self._next, page.first)
+        if start > page.last + 1:
+            return True
+        key, records = page.since(start)
+        if start == self._expected and key != self._key:
+            self._expected = ELSEWHERE
+            if not self.events:  # there is no telling where the two histories part
+                self._next = self._oldest
+                return False
+        binding, since, events = self._binding, self._since, self.events
+        for number, record in enumerate(records, start):
+            if record[1] >= since:
+                if self._expected != number and self._expected is not None:
+                    self._add_gap(number - 1, key)
+                events.append(Event(binding, number, record))
+                self._expected = number + 1
+            key = record[0]
+        if self._expected == page.last + 1:
+            self._key = key
+        return True
+
+    def _add_gap(self, number: int, key: bytes) -> None:
+        self.events.append(Event(self._binding, number, (key, self._now, 0, b""), gap=True))
+
+
+def read(cursor: Cursor[T], limit: int | None) -> Flow[list[Event[T]]]:
+    events: list[Event[T]] = []
+    while not cursor.is_at_end and len(events) != limit:
+        events += yield from cursor.fetch(MOST_EVENTS if limit is None else limit - len(events))
+    return events
+
+
+def info(binding: Binding) -> Flow[Info]:
+    reply: Reply = yield Read(binding.open)
+    page = Page.of(binding.name, reply.data)
+    walk = _Walk(binding, page, None)
+    yield from walk.run(1)
+    stored = yield from walk.index.following(max(page.oldest, page.cleared + 1))
+    size = page.offset - (stored[0].offset if stored else page.offset) + len(page.body)
+    last, bounds = Position(page.last, page.last_key, binding.checksum), binding.bounds or page.terms.bounds
+    if not walk.events:
+        return Info(None, last, 0, size, None, bounds)
+    first = walk.events[0].position
+    times = [time for _, time, _, _ in page.records(page.last)]
+    times = times or [each.newest for each in (yield from walk.index.following(page.last))]
+    return Info(first, last, page.last - first.number + 1, size, as_datetime(times[0]) if times else None, bounds)

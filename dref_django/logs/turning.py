@@ -1,0 +1,151 @@
+"""Turns the page: one compare-and-set batch files the open page, begins the next, and removes the oldest ones.
+
+With a `ttl`, a filed page expires by itself, `ttl` after it was filed. So no entry but the open page is ever renewed.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import lru_cache
+from typing import Final
+
+from dref_django.backends.recipes import Flow, new_idempotency_key
+from dref_django.core.commands import ABSENT, Command, Delete, Reply, Status, Write
+from dref_django.exceptions import OutcomeUnknown, Unavailable
+
+from . import index as indexes
+from .binding import Binding
+from .bounds import DEFAULT, GRACE, SECOND, Bounds, Terms
+from .index import SPAN, Filed, Index
+from .pages import EMPTY_SIZE, FORMAT, REGISTER, Page, index_name, page_name
+
+logger = logging.getLogger("dref_django")
+
+MARGIN: Final = 60 * SECOND
+"""Microseconds that may pass between a look at the open page's deadline and the append that relies on it."""
+MOST_REMOVED: Final = 200
+"""Pages that one batch deletes. The next turns remove the rest."""
+
+
+class Turn:
+    """One wish to turn the page, for as many attempts as it takes.
+
+    `record`, whose idempotency key is `key`, becomes the first event of the new page. `clear` removes all events.
+    `at_once` does not wait with removing what only former bounds have kept.
+    """
+
+    def __init__(
+        self, binding: Binding, record: bytes = b"", key: bytes = b"", *, clear: bool = False, at_once: bool = False
+    ) -> None:
+        self.has_more = False
+        """Whether the last attempt has left pages that are to be removed."""
+        self._binding, self._record, self._key = binding, record, key
+        self._clear, self._at_once = clear, at_once
+        self._index = Index(Page(binding.name))
+        self._indexed: Page | None = None
+
+    def attempt(self, seen: Reply) -> Flow[Reply]:
+        """`seen` has the open page. The reply is APPLIED with the new last number, or CONFLICT with the newer page."""
+        binding = self._binding
+        old = Page.of(binding.name, seen.data)
+        new = self._successor(old, is_first=seen.data is None)
+        filing = [Filed.of(old, bool(new.terms.ttl))] if old.body else []
+        if (state := old._replace(last=0, body=b"")) != self._indexed:  # a retry is faster than its rivals, and wins
+            self._index, self._indexed = Index(old), state
+        yield from self._index.load([*self._index.parts_for(old.oldest, 1), *(each.last // SPAN for each in filing)])
+
+        # A writer whose clock is ahead must not remove young pages. A version is a time of the server's clock.
+        removed, oldest = yield from self._outdated(old, new, filing, min(binding.now(), seen.version))
+        new = new._replace(oldest=new.first if oldest is None else oldest.first)
+        ttl = None
+        if new.terms.ttl and (oldest is None or oldest.expires):  # the open page must outlive all others
+            ttl = max(2 * (new.terms.ttl + MARGIN), seen.left or 0)
+
+        expect = ABSENT if seen.data is None else seen.version
+        batch: list[Command] = [Write(binding.open, new.stored(), expect, ttl, self._key or new_idempotency_key())]
+        batch += [_delete(page_name(binding.name, each.first)) for each in removed if each not in filing]
+        batch += self._filing(old, new, [each for each in filing if each not in removed])
+        if seen.data is None or seen.left is not None or ttl is not None:
+            entry = Write(REGISTER + binding.name, FORMAT, None, ttl, new_idempotency_key())
+            if binding.backend.slot(entry.name) == binding.backend.slot(binding.open):
+                batch.append(entry)
+            else:
+                yield from _register(entry)
+        reply: Reply = (yield batch)[0]
+        if reply.status is not Status.APPLIED:
+            return reply
+        if new.terms.until > old.terms.until:
+            _warn_of_less(binding.name, new.terms.former, new.terms.bounds)
+        return reply._replace(data=new.last)
+
+    def _successor(self, old: Page, *, is_first: bool) -> Page:
+        binding = self._binding
+        terms = Terms(binding.bounds or DEFAULT) if is_first else old.terms.under(binding.bounds, binding.now())
+        return Page(
+            log=old.log,
+            last=old.last + bool(self._record),
+            body=self._record,
+            key_before=new_idempotency_key() if self._clear else old.last_key,  # no position from before fits
+            first=old.last + 1,
+            previous=old.first if old.body else old.previous,
+            cleared=old.last if self._clear else old.cleared,
+            offset=old.offset + len(old.body),
+            terms=Terms(terms.bounds) if self._at_once else terms,
+        )
+
+    def _outdated(self, old: Page, new: Page, filing: list[Filed], now: int) -> Flow[tuple[list[Filed], Filed | None]]:
+        """The pages to remove, and the oldest that stays."""
+        end = new.offset + max(self._binding.page_size - EMPTY_SIZE, len(new.body))  # when the new page is full
+
+        def is_outside(page: Filed, bounds: Bounds) -> bool:
+            keep, max_bytes, ttl = bounds
+            return 0 < keep <= new.last - page.last or 0 < max_bytes < end - page.offset or 0 < ttl <= now - page.newest
+
+        removed: list[Filed] = []
+        start, self.has_more = old.oldest, False
+        while start < new.first and (pages := (yield from self._index.following(start)) or filing):
+            for page in pages:
+                if page.last > new.cleared and not all(is_outside(page, each) for each in new.terms.in_force):
+                    return removed, page
+                if len(removed) == MOST_REMOVED:
+                    self.has_more = True
+                    return removed, page
+                removed.append(page)
+            start = pages[-1].last + 1
+        return removed, None
+
+    def _filing(self, old: Page, new: Page, filing: list[Filed]) -> list[Command]:
+        """Writes the old page, if it stays, and brings the index up to date."""
+        log, ttl = old.log, new.terms.ttl or None
+        commands: list[Command] = []
+        for part, read in self._index.parts.items():
+            staying = [each for each in self._index.listed(part) if each.first >= new.oldest]
+            if filing and part == old.last // SPAN:
+                commands.append(Write(page_name(log, old.first), old.stored(), None, ttl, new_idempotency_key()))
+                lasts = max(ttl, read.left or 0) if ttl and all(each.expires for each in staying) else None
+                data = indexes.packed(staying + filing)
+                commands.append(Write(index_name(log, part), data, None, lasts, new_idempotency_key()))
+            elif read.data is not None and not staying:
+                commands.append(_delete(index_name(log, part)))
+        return commands
+
+
+def _register(entry: Write) -> Flow[None]:
+    """On a Redis Cluster the register has another slot. It is written first, so that no log goes unlisted."""
+    try:
+        yield entry
+    except OutcomeUnknown as error:
+        raise Unavailable(f"{entry.name!r}: the connection was lost. The log was not changed.") from error
+
+
+def _delete(name: str) -> Delete:
+    return Delete(name, op=new_idempotency_key())
+
+
+@lru_cache(100)  # during a deploy, old and new processes take turns
+def _warn_of_less(log: str, former: Bounds, bounds: Bounds) -> None:
+    logger.warning(
+        "dref: the log %r had %s, and is now declared with %s. Readers get a gap for events beyond that. Those stay "
+        "stored for %d days, in case this is a mistake; trim() removes them now.",
+        *(log, former, bounds, GRACE // (86_400 * SECOND)),
+    )

@@ -1,0 +1,162 @@
+"""The recipes that change a log. Most appends are one `Append`; all else is a turn of the page (`turning.py`)."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final, cast
+
+from dref_django.backends.recipes import Flow, new_idempotency_key, scan
+from dref_django.core.clock import clock
+from dref_django.core.commands import Append, Delete, Read, Reply, Row, Scan, Status, in_batches
+from dref_django.core.requests import is_refresh
+from dref_django.exceptions import Conflict, DRefError, OutcomeUnknown
+from dref_django.refs import echoes
+
+from .binding import Binding
+from .bounds import SECOND
+from .events import Position
+from .pages import REGISTER, Page, filed_prefix, packed, page_name
+from .turning import MARGIN, MOST_REMOVED, Turn
+
+logger = logging.getLogger("dref_django")
+
+SKEW: Final = 5 * SECOND
+"""The search for an event whose reply was lost ends at a page that is this much older, since clocks differ."""
+MOST_SEARCHED: Final = 2000
+"""Pages."""
+FEWEST_ATTEMPTS: Final = 20
+
+
+def append(binding: Binding, codec: int, value: bytes) -> Flow[Position]:
+    if binding.bounds and binding.bounds.ttl:
+        yield from keep_alive(binding, create=False)
+    key, time = new_idempotency_key(), binding.now()
+    record = packed(key, time, codec, value)
+    command = Append(binding.open, record, binding.page_size, key)
+    try:
+        reply: Reply = yield command
+        if reply.status is not Status.APPLIED:
+            reply = yield from _make_room(binding, command, reply)
+    except OutcomeUnknown as error:
+        return Position((yield from _settle(binding, key, time, error)), key, binding.checksum)
+    if reply.left is not None:
+        yield from _outlive(binding)
+    if is_refresh():
+        yield from echoes.note(binding.open, reply.version)
+    return Position(cast("int", reply.data), key, binding.checksum)
+
+
+def _make_room(binding: Binding, command: Append, reply: Reply) -> Flow[Reply]:
+    """The open page is full or absent. Begins the next one with the event, unless another writer has done that."""
+    turn, attempts = Turn(binding, command.record, command.op), _attempts(binding)
+    while reply.status is not Status.APPLIED:
+        next(attempts)
+        has_room = isinstance(reply.data, bytes) and len(reply.data) + len(command.record) <= command.max_size
+        if has_room and reply.status is Status.CONFLICT:
+            reply = yield command
+        else:
+            reply = yield from turn.attempt(reply)
+    return reply
+
+
+def _attempts(binding: Binding) -> Iterator[None]:
+    """Raises when it is time to give up. There is no pause between attempts: each conflict is another's progress."""
+    limit = binding.backend.params.lock_timeout
+    deadline = clock() + limit
+    yield from [None] * FEWEST_ATTEMPTS
+    while clock() < deadline:
+        yield
+    raise Conflict(f"the log {binding.name!r}: other writers were first for {limit:g} s. Nothing was changed.")
+
+
+def _settle(binding: Binding, key: bytes, time: int, error: OutcomeUnknown) -> Flow[int]:
+    """The number of an event whose reply was lost. An entry remembers only 8 keys, but each record has its own."""
+    name = binding.open
+    with suppress(DRefError):
+        for _ in range(MOST_SEARCHED):
+            page = Page.of(binding.name, (yield Read(name)).data)
+            records = page.records()
+            for number, record in enumerate(records, page.first):
+                if record[0] == key:
+                    return number
+            if not page.previous or (records and all(record[1] < time - SKEW for record in records)):
+                break
+            name = page_name(binding.name, page.previous)
+    raise OutcomeUnknown(
+        f"the log {binding.name!r}: the connection was lost before the reply came, and the event was not found. It "
+        "may be stored or still arrive, so it is not sent again automatically.",
+        name=binding.name,
+    ) from error
+
+
+def keep_alive(binding: Binding, *, create: bool = True) -> Flow[None]:
+    """Makes sure that the open page lives for another `ttl`. It asks the back end about once in that time.
+
+    An append keeps the deadline of the page, so writers call this first. A reader may call it, too: once the open page
+    has expired, nothing shows whether events were missed, and every reader gets a gap.
+    """
+    asked = binding.backend.clock.monotonic()
+    if asked < binding.lives_until:
+        return
+    turn = Turn(binding)
+    for _ in _attempts(binding):
+        reply: Reply = yield Read(binding.open)
+        if reply.data is None and not create:
+            return
+        if spare := _spare_time(binding, reply):
+            if not binding.backend.is_joined():  # a rollback may undo what it has seen
+                binding.lives_until = asked + spare / SECOND
+            return
+        with suppress(OutcomeUnknown):  # the next read shows it
+            if (yield from turn.attempt(reply)).status is Status.APPLIED:
+                return
+
+
+def _spare_time(binding: Binding, reply: Reply) -> int:
+    """Microseconds for which the open page can stay as it is."""
+    terms = Page.of(binding.name, reply.data).terms
+    if reply.data is None or terms != terms.under(binding.bounds, binding.now()):
+        return 0
+    if reply.left is None:
+        return terms.ttl + MARGIN
+    return max(reply.left - terms.ttl - MARGIN, 0) if terms.ttl else 0
+
+
+def _outlive(binding: Binding) -> Flow[None]:
+    """After an append to a page with a deadline, which this declaration may not know of."""
+    if binding.bounds and binding.bounds.ttl:
+        return
+    try:
+        yield from keep_alive(binding, create=False)
+    except DRefError as error:  # the event is stored, so the caller must not be told that it failed
+        if binding.backend.is_joined():
+            raise
+        logger.warning("dref: the log %r may expire early, unless another append follows: %s", binding.name, error)
+
+
+def trim(binding: Binding, *, clear: bool = False) -> Flow[None]:
+    """Removes the pages beyond the declared bounds now; with `clear`, all of them."""
+    reply: Reply = yield Read(binding.open)
+    turn, attempts = Turn(binding, clear=clear, at_once=not clear), _attempts(binding)
+    while reply.data is not None:
+        next(attempts)
+        reply = yield from turn.attempt(reply)
+        if reply.status is Status.APPLIED:
+            if not turn.has_more:
+                return
+            turn, attempts = Turn(binding), _attempts(binding)
+            reply = yield Read(binding.open)
+
+
+def delete(binding: Binding) -> Flow[None]:
+    """Needs no entry to be readable. The log stays listed until the end, so an interrupted call can be repeated."""
+    yield Delete(binding.open, op=new_idempotency_key())
+    rows: list[Row] = []
+    yield from scan(Scan(filed_prefix(binding.name), limit=1000), rows.extend)
+    for batch in in_batches(rows, MOST_REMOVED, lambda row: 0):
+        yield [Delete(row.name, op=new_idempotency_key()) for row in batch]
+    listed, begun = yield [Read(REGISTER + binding.name), Read(binding.open)]
+    if listed.data is not None and begun.data is None:
+        yield Delete(REGISTER + binding.name, listed.version, new_idempotency_key())

@@ -37,6 +37,8 @@ if TYPE_CHECKING:
     from .locks.presence import Presence
     from .locks.read_write import ReadWriteLock
     from .locks.semaphore import Semaphore
+    from .logs.events import Event, Position
+    from .logs.log import Log
     from .refs.counter import BufferedCounter, Counter
     from .refs.ref import DRef, watch
     from .refs.transactions import join_transaction, transaction
@@ -84,6 +86,8 @@ _HOMES = {
     "locks.once": ("once",),
     "locks.read_write": ("ReadWriteLock",),
     "locks.semaphore": ("Semaphore",),
+    "logs.events": ("Event", "Position"),
+    "logs.log": ("Log",),
     "series.series": ("Series",),
     "streams.callbacks": ("start",),
     "streams.change": ("Change",),
@@ -103,6 +107,7 @@ __all__ = [
     "DRef",
     "DRefError",
     "Election",
+    "Event",
     "FencedModel",
     "Flag",
     "FlagRequiredMixin",
@@ -111,9 +116,11 @@ __all__ = [
     "Lock",
     "LockLost",
     "LockTimeout",
+    "Log",
     "NotFound",
     "OutcomeUnknown",
     "Partitions",
+    "Position",
     "Presence",
     "ReadWriteLock",
     "Semaphore",

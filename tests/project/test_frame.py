@@ -32,7 +32,7 @@ LAYERS = [
     {"streams", "testing"},
     {"locks"},
     {"refs"},
-    {"rollouts", "schedules", "series", "tracking"},
+    {"logs", "rollouts", "schedules", "series", "tracking"},
     {"backups", "fields", "live", "signals"},
     {"monitoring"},
     {"compat"},

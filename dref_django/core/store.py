@@ -136,6 +136,8 @@ def needed_version(commands: Iterable[Command]) -> int:
 class Store:
     def __init__(self, version: int = VERSION) -> None:
         self.version = version
+        self.take_retention = 0
+        """In place of `RETENTION`, for the entries that Take writes from now on."""
         self._entries: dict[str, Entry] = {}
         self._names = SortedNames()  # for Scan
         self._leases: dict[str, Lease] = {}
@@ -365,7 +367,7 @@ class Store:
             raise Failed(_current(Status.WRONG_KIND, view)) from None
         if wait:
             raise Failed(Reply(Status.OVERFLOW, remaining, left=wait))
-        self._put(command.name, Entry(data, max(view.version + 1, now), deadline, view.ring, retention=0))
+        self._put(command.name, Entry(data, max(view.version + 1, now), deadline, view.ring, self.take_retention))
         return Reply(Status.APPLIED, remaining)
 
     def _change(

@@ -11,7 +11,7 @@ from dref_django.backends import base, retry
 from dref_django.backends.base import Params
 from dref_django.backends.memory import MemoryBackend
 from dref_django.backends.retry import NotSent, ReplyLost
-from dref_django.core.commands import Add, Command, Read, Reply
+from dref_django.core.commands import RING_SIZE, Add, Append, Command, Read, Reply, Take, Window, Write
 from dref_django.exceptions import OutcomeUnknown, Unavailable
 from dref_django.testing import ManualClock
 
@@ -54,3 +54,35 @@ class Forgetful(MemoryBackend):
 def test_change_whose_reply_was_lost_is_not_called_unapplied_because_its_search_is_refused() -> None:
     with pytest.raises(OutcomeUnknown, match="'a'"):
         Forgetful(Params()).execute([Add("a", 1, op=b"12345678")])
+
+
+class Cut(MemoryBackend):
+    """Applies an Append or a Take, then what other processes do `meanwhile`, and loses the reply."""
+
+    meanwhile = ()
+
+    def send(self, commands, now, timeout):
+        replies = super().send(commands, now, timeout)
+        if not isinstance(commands[0], Append | Take):
+            return replies
+        for command in self.meanwhile:
+            super().send([command], now, timeout)
+        raise ReplyLost("cut off")
+
+
+def test_append_whose_reply_was_lost_is_proven_by_its_key_and_never_sent_again():
+    backend = Cut(Params())
+    backend.execute([Write("a", bytes(8))])
+    backend.meanwhile = [Append("a", b"-", 100, bytes(8))] * (RING_SIZE - 1)
+    assert backend.execute([Append("a", b"x", 100, b"12345678")])[0].data == 1
+    backend.meanwhile += backend.meanwhile
+    with pytest.raises(OutcomeUnknown, match="'a'"):
+        backend.execute([Append("a", b"y", 100, b"abcdefgh")])
+    assert backend.execute([Read("a")])[0].data[8:].replace(b"-", b"") == b"yx"
+
+
+def test_take_whose_reply_was_lost_is_counted_once():
+    backend = Cut(Params())
+    with pytest.raises(OutcomeUnknown, match="may have been counted"):
+        backend.execute([Take("a", 1, (Window(3_600_000_000, 5),))])
+    assert backend.execute([Read("a")])[0].data.endswith(b",1]")

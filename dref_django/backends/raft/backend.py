@@ -115,6 +115,9 @@ class RaftBackend(Backend):
         found = self._attachment
         return NotSent((found is not None and found.trouble) or call.delay or "no leader answered in time")
 
+    def supports(self, command_type: type[Command]) -> bool:
+        return True  # whether all nodes do is for the leader to say: see `node/versions.py`
+
     def feed(self, sink: Sink) -> RaftFeed:
         return RaftFeed(self.attach, self.params.key_prefix, self.node_id(), sink)
 

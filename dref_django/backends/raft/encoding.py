@@ -31,6 +31,7 @@ from dref_django.core.commands import (
     Row,
     Splice,
     Wake,
+    Window,
 )
 
 from .core import messages
@@ -174,6 +175,8 @@ _COMMANDS: Final[dict[type[Command], tuple[Check, ...]]] = {
     protocol.Inspect: (_text,),
     protocol.Break: (_text, _integer),
     protocol.ScanLeases: (_text, _text, _number),
+    protocol.Append: (_text, _blob, _integer, _op),
+    protocol.Take: (_text, _number, _several(_record(Window, _number, _number))),
 }
 _COMMAND_KINDS: Final = list(_COMMANDS.items())
 
@@ -287,7 +290,10 @@ def _plain(value: object) -> object:
 
 def _command(item: Any) -> Command:
     kind, shape, values = _kind(item, _COMMAND_KINDS)
-    return kind(*_fields(values, shape))
+    try:
+        return kind(*_fields(values, shape))
+    except ValueError as error:  # a Take checks its own fields
+        raise WireError(str(error)) from None
 
 
 def _kind(item: Any, kinds: Sequence[tuple[type[T], tuple[Check, ...]]]) -> tuple[type[T], Any, Any]:

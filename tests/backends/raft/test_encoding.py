@@ -73,6 +73,12 @@ COMMAND_FIELDS: dict[str, st.SearchStrategy[Any]] = {
     "meta": texts,
     "token": integers,
     "keep": integers,
+    "record": blobs,
+    "max_size": integers,
+    "cost": st.integers(1, 9),
+    "windows": st.dictionaries(
+        st.integers(1, protocol.MAX_PERIOD // 1000), st.integers(9, protocol.MAX_LIMIT), min_size=1, max_size=3
+    ).map(lambda limits: tuple(protocol.Window(period * 1000, limit) for period, limit in limits.items())),
 }
 KINDS: list[type[protocol.Command]] = list(protocol.Command.__args__)
 
@@ -282,7 +288,7 @@ class TestTables:
     def test_kinds_keep_their_numbers(self) -> None:
         """Nodes of two versions speak with each other: a new kind goes to the end."""
         assert " ".join(kind.__name__ for kind in encoding._COMMANDS) == (
-            "Read Check Write Add Delete Expire Find Scan Acquire Renew Release Inspect Break ScanLeases"
+            "Read Check Write Add Delete Expire Find Scan Acquire Renew Release Inspect Break ScanLeases Append Take"
         )
         assert " ".join(kind.__name__ for kind in MESSAGES) == (
             "PreVote PreVoteReply Vote VoteReply Append AppendReply Heartbeat HeartbeatReply SnapshotChunk "

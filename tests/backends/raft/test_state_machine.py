@@ -20,8 +20,22 @@ from dref_django.backends.raft.node.state_machine import (
     plain_entry,
 )
 from dref_django.backends.raft.requests import Answer, Request
-from dref_django.core.commands import RETENTION, Acquire, Add, Command, Inspect, Read, Renew, Reply, Status, Wake, Write
-from tests.backends.model.commands import rolled_batch, rolled_step
+from dref_django.core.commands import (
+    RETENTION,
+    Acquire,
+    Add,
+    Command,
+    Inspect,
+    Read,
+    Renew,
+    Reply,
+    Status,
+    Take,
+    Wake,
+    Window,
+    Write,
+)
+from tests.backends.model.commands import rolled_batch, rolled_batch_with_appends, rolled_step, rolled_take
 
 SECOND = 1_000_000
 START = 1_700_000_000 * SECOND
@@ -206,6 +220,16 @@ class TestTime:
         assert not log.machine.is_due(log.now)
         assert log.machine.capture().spaces == {}
 
+    @pytest.mark.parametrize("has_own_clock", [False, True])
+    def test_entry_of_a_take_goes_when_it_expires_unless_a_test_sets_the_time(self, log, has_own_clock):
+        log.plain(Kind.VERSION, 2)
+        request = log.request(Take("n", 1, (Window(SECOND, 1),)))
+        log.add(batch_entry(log.now, [request._replace(now=START if has_own_clock else None)]))
+        log.machine = StateMachine.restore(log.machine.capture().encode())
+        log.now += 2 * SECOND
+        log.plain(Kind.TIME)
+        assert log.machine.size() == has_own_clock
+
     def test_first_leader_names_the_cluster_for_good(self, log: Log) -> None:
         log.plain(Kind.LEAD, "first")
         log.plain(Kind.LEAD, "second")
@@ -258,6 +282,10 @@ def told(log: Log, dice: Random, steps: int) -> None:
                 log.send(*rolled_batch(dice), number=dice.randint(1, log.number))
             case 3:
                 log.session = log.open()
+            case 4 | 5 if log.machine.version > 1:
+                log.send(rolled_take(dice, dice.choice("ab")))
+            case 6 | 7 if log.machine.version > 1:
+                log.send(*rolled_batch_with_appends(dice))
             case _:
                 log.send(*rolled_batch(dice), floor=max(0, log.number - 5))
 
@@ -266,6 +294,7 @@ def told(log: Log, dice: Random, steps: int) -> None:
 def test_restored_machine_goes_on_as_the_one_that_was_captured(seed: int) -> None:
     dice = Random(seed)
     log = Log()
+    log.plain(Kind.VERSION, 1 + seed % 2)
     told(log, dice, 120)
     captured = log.machine.capture()
     place = len(log.entries)

@@ -16,14 +16,15 @@ from typing import Final
 
 import msgpack
 
-from dref_django.backends.raft.encoding import encode_commands
+from dref_django.backends.raft.encoding import decode_commands, encode_commands
 from dref_django.backends.raft.node.sessions import WINDOW
 from dref_django.backends.raft.node.state_machine import only_reads
 from dref_django.backends.raft.requests import Answer, Ask, Question, Request, Responder
 from dref_django.backends.retry import NotSent, ReplyLost
 from dref_django.core.commands import Command
 from dref_django.core.futures import Future
-from dref_django.exceptions import DRefError
+from dref_django.core.store import needed_version
+from dref_django.exceptions import DRefError, Unsupported
 
 from .awaiting import Awaited
 
@@ -70,6 +71,12 @@ class Call:
         if self.only_reads:
             return Question(Ask.QUERY, (self.space, self.now, self.commands, 0))
         return Question(Ask.BATCH, Request(self.session, self.number, floor, self.space, self.commands, self.now))
+
+    def refusal(self, reason: str) -> Exception:
+        """The error for REFUSED. A leader of 5c37b41 has no other answer for a command that some node lacks."""
+        if needed_version(decode_commands(self.commands)) == 1:
+            return DRefError(reason)
+        return ReplyLost(reason) if self.was_lost else Unsupported(reason)  # an earlier leader may have applied it
 
 
 class Caller:
@@ -220,7 +227,7 @@ class Caller:
         elif answer is Answer.TOO_LARGE:
             self._fail(call, ReplyTooLarge() if call.only_reads else ReplyLost("its result was too large to be sent"))
         else:
-            self._fail(call, DRefError(body.decode(errors="replace")))
+            self._fail(call, call.refusal(body.decode(errors="replace")))
 
     def _expired(self, call: Call) -> None:
         if call.session == self.session:

@@ -76,6 +76,8 @@ class Network:
         self.applied: Callable[[], tuple[Members, str]] | None = None
         """Returns the running node's members, and its cluster's id if it is sure of it."""
         self.has_lost_folder = False
+        self.last_versions: dict[str, int] = {}
+        """As `versions`, but of each node's last connection, also if that has ended."""
         self._options = options
         self._here = ""  # where this node can be dialled
         self._secrets = options.secrets
@@ -197,6 +199,7 @@ class Network:
         for node in self._connections.addresses():
             if node not in members and not self._connections.is_up(node):
                 self._connections.forget(node)
+                self.last_versions.pop(node, None)
 
     # --- who is let in ------------------------------------------------------------------------------------------
 
@@ -231,6 +234,8 @@ class Network:
         if not (self.identity.since and peer.since and self.identity.kinship(peer) is Kinship.OWN):
             return False
         self._name(peer.cluster)
+        if "version" in hello:
+            self.last_versions[peer.node] = int(hello["version"])
         return True
 
     async def _welcome(self, channel: Channel) -> None:

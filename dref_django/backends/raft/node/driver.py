@@ -64,7 +64,7 @@ class Driver:
         self.role, self.term, self.leader = Role.FOLLOWER, 0, ""
         self.on_change: Callable[[], None] = lambda: None
         """Called when the role, term, leader or cluster id has changed."""
-        self.versions = Versions(raft)
+        self.versions = Versions(raft, lambda: self._leads, partial(self.plain, Kind.VERSION, ignore))
         self._storage = storage
         self.send: Callable[[Iterable[Message]], None] = lambda messages: None
         """Hands messages to the transport; does not block."""
@@ -98,9 +98,7 @@ class Driver:
         self._propose(Proposal(answered, entry=plain_entry(kind, self._clock.now(), argument)))
 
     def raise_version(self) -> None:
-        """Proposes the latest version of the rules that all members know, if it is newer than the cluster's."""
-        if self._leads and (version := self.versions.common(self.machine)) > self.machine.version:
-            self.plain(Kind.VERSION, ignore, version)
+        self.versions.raise_if_due(self.machine)
 
     def _propose(self, proposal: Proposal) -> None:
         if self._queued >= MAX_QUEUED or self._proposed_bytes > MAX_QUEUED_BYTES:

@@ -75,6 +75,7 @@ class Node:
         driver.send = self._send_messages
         network.receive = self.receive
         driver.versions.of_peers = network.versions
+        driver.versions.last_of_peers = network.last_versions
         self._roster.ask = self.ask
 
     # --- questions ----------------------------------------------------------------------------------------------

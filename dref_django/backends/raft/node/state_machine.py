@@ -12,7 +12,7 @@ the leader stamps each entry with its time, and the machine's time is the latest
   `cluster_id`, which watchers receive as the epoch.
 - RENAME: the cluster gets a new id, since it was recovered without its majority and may lack writes.
 - TIME: moves time on and collects garbage. The leader proposes it when something is due.
-- VERSION: from here on commands and rules of this version apply. The leader proposes it once all members know them.
+- VERSION: from here on commands and rules of this version apply. All members must know them (`versions.py`).
 
 Nodes of two releases may apply one log. A node must not skip an entry that it cannot apply, because its state would
 diverge: `apply` raises `CannotApply`, and the node stops. The leader checks each request before proposing it
@@ -206,6 +206,7 @@ class StateMachine:
         if (known := session.answer(request.number)) is not None:
             return Outcome(*known)
         store = self._spaces.get(request.space) or Store(self.version)
+        store.take_retention = 0 if request.now is None else RETENTION  # TIME sweeps by the real clock, not a test's
         replies, events = store.apply(commands, self.now if request.now is None else request.now)
         self._spaces.setdefault(request.space, store)
         result = encode_replies(replies)

@@ -1,8 +1,13 @@
-"""Keeps a leader from proposing what some member's release could not apply."""
+"""Keeps a leader from proposing what some member's release could not apply, and raises the cluster's version.
+
+Once the version has risen, no node can go back to a release that does not know it. So a version that only adds commands
+waits for the first of them. One that changes a rule takes effect as soon as all members know it.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from typing import Final
 
 from dref_django.backends.raft.core.node import Raft
 from dref_django.backends.raft.encoding import MAX_BATCH
@@ -11,12 +16,20 @@ from dref_django.core.commands import Command
 
 from .state_machine import StateMachine
 
+ON_DEMAND: Final = frozenset({2})
+"""The versions that only add commands."""
+
 
 class Versions:
-    def __init__(self, raft: Raft) -> None:
+    def __init__(self, raft: Raft, leads: Callable[[], bool], propose: Callable[[int], None]) -> None:
+        """`leads`: whether this node leads and has applied all entries of earlier leaders. `propose`: a version."""
         self.of_peers: Callable[[], Mapping[str, int]] = dict
         """Returns, for each connected node, the latest version of the rules that it knows."""
+        self.last_of_peers: Mapping[str, int] = {}
+        """The same for each node that was connected at some time."""
         self._raft = raft
+        self._leads = leads
+        self._propose = propose
 
     def checked(self, machine: StateMachine, encoded: bytes, answered: Answered) -> list[Command] | None:
         """Returns the decoded commands if all members can apply them. Otherwise answers the client and returns None."""
@@ -29,25 +42,34 @@ class Versions:
             return None
         if needed <= machine.version:
             return commands
-        if outdated := self.outdated(machine, needed):
+        if not self._leads():
+            answered(Answer.LATER, b"")  # an entry that is yet to be applied may raise the version
+        elif outdated := self.outdated(machine, needed):
             answered(
                 Answer.REFUSED,
                 "Nothing was changed: not all nodes of the cluster know this command yet. Upgrade dref_django on "
-                f"{', '.join(outdated)} (`manage.py dref cluster` shows where they are).".encode(),
+                f"{', '.join(outdated)} (`manage.py dref cluster` shows where they are). Start or remove those that "
+                "are switched off.".encode(),
             )
         else:
-            answered(Answer.LATER, b"")  # the version is about to be raised
+            self._propose(needed)
+            answered(Answer.LATER, b"")
         return None
 
     def outdated(self, machine: StateMachine, version: int) -> list[str]:
-        """The members that do not know this version of the rules, or are disconnected and so of unknown version."""
+        """The members that do not know this version of the rules, or are disconnected and so of unknown version.
+
+        If a caller waits for the version, a disconnected member counts with the release that it had last. Else one
+        host that is down would keep a new cluster from its first log or limit.
+        """
         status = self._raft.status()
-        known = {**self.of_peers(), status.node_id: machine.known_version}
+        absent = self.last_of_peers if version in ON_DEMAND else {}
+        known = {**absent, **self.of_peers(), status.node_id: machine.known_version}
         return sorted(node for node in status.members.voters | status.members.learners if known.get(node, 0) < version)
 
-    def common(self, machine: StateMachine) -> int:
-        """The latest version of the rules that all members know; at least the cluster's."""
-        version = machine.known_version
-        while version > machine.version and self.outdated(machine, version):
-            version -= 1
-        return version
+    def raise_if_due(self, machine: StateMachine) -> None:
+        """Proposes the latest version that changes a rule and that all members know, unless the cluster has it."""
+        for version in range(machine.known_version, machine.version, -1):
+            if self._leads() and version not in ON_DEMAND and not self.outdated(machine, version):
+                self._propose(version)
+                return

@@ -93,6 +93,10 @@ class Wires:
     def is_gone(self, node: str) -> bool:
         return self._stage.machines[node].wires is None
 
+    @property
+    def last_versions(self) -> dict[str, int]:
+        return {}
+
     def versions(self) -> dict[str, int]:
         me, stage = self._machine.name, self._stage
         connected = [name for name in stage.machines if name != me and not stage.wires[me, name].is_cut]

@@ -106,7 +106,7 @@ class TestInMemory:
     def test_positions_are_ordered_and_travel_as_text(self):
         log = Log("zäh / {x}")
         positions = [log.append(number) for number in range(12)]
-        assert sorted(reversed(positions)) == positions
+        assert sorted(set(positions)) == positions
         assert all(re.fullmatch("[0-9a-f-]+", str(each)) and Position.parse(str(each)) == each for each in positions)
 
     @pytest.mark.parametrize("given", ["", "7", "None", "1-zz-00", "-1-0000000000000000-00000000", 7, b"1", "9" * 9000])

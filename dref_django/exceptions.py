@@ -7,6 +7,7 @@
 - `Unsupported`: a kind of `Unavailable`: the back end cannot do this until somebody migrates or upgrades it.
 - `LockTimeout`: the lock was not free within `timeout` seconds (also a `TimeoutError`).
 - `LockLost`: the lock was held once and is no longer proven to be.
+- `LimitTimeout`: a limit does not allow the call within `timeout` seconds (also a `TimeoutError`).
 - `NotFound`: there is no value and the ref has no default.
 - `InvalidValue`, `InvalidName`, `WrongKind`, `ValueTooLarge`, `CounterOverflow`: the caller's mistakes, raised before
   or instead of any change.
@@ -48,6 +49,12 @@ class LockTimeout(DRefError, TimeoutError):
 
 class LockLost(DRefError):
     """The lease of a lock that was held can no longer be proven: it ran out, was broken, or belongs to another."""
+
+
+class LimitTimeout(DRefError, TimeoutError):
+    """`Limit.wait` cannot get room within its `timeout`. `retry_after`: the seconds until there is room."""
+
+    retry_after: float = 0.0
 
 
 class NotFound(DRefError, LookupError):

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
         NotFound,
         OutcomeUnknown,
         Unavailable,
+        Unsupported,
         ValueTooLarge,
         WrongKind,
     )
@@ -72,6 +73,7 @@ _HOMES = {
         "NotFound",
         "OutcomeUnknown",
         "Unavailable",
+        "Unsupported",
         "ValueTooLarge",
         "WrongKind",
     ),
@@ -126,6 +128,7 @@ __all__ = [
     "Semaphore",
     "Series",
     "Unavailable",
+    "Unsupported",
     "ValueTooLarge",
     "WrongKind",
     "current_run",

@@ -21,6 +21,7 @@ from dref_django import (
     NotFound,
     OutcomeUnknown,
     Unavailable,
+    Unsupported,
     ValueTooLarge,
     WrongKind,
     join_transaction,
@@ -148,7 +149,7 @@ def errors() -> str:
         visits.set(2**62)
     except (Conflict, CounterOverflow, InvalidName, InvalidValue, NotFound, ValueTooLarge, WrongKind) as error:
         return str(error)
-    except (Unavailable, OutcomeUnknown):
+    except (Unsupported, Unavailable, OutcomeUnknown):
         return "later"
     except DRefError:
         raise

@@ -20,7 +20,10 @@ from ._scripts import in_place
 logger: Final = logging.getLogger("dref_django")
 
 APP: Final = "dref_django"
-MISSING: Final = (Path(__file__).parents[1] / "backends" / "postgres" / "missing.sql").read_text(encoding="utf-8")
+MISSING: Final = [
+    (Path(__file__).parents[1] / "backends" / "postgres" / name).read_text(encoding="utf-8")
+    for name in ("missing.sql", "missing_later.sql")
+]
 
 
 def complete(connection: BaseDatabaseWrapper, verbosity: int, stdout: TextIO | None) -> None:
@@ -43,8 +46,11 @@ def complete(connection: BaseDatabaseWrapper, verbosity: int, stdout: TextIO | N
 
 def _missing(connection: BaseDatabaseWrapper) -> set[str]:
     with connection.cursor() as cursor:
-        cursor.execute(MISSING)
-        if missing := set(cursor.fetchone()[0]):
+        missing: set[str] = set()
+        for query in MISSING:
+            cursor.execute(query)
+            missing.update(cursor.fetchone()[0])
+        if missing:
             return missing
         cursor.execute("SELECT 1 FROM dref_meta WHERE key = 'layout'")
         return set() if cursor.fetchone() else {"the rows of dref_meta"}

@@ -12,6 +12,8 @@ from django.db.migrations.executor import MigrationExecutor
 from dref_django import Counter, DRefError, lock
 from dref_django.backends import Params
 from dref_django.backends.postgres import PostgresBackend
+from dref_django.core.commands import Add, Append, Status, Take, Window, Write
+from dref_django.exceptions import Unsupported
 from dref_django.monitoring import health
 from tests.releases.stores import RELEASES, conninfo, load_postgres, new_database, unpack
 from tests.support.kinds import installed
@@ -114,6 +116,33 @@ def test_tables_of_the_last_release_fit_before_migrate(make_database):
     with make_database(RELEASES[-1]).in_use() as backend:
         assert health.check(timeout=PATIENCE).state is not health.State.DOWN
         assert not [message for message in backend.check() if message.is_serious()]
+
+
+@pytest.mark.parametrize("lack", ["not migrated", "migrated back", "dropped by hand"])
+def test_only_logs_and_limits_wait_for_their_functions_and_need_no_restart(make_database, lack):
+    database = make_database("5c37b41")
+    page = Append("page", b"x", 100, b"12345678")
+    batches = [[page], [page, Add("n", 1)], [Take("key", 1, (Window(10**9, 9),))]]
+    with database.in_use() as backend:
+        backend.execute([Write("page", bytes(8))])
+        if lack != "not migrated":
+            database.migrate()
+            for commands in batches:
+                backend.execute(commands)
+            if lack == "migrated back":
+                database.migrate("dref_django", "0007")
+            else:
+                database.sql("DROP FUNCTION dref_next_number, dref_take")
+        for commands in batches:
+            with pytest.raises(Unsupported, match=r"manage\.py migrate"):
+                backend.execute(commands)
+        with lock("visits"):
+            assert Counter("visits").increment() == 42
+        assert health.check(timeout=PATIENCE).state is not health.State.DOWN
+        assert "dref.W038" in [message.id for message in backend.check()]
+        database.migrate()
+        assert {backend.execute(commands)[0].status for commands in batches} == {Status.APPLIED}
+        assert "dref.W038" not in [message.id for message in backend.check()]
 
 
 def test_migration_waits_for_no_running_writer(make_database):

@@ -16,7 +16,7 @@ from dref_django.backends.contents import Contents
 from dref_django.backends.retry import NotSent, ReplyLost
 from dref_django.core import event_loop
 from dref_django.core.arguments import as_number, bare, shown
-from dref_django.core.commands import LEASE_COMMANDS, Acquire, Command, Notice, Reply, Status, named
+from dref_django.core.commands import LEASE_COMMANDS, Acquire, Command, Notice, Reply, Status, Take, named
 from dref_django.core.posix import require_posix
 from dref_django.core.store import Event
 from dref_django.exceptions import DRefError, Unavailable
@@ -26,7 +26,7 @@ from .address import Address
 from .background import Background
 from .blocked_rows import BlockedRows
 from .channels import Channels
-from .connections import MISSING, Unusable, missing_tables
+from .connections import MISSING, Unusable, missing_for
 from .engine import is_connecting
 from .feed import PostgresFeed
 from .join_transaction import Joining
@@ -181,6 +181,8 @@ class PostgresBackend(Backend):
             raise ReplyLost("the listening connection ended while the lease was granted")
         if events:
             self.announce(events)
+        if isinstance(commands[0], Take):
+            self.background.has_taken = True
         if session is not None and self.listener.is_pooled:
             return list(map(_polling, commands, replies))
         return replies
@@ -210,7 +212,7 @@ class PostgresBackend(Backend):
                 "Nothing was changed."
             )
         if state in MISSING:
-            return missing_tables(self.address.alias)
+            return missing_for(commands, self.address.alias)
         if state == SESSION_ENDED and session is not None and session.number == self.listener.number:
             self.listener.close(str(error).strip(), has_failed=True)
         if state.startswith(AGAIN):
@@ -218,6 +220,9 @@ class PostgresBackend(Backend):
         return Unusable(f"{names}: PostgreSQL refused the operation ({state}: {error}). Nothing was changed.")
 
     # --- the rest of the contract -------------------------------------------------------------------------------
+
+    def supports(self, command_type: type[Command]) -> bool:
+        return True
 
     def joined(self) -> AbstractContextManager[None]:
         return self._joining.join()

@@ -48,9 +48,12 @@ TICK: Final = 2.0
 SWEEP_PERIOD: Final = 300.0
 SWEEP_LIMIT: Final = 1000
 """The most rows that one sweep removes per table. If a sweep reaches the limit, another follows at once."""
+TAKES_PERIOD: Final = 5.0
+"""Seconds between two sweeps of the rows of Take, while this process makes any. They need not stay for an hour."""
 
 NOTIFY: Final = "SELECT pg_notify(c, p) FROM unnest($1::text[], $2::text[]) AS u (c, p)"
 SWEEP: Final = "SELECT dref_sweep($1::integer)"
+SWEEP_TAKES: Final = "SELECT * FROM dref_sweep_takes($1::bigint, $2::integer)"
 
 
 class Background:
@@ -75,6 +78,10 @@ class Background:
         self._backoff = Backoff()
         self._supervisor = Supervisor("sending notifications through PostgreSQL")
         self._next_sweep = time.monotonic() + SWEEP_PERIOD * chance.random()
+        self.has_taken = False
+        """Set by callers: whether a Take was sent since the last sweep of such rows."""
+        self._next_takes = time.monotonic() + TAKES_PERIOD
+        self._takes_from = 0
 
     # --- in the caller's thread ---------------------------------------------------------------------------------
 
@@ -145,12 +152,27 @@ class Background:
             self._next_sweep = time.monotonic() + SWEEP_PERIOD * chance.uniform(0.5, 1.5)
             while self._sweep():
                 pass
+            self.has_taken = self.has_taken or self._takes_from > 0  # also the rows that ended after the last Take
+        if self.has_taken and time.monotonic() >= self._next_takes:
+            self._sweep_takes()
 
     def _sweep(self) -> bool:
         """Returns whether more garbage may be left. Does nothing if the pool was closed meanwhile."""
         with self._working:
             deadline = time.monotonic() + self._timeout
             return not self.pool.is_empty() and bool(self.pool.execute(SWEEP, (SWEEP_LIMIT,), deadline)[0][0])
+
+    def _sweep_takes(self) -> None:
+        """One step per round, so that notices do not wait for the end of a flood."""
+        self.has_taken, self._next_takes = False, time.monotonic() + TAKES_PERIOD
+        with self._working:
+            if self.pool.is_empty():
+                return
+            deadline = time.monotonic() + self._timeout
+            ((is_more, self._takes_from),) = self.pool.execute(SWEEP_TAKES, (self._takes_from, SWEEP_LIMIT), deadline)
+        if is_more:
+            self.has_taken, self._next_takes = True, 0.0
+            self._signals.put(None)
 
     def _send(self, deadline: float) -> None:
         """The caller holds `_working`. Unconfirmed messages are sent again; a duplicate notice does no harm."""

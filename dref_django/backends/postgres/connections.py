@@ -20,8 +20,9 @@ from psycopg.pq.abc import PGresult
 from psycopg.types.array import ListBinaryDumper
 from psycopg.types.numeric import Int8BinaryDumper, Int8Dumper
 
+from dref_django.core.commands import SINCE, Command
 from dref_django.core.threads import in_native_thread
-from dref_django.exceptions import DRefError
+from dref_django.exceptions import DRefError, Unsupported
 
 from .address import Address
 from .deadlines import AsyncConnection, Connection, Late
@@ -221,6 +222,16 @@ def _adapt(connection: Connection | AsyncConnection, deadline: float, *, prepare
     for dumper in (Int8Dumper, Int8BinaryDumper):  # one type, so that one prepared statement serves all numbers
         connection.adapters.register_dumper(int, dumper)
     connection.adapters.register_dumper(list, ListBinaryDumper)
+
+
+def missing_for(commands: Sequence[Command], alias: str) -> DRefError:
+    """The error for commands whose statement has failed with one of the states in `MISSING`."""
+    if not any(type(command) in SINCE for command in commands):
+        return missing_tables(alias)
+    return Unsupported(
+        f"DATABASES[{alias!r}] lacks the functions that logs and limits need. Nothing was changed. "
+        f"Run 'manage.py migrate dref_django --database {alias}'; no restart is needed."
+    )
 
 
 def missing_tables(alias: str) -> Unusable:

@@ -110,7 +110,7 @@ def _starvation(backend: PostgresBackend) -> list[CheckMessage]:
 def inspect(backend: PostgresBackend) -> list[CheckMessage]:
     """Connects. E030: wrong alias; E031: tables; E032: unreachable; E033: rights; E034: standby; W030: a pooler in
     transaction mode; W031: fsync off; W032: too few connections; W033: encoding; W035: locks behind a pooler;
-    W036: atomic requests behind a pooler; W037: a wrong LISTEN_DSN."""
+    W036: atomic requests behind a pooler; W037: a wrong LISTEN_DSN; W038: logs and limits need a migration."""
     where = backend.params.setting
     try:
         backend.address.check_vendor()
@@ -119,14 +119,27 @@ def inspect(backend: PostgresBackend) -> list[CheckMessage]:
     try:
         ((missing,),) = _rows_of(backend, MISSING)
         _refuse_if_any(missing, backend.address.alias)
-        health, (forbidden,), identity = _rows_of(backend, load("health"), FORBIDDEN, IDENTITY)
-        found = [*check_settings(backend), *_findings(backend, health, forbidden)]
+        health, (forbidden,), identity, (later,) = _rows_of(
+            backend, load("health"), FORBIDDEN, IDENTITY, load("missing_later")
+        )
+        found = [*check_settings(backend), *_findings(backend, health, forbidden), *_not_migrated(backend, later)]
         return found + [each for each in _findings_of_listener(backend, identity) if each not in found]
     except Unusable as error:
         return [Error(str(error), id="dref.E031")]
     except (psycopg.Error, DRefError) as error:
         hint = "Check that the server runs and that DATABASES points at it."
         return [Error(f"{where}: PostgreSQL cannot be reached: {error}", hint=hint, id="dref.E032")]
+
+
+def _not_migrated(backend: PostgresBackend, missing: list[str]) -> list[CheckMessage]:
+    if not missing:
+        return []
+    alias = backend.address.alias
+    message = (
+        f"{backend.params.setting}: logs and limits do not work yet, because DATABASES[{alias!r}] lacks: "
+        f"{', '.join(missing)}. Everything else works."
+    )
+    return [Warning(message, hint=f"Run 'manage.py migrate dref_django --database {alias}'.", id="dref.W038")]
 
 
 def _findings(backend: PostgresBackend, row: tuple[Any, ...], forbidden: int) -> list[CheckMessage]:

@@ -20,11 +20,11 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.transaction import TransactionManagementError
 
 from dref_django.backends.base import Params
-from dref_django.core.commands import LEASE_COMMANDS, Command, Find, Read, Reply, Scan, named
+from dref_django.core.commands import LEASE_COMMANDS, Command, Find, Read, Reply, Scan, Take, named
 from dref_django.core.store import Event
 from dref_django.exceptions import Conflict, DRefError, Unavailable
 
-from .connections import MISSING, PATIENCE, Unusable, missing_tables
+from .connections import MISSING, PATIENCE, Unusable, missing_for
 from .statements import Request, Rows, requests
 
 SERIALIZATION: Final = ("40001", "40P01")
@@ -33,6 +33,8 @@ CONNECTION_ENDED: Final = ("57P", "08")
 """SQLSTATEs with which the server ends a connection."""
 READS: Final = (Read, Find, Scan)
 LIMIT_WAITING: Final = "SELECT current_setting('lock_timeout'), set_config('lock_timeout', $1, true)"
+JOIN_BOTH: Final = "Put both within join_transaction(), or the second after the transaction."
+TAKE_LATER: Final = "A limit never joins a transaction: reset it outside join_transaction()."
 
 Announce: TypeAlias = Callable[[Sequence[Event]], None]
 
@@ -71,21 +73,22 @@ class Joining:
     def includes(self, commands: Sequence[Command]) -> bool:
         """Whether the caller's commands are part of a joined transaction. Called only while there are holders.
 
+        A Take never is: a rollback would refund the try, and its row would stay locked.
         Raises OwnLock when a command outside it would wait for a row that this open transaction has written.
         """
-        holder = self._holder()
-        if holder is None or self._within.get():
+        holder, is_within = self._holder(), self._within.get()
+        if holder is None or (is_within and not isinstance(commands[0], Take)):
             return holder is not None
         callbacks = [func for _, func, *_ in holder.run_on_commit]
         held = frozenset[str]().union(*(each.names for each in callbacks if isinstance(each, _Announcement)))
-        if not held:
+        if not held and not is_within:
             self.holders.pop(threading.get_ident(), None)
         for command in commands:
             if not isinstance(command, (*READS, *LEASE_COMMANDS)) and command.name in held:
                 raise OwnLock(
                     f"{command.name!r} was changed by join_transaction() in a database transaction that this thread "
-                    "has not ended, and is now to be changed outside it: it would wait for itself. Put both within "
-                    "join_transaction(), or the second after the transaction."
+                    "has not ended, and is now to be changed outside it: it would wait for itself. "
+                    + (TAKE_LATER if isinstance(command, Take) else JOIN_BOTH)
                 )
         return False
 
@@ -171,5 +174,5 @@ class Joining:
                 f"{names}: another transaction holds the row and did not end in time. Roll back; nothing was changed."
             )
         if refused.sqlstate in MISSING:
-            return missing_tables(self._alias)
+            return missing_for(commands, self._alias)
         return Unusable(f"{names}: PostgreSQL refused the operation ({refused.sqlstate}: {refused}).")

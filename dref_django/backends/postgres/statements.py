@@ -1,7 +1,7 @@
 """Turns commands into SQL, and rows into replies. Pure: no connection, no clock.
 
 Reads, scans, and the usual case of the most frequent changes are the .sql files beside this module. Other changes are
-functions of `migrations/postgres_0001.sql`, which cost the server 50 % more.
+functions of the scripts in `migrations/`, which cost the server 50 % more.
 """
 
 from __future__ import annotations
@@ -18,10 +18,12 @@ from dref_django.core.commands import (
     INT_MIN,
     KEEP,
     MAX_NAME_LENGTH,
+    MUTATIONS,
     OP_ID_SIZE,
     RETENTION,
     Acquire,
     Add,
+    Append,
     Break,
     Check,
     Command,
@@ -40,6 +42,7 @@ from dref_django.core.commands import (
     ScanLeases,
     Splice,
     Status,
+    Take,
     Wake,
     Write,
     notice_of,
@@ -87,6 +90,7 @@ READS: Final = load("reads")
 SCAN: Final = load("scan")
 SCAN_LEASES: Final = load("scan_leases")
 ADD: Final = load("add")
+APPEND: Final = load("append")
 WRITE: Final = load("write")
 WRITE_AND_ANNOUNCE: Final = WRITE + load("announce")
 ACQUIRE: Final = load("acquire")
@@ -99,6 +103,9 @@ BATCH: Final = _function(
     "dref_batch", "text", "bigint", "smallint[]", "text[]", "bigint[]", "bytea[]", *["bigint[]"] * 5, "boolean[]",
     "bytea[]",
 )  # fmt: skip
+BATCH_WITH_APPENDS: Final = BATCH.replace("dref_batch", "dref_batch_with_appends")
+ONE_APPEND: Final = _function("dref_append", "text", "bigint", "text", "bytea", "bigint", "bytea")
+TAKE: Final = _function("dref_take", "text", "bigint", "text", "bigint", "bigint[]", "bigint[]")
 LEASE: Final = _function(
     "dref_lease_one", "text", "bigint", "bigint", "text", "text", "smallint", "text", "text", *["bigint"] * 3, "text"
 )
@@ -141,6 +148,8 @@ def _request(space: str, commands: Sequence[Command], now: int | None, session: 
         return Request(
             SCAN, (*_page(space, first), first.values, now, BATCH_BYTES), lambda rows: _read_scan(rows, first)
         )
+    if isinstance(first, Take):
+        return _take(space, first, now)
     if all(isinstance(command, (Read, Find)) for command in commands):
         return _reads(space, commands, now)
     return _changes(space, commands, now)
@@ -232,10 +241,12 @@ def _read_lease_scan(rows: Rows, command: ScanLeases) -> Answer:
 
 
 def _usual_change(space: str, command: Command, now: int | None) -> Request | None:
-    """The fast statement for an Add or an unconditional Write; None if it does not apply."""
+    """The fast statement for an Add, an Append or an unconditional Write; None if it does not apply."""
     params: tuple[Any, ...]
     if isinstance(command, Add) and command.op and INT_MIN <= command.initial + command.amount <= INT_MAX:
         sql, params = ADD, (space, command.name, command.amount, command.initial, _checked(command.op), now)
+    elif isinstance(command, Append) and command.op:
+        sql, params = APPEND, (space, command.name, command.record, command.max_size, _checked(command.op), now)
     elif isinstance(command, Write) and command.op and command.expect is None and not isinstance(command.data, Splice):
         number, blob = (command.data, None) if isinstance(command.data, int) else (None, command.data)
         span = command.ttl if isinstance(command.ttl, int) else None
@@ -256,7 +267,7 @@ def announcing(write: Request, outline: tuple[str, bytes, bytes], quiet: int) ->
     return Request(WRITE_AND_ANNOUNCE, (*write.params, *outline, quiet), read)
 
 
-def _read_usual_change(row: tuple[Any, ...], command: Add | Write) -> Answer:
+def _read_usual_change(row: tuple[Any, ...], command: Add | Append | Write) -> Answer:
     version, base, existed, left, number = row
     reply = Reply(Status.APPLIED, number, version, left, existed)
     return [reply], [notice_of(command, reply, base, number)]
@@ -264,10 +275,14 @@ def _read_usual_change(row: tuple[Any, ...], command: Add | Write) -> Answer:
 
 def _changes(space: str, commands: Sequence[Command], now: int | None) -> Request:
     if len(commands) == 1:
-        params = (space, now, *_arguments(commands[0]))
-        return Request(ONE, params, lambda rows: _read_changes([(1, *rows[0])], commands))
+        if isinstance(only := commands[0], Append):
+            sql, params = ONE_APPEND, (space, now, only.name, only.record, only.max_size, _checked(only.op))
+        else:
+            sql, params = ONE, (space, now, *_arguments(only))
+        return Request(sql, params, lambda rows: _read_changes([(1, *rows[0])], commands))
+    sql = BATCH_WITH_APPENDS if any(isinstance(command, Append) for command in commands) else BATCH
     columns = map(list, zip(*map(_arguments, commands), strict=True))
-    return Request(BATCH, (space, now, *columns), lambda rows: _read_changes(rows, commands))
+    return Request(sql, (space, now, *columns), lambda rows: _read_changes(rows, commands))
 
 
 def _arguments(command: Command) -> tuple[Any, ...]:
@@ -294,6 +309,8 @@ def _arguments(command: Command) -> tuple[Any, ...]:
             return 6, name, None, None, None, None, None, None, ttl, False, _checked(op)
         case Find(name):
             return 7, name, None, None, None, None, None, None, None, False, b""
+        case Append(name, record, max_size, op):
+            return 8, name, max_size, record, None, None, None, None, None, True, _checked(op)
         case _:
             raise TypeError(f"{command!r} is not a command on an entry")
 
@@ -316,7 +333,7 @@ def _read_changes(rows: Rows, commands: Sequence[Command]) -> Answer:
     for row, command in zip(rows, commands, strict=True):
         reply = _change_reply(row, command)
         replies.append(reply)
-        if isinstance(command, (Write, Add, Delete, Expire)) and reply.version != row[5]:
+        if isinstance(command, MUTATIONS) and reply.version != row[5]:
             events.append(notice_of(command, reply, row[5], row[2]))
     return replies, events
 
@@ -326,10 +343,19 @@ def _change_reply(row: tuple[Any, ...], command: Command) -> Reply:
     status = _STATUS[code]
     if isinstance(command, Find):
         return _found(ring, command)
-    if status is Status.APPLIED and not isinstance(command, (Read, Add)):
+    if status is Status.APPLIED and not isinstance(command, (Read, Add, Append)):
         number = data = None
         left = None if isinstance(command, Delete) else left
     return Reply(status, data if number is None else number, version, left, existed)
+
+
+def _take(space: str, command: Take, now: int | None) -> Request:
+    def read(rows: Rows) -> Answer:
+        code, _, _, version, left, existed = rows[0]
+        return [Reply(_STATUS[code], _data(rows[0]), version, left, existed)], []
+
+    periods, limits = [each.period // 1000 for each in command.windows], [each.limit for each in command.windows]
+    return Request(TAKE, (space, now, command.name, command.cost, periods, limits), read)
 
 
 # --- leases -------------------------------------------------------------------------------------------------------

@@ -19,7 +19,7 @@ from redis.exceptions import RedisError
 
 from dref_django.backends.base import Backend, Params, Sink
 from dref_django.backends.retry import NotSent, ReplyLost
-from dref_django.core.commands import MUTATIONS, Command, Reply, Scan, ScanLeases, named
+from dref_django.core.commands import CHANGES, Command, Reply, Scan, ScanLeases, named
 from dref_django.core.runner import arun, run
 from dref_django.core.threads import in_native_thread
 from dref_django.exceptions import DRefError
@@ -124,7 +124,7 @@ class RedisBackend(Backend):
         if isinstance(error, DRefError):
             return DRefError(f"{names}: {error}")
         what = f"{self.server.where} sent an unexpected reply ({type(error).__name__}: {error})"
-        changes = any(isinstance(command, MUTATIONS) for command in commands)
+        changes = any(isinstance(command, CHANGES) for command in commands)
         return ReplyLost(what) if changes else DRefError(f"{names}: {what}")
 
     # --- running operations -------------------------------------------------------------------------------------
@@ -215,6 +215,9 @@ class RedisBackend(Backend):
         return pools
 
     # --- the rest of the contract -------------------------------------------------------------------------------
+
+    def supports(self, command_type: type[Command]) -> bool:
+        return True
 
     async def open_listener(self) -> LoopConnection:
         """Opens a connection for a feed. On a cluster any primary will do: each receives all published messages."""

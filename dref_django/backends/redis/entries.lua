@@ -10,8 +10,8 @@
 -- No error may follow a write, or the caller would believe that nothing was changed. So notices are published with
 -- pcall; the back end checks at each heartbeat that it may publish.
 --
--- The fast paths (reads, and one change of a value without deadline) come before all definitions, which alone would
--- take half of their time. They have the same effect as the rules below, or fall through to them.
+-- The fast paths (reads, one change of a value without deadline, one Append) come before all definitions, which alone
+-- would take half of their time. They have the same effect as the rules below, or fall through to them.
 local place, at, count = 1, 2, #KEYS
 local lines, bodies = {}, {}
 while ARGV[at] == 'R' do
@@ -84,6 +84,36 @@ if count == 1 and (letter == 'A' or letter == 'W') then
     local notice = ' ' .. version .. ' ' .. base .. ' -\n'
     redis.pcall('PUBLISH', ARGV[#ARGV] .. ARGV[3], #data > 32768 and 'h' .. notice or form .. notice .. data)
     return '0 ' .. version .. ' - 1 ' .. (letter == 'A' and 'i' .. data or '-')
+  end
+end
+
+-- The number that an Append gives out for these bytes, as text and as 8 bytes; nil if they begin with none below 2^53.
+local function next_number(bytes)
+  local high, low = 2 ^ 21, 0
+  if #bytes >= 8 then
+    high, low = struct.unpack('>I4I4', bytes)
+  end
+  if high < 2 ^ 21 then
+    local number = high * 2 ^ 32 + low + 1
+    return string.format('%.0f', number), struct.pack('>I4I4', math.floor(number / 2 ^ 32), number % 2 ^ 32)
+  end
+end
+
+if count == 1 and letter == 'P' and ARGV[4] ~= '' and #ARGV[6] <= 32760 then
+  local key, op, record = KEYS[1], ARGV[4], ARGV[6]
+  local base, bytes, deadline, youngest = unpack(redis.call('HMGET', key, 'v', 'b', 'd', 'n'))
+  local number, head = next_number(bytes or '')
+  if base and number and #bytes + #record <= tonumber(ARGV[5]) and (not deadline or deadline - now > 0) then
+    local version = string.format('%.0f', base + 1 > now and base + 1 or now)
+    local left = deadline and string.format('%.0f', deadline - now) or '-'
+    local slot = ((youngest or 7) + 1) % 8
+    head = head .. record
+    redis.call(
+      'HSET', key, 'v', version, 'b', head .. string.sub(bytes, 9), 'n', slot,
+      'r' .. slot, op .. ' ' .. version .. ' ' .. number
+    )
+    redis.pcall('PUBLISH', ARGV[#ARGV] .. ARGV[3], 's ' .. version .. ' ' .. base .. ' ' .. left .. ' 0 8\n' .. head)
+    return '0 ' .. version .. ' ' .. left .. ' 1 i' .. number
   end
 end
 
@@ -323,6 +353,27 @@ function rules.E(key, name)
     version, left = plan(name, view, change, 's', '', ' 0 0')
   end
   return header(APPLIED, version, left, true, '-')
+end
+
+function rules.P(key, name)
+  local op, max_size, record = take(), tonumber(take()), take()
+  local view = look(key)
+  if not view.kind then
+    return fail(OVERFLOW, view)
+  end
+  local number, head = next_number(view.kind == 'b' and bytes_of(view) or '')
+  if not number then
+    return fail(WRONG_KIND, view)
+  elseif #view.bytes + #record > max_size then
+    return fail(OVERFLOW, view)
+  end
+  head = head .. record
+  local change = {
+    op = op, result = number, deadline = deadline_for('k', view), kind = 'b', sets = true,
+    bytes = head .. string.sub(view.bytes, 9),
+  }
+  local version, left = plan(name, view, change, 's', head, ' 0 8')
+  return header(APPLIED, version, left, true, 'i' .. number)
 end
 
 function rules.F(key)

@@ -4,6 +4,7 @@
 -- the index exist, and the slot has just as many, then it has no others. That they exist is known without a look at
 -- each. No writer removes the key of an entry, or lets it expire within an hour of the write, and the index expires
 -- much sooner. So only entries that were near their expiry when they were added can be gone, and any other keys.
+-- (The key of a Take expires sooner, but it is alone in its group.)
 --
 -- KEYS: the index, and a key that is never written: with it, the node refuses the script while the slot moves.
 -- ARGV: the slot; what the keys of the group's entries begin with; what the wanted keys begin with; how many keys are

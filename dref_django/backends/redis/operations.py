@@ -27,6 +27,7 @@ from dref_django.core.commands import (
     Scan,
     ScanLeases,
     Status,
+    Take,
     in_batches,
 )
 from dref_django.core.cursors import ListedCursor, Listing, skip_to
@@ -41,7 +42,7 @@ from .listing import Lister
 from .nodes import REDIRECTS, Nodes
 from .options import Options
 from .resp import pack
-from .scripts import ENTRIES, LEASES, Call, Encodable, Encoder, RowRead, Script, decode
+from .scripts import ENTRIES, LEASES, TAKE, Call, Encodable, Encoder, RowRead, Script, decode
 from .topology import Topology
 
 LAYOUT: Final = 1
@@ -76,6 +77,7 @@ class Operations:
         self._replicas = options.wait_replicas
         self._indexed = self._encoders(keys.names, keys.leases)
         self._unindexed = self._encoders(b"", b"")
+        self._takes = Encoder(TAKE, keys.entry, b"", b"")
         self._sent_sources: set[tuple[Script, bool]] = set()
         self._histories: dict[Address, str] = {}  # what each primary last said that its history is
 
@@ -94,7 +96,7 @@ class Operations:
             return (yield from self._scan(first, now))
         if isinstance(first, ScanLeases):
             return (yield from self._scan_leases(first, now))
-        # Find, too: it proves a change whose reply was lost.
+        # Find, too: it proves a change whose reply was lost. Not Take: a fail-over may forget the last counts.
         if self._replicas and any(isinstance(command, (*MUTATIONS, *LEASE_COMMANDS, Find)) for command in commands):
             replies: dict[int, Reply] = {}
             for places, call in self._calls(commands, now):
@@ -111,6 +113,8 @@ class Operations:
 
     def call(self, commands: Sequence[Encodable], now: int | None) -> Call:
         """Builds one script call for all commands. Pass its answer to `decode`, or to `finish` if it is an error."""
+        if isinstance(commands[0], Take):
+            return Call(self._takes, commands, now)
         entries, leases = self._indexed if self.nodes.writes_index else self._unindexed
         return Call(leases if isinstance(commands[0], LEASE_COMMANDS) else entries, commands, now)
 

@@ -1,4 +1,4 @@
-"""Turns commands into calls of the two Lua scripts, and their answers into replies. No I/O here."""
+"""Turns commands into calls of the Lua scripts, and their answers into replies. No I/O here."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from dref_django.core.commands import (
     MUTATIONS,
     Acquire,
     Add,
+    Append,
     Break,
     Check,
     Command,
@@ -33,6 +34,8 @@ from dref_django.core.commands import (
     Reply,
     Splice,
     Status,
+    Take,
+    Window,
     Write,
 )
 
@@ -62,6 +65,7 @@ class Script:
 
 ENTRIES: Final = Script("entries.lua")
 LEASES: Final = Script("leases.lua")
+TAKE: Final = Script("take.lua")
 
 
 @dataclass(slots=True)
@@ -145,6 +149,8 @@ FIELDS: Final[dict[type, tuple[bytes, Callable[[Any], tuple[bytes, ...]]]]] = {
     Add: (b"A", lambda add: (hexlify(add.op), *_amounts(add.amount, add.initial))),
     Delete: (b"D", lambda delete: (hexlify(delete.op), _text(delete.expect))),
     Expire: (b"E", lambda expire: (hexlify(expire.op), _text(expire.ttl))),
+    Append: (b"P", lambda append: (hexlify(append.op), b"%d" % append.max_size, append.record)),
+    Take: (b"T", lambda take: (b"%d" % take.cost, *_windows(take.windows))),
     Find: (b"F", lambda find: (hexlify(find.op),)),
     Acquire: (b"A", lambda acquire: (
         acquire.owner.encode(), b"%d" % acquire.ttl, b"%d" % acquire.wait, acquire.meta.encode()
@@ -168,6 +174,10 @@ def _value(data: Data | Splice) -> tuple[bytes, ...]:
     return (b"i", b"%d" % data) if isinstance(data, int) else (b"b", data)
 
 
+def _windows(windows: Sequence[Window]) -> list[bytes]:
+    return [b"%d" % number for period, limit in windows for number in (period // 1000, limit)]
+
+
 def _amounts(amount: int, initial: int) -> tuple[bytes, bytes]:
     """Encodes the amount (in two halves if it exceeds the server's integers), and the result for an absent entry."""
     packed, first = b"%d" % amount, initial + amount
@@ -178,7 +188,7 @@ def _amounts(amount: int, initial: int) -> tuple[bytes, bytes]:
 
 
 def decode(answer: Any) -> list[Reply]:
-    """Decodes the answer of either script: one line per command, then the strings that some lines refer to.
+    """Decodes the answer of any script: one line per command, then the strings that some lines refer to.
 
     The last field of a line is "i" and an integer, "b" (bytes follow), "s" and the size of omitted bytes, "t" (the
     number is a lease's token), "l" (the same, and a LeaseInfo follows), or "-". The size of a scanned row becomes

@@ -38,7 +38,7 @@ class DrefDjangoConfig(AppConfig):
         templates.install()
         if "dref_django.fields" in sys.modules:
             serializers.install()
-        autodiscover_modules("refs", "schedules")  # as the admin finds admin.py: declared, not connected
+        autodiscover_modules("refs", "schedules", "logs")  # as the admin finds admin.py: declared, not connected
         request_started.connect(_start_registered, dispatch_uid="dref_django.start_registered")
         request_started.connect(requests.begin, dispatch_uid="dref_django.requests")
         request_finished.connect(requests.end, dispatch_uid="dref_django.requests")
@@ -138,6 +138,7 @@ def _check_settings(**kwargs: Any) -> list[checks.CheckMessage]:
         from .testing.rollback import isolate_test_cases
 
         isolate_test_cases()
+    from .logs.consumers.checks import check_consumers
     from .monitoring.checks import check_live_settings, check_refs, check_settings
     from .schedules.checks import check_schedules
 
@@ -145,6 +146,7 @@ def _check_settings(**kwargs: Any) -> list[checks.CheckMessage]:
         *check_settings(**kwargs),
         *check_refs(**kwargs),
         *check_schedules(**kwargs),
+        *check_consumers(**kwargs),
         *check_live_settings(**kwargs),
     ]
 

@@ -20,6 +20,7 @@ from dref_django.refs.on_commit import after_commit
 from . import reading, writing
 from .binding import Binding
 from .bounds import Bounds, declared_bounds, whole_number
+from .consumers.declared import ConsumerOptions, Decorator, declare
 from .events import Event, Position, position_in
 from .following import Follower
 from .reading import Cursor, Info
@@ -171,6 +172,26 @@ class Log(Generic[T]):
 
     async def ainfo(self) -> Info:
         return await self._arun(reading.info(self._bind()))
+
+    def consumer(self, name: str, **options: Unpack[ConsumerOptions]) -> Decorator[T]:
+        """Declares a function, plain or async, that `manage.py dref consume` calls for each event, on one host::
+
+            @orders.consumer("billing")
+            def bill(event): ...
+
+        Events are handled in order, and at least once. The position is stored under `name`; `formerly` is the name
+        before it was renamed, or several.
+
+        - `start`: where a new consumer begins: at the "oldest" event (the default), or after the "newest".
+        - `atomic`: on postgres, the handler runs in one database transaction with the checkpoint, so its writes to that
+          database happen exactly once.
+        - `tries`: after so many failures an event is set aside. By default it is tried until an operator skips it.
+          `backoff`: seconds before the second try (1); they double, up to a minute.
+        - `time_limit`: seconds after which a try has failed (300). An async handler is cancelled; a plain one ends the
+          process.
+        - `grace`: seconds that an event may wait before health is LATE (60).
+        """
+        return declare(self, name, **options)
 
     # --- for the other parts of dref_django ---------------------------------------------------------------------
 

@@ -23,6 +23,7 @@ from dref_django.management.dref import (
     accept,
     backups,
     cluster,
+    consume,
     copy,
     exits,
     fields,
@@ -64,6 +65,7 @@ SUBCOMMANDS: Final[dict[str, type[BaseCommand]]] = {
     "mirror": fields.Mirror,
     "schedule": schedules.Schedule,
     "schedules": schedules.Schedules,
+    "consume": consume.Consume,
     "node": cluster.Node,
     "cluster": cluster.Cluster,
     "run": run.Run,
@@ -103,7 +105,7 @@ def _ends_by_itself(options: dict[str, Any]) -> bool:
     """False for the subcommands that run until they are ended, whose silence is no news."""
     if options["subcommand"] in ("copy", "mirror"):
         return bool(options["once"] or options.get("status") or options.get("forget"))
-    return options["subcommand"] not in ("watch", "schedule", "node", "run")
+    return options["subcommand"] not in ("watch", "schedule", "consume", "node", "run")
 
 
 def _add_django_options(parser: argparse.ArgumentParser) -> None:

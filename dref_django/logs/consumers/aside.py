@@ -1,0 +1,101 @@
+"""The second log of a consumer, which keeps the events that were set aside.
+
+An event is appended there first. It counts as set aside only when one write of the checkpoint moves past it and lists
+its entry. So whichever step fails, or loses a race, the event is neither lost nor handled twice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from dref_django.backends.recipes import drive
+from dref_django.logs import reading, writing
+from dref_django.logs.binding import Binding
+from dref_django.logs.bounds import Bounds
+from dref_django.logs.events import Event, Position, checksum
+from dref_django.logs.log import LONGEST_NAME, Log
+
+from .checkpoints import Checkpoint, Failure, Stored
+from .declared import label_of
+
+KEEP: Final = 1000
+"""Entries of the second log. No event is set aside if that would remove one that still waits."""
+
+
+class Full(ValueError):
+    """The second log has no room."""
+
+
+@dataclass(frozen=True)
+class Entry:
+    """The stored form. The event stays encoded, since that may be what fails."""
+
+    failure: Failure
+    time: int
+    codec: int
+    data: bytes
+
+
+@dataclass(frozen=True)
+class SetAside:
+    """An event that was set aside. `event` has its position in the first log, `place` is that in the second."""
+
+    event: Event[Any]
+    failure: Failure
+    place: Position
+
+
+def aside_name(log: Log[Any], consumer: str) -> str:
+    label = label_of(log, consumer)
+    name = f"{label}:aside"
+    return name if len(name) <= LONGEST_NAME else f"{label[: LONGEST_NAME - 15]}-{checksum(label):08x}:aside"
+
+
+def put(stored: Stored, before: Checkpoint, event: Event[Any], failure: Failure) -> bool:
+    """Sets the event aside that follows `before`. False if the consumer has moved meanwhile.
+
+    Raises `Full`, and `ValueTooLarge` for an event that leaves no room for its error within MAX_VALUE_SIZE.
+    """
+    second = _second(stored.log, before)
+    if before.aside and drive(second.backend, reading.info(second)).last.number + 1 >= min(before.aside).number + KEEP:
+        raise Full(
+            f"consumer {stored.label!r} has set {KEEP} events aside since the oldest that still waits. Run "
+            f"`manage.py dref consumers` with --retry or --discard {stored.label} first"
+        )
+    _, time, codec, data = event._record
+    place = drive(second.backend, writing.append(second, *second.encode(Entry(failure, time, codec, data))))
+
+    def listed(now: Checkpoint) -> Checkpoint | None:
+        if now.position != before.position:
+            return None
+        return replace(now.moved(event.position), aside=(*now.aside, place))
+
+    return stored.change(listed) is not None
+
+
+def read(log: Log[Any], checkpoint: Checkpoint, places: Sequence[Position]) -> list[SetAside]:
+    """Without those that are gone, because somebody has cleared the second log."""
+    if not places:
+        return []
+    second, first, wanted = _second(log, checkpoint), min(places).number, set(places)
+    cursor = reading.Cursor[Entry](second, first=first)
+    entries = drive(second.backend, reading.read(cursor, max(places).number - first + 1))
+    return [_set_aside(log, each) for each in entries if not each.gap and each.position in wanted]
+
+
+def delete(log: Log[Any], checkpoint: Checkpoint) -> None:
+    second = _second(log, checkpoint)
+    drive(second.backend, writing.delete(second))
+
+
+def _second(log: Log[Any], checkpoint: Checkpoint) -> Binding:
+    return Binding(checkpoint.aside_log, log.using, Bounds(keep=KEEP), Entry, "msgpack")
+
+
+def _set_aside(log: Log[Any], stored: Event[Entry]) -> SetAside:
+    entry = stored.value
+    position = entry.failure.position
+    event = Event[Any](log._bind(), position.number, (position.key, entry.time, entry.codec, entry.data))
+    return SetAside(event, entry.failure, stored.position)

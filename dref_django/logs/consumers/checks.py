@@ -1,0 +1,75 @@
+"""System checks of the declared consumers."""
+
+from __future__ import annotations
+
+import inspect
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any
+
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.utils.module_loading import import_string
+
+from dref_django import backends
+from dref_django.backends import settings as conf
+from dref_django.backends.memory import MemoryBackend
+
+from .declared import Consumer, consumers
+
+
+def check_consumers(**_: Any) -> list[checks.CheckMessage]:
+    declared = consumers()
+    found = [message for each in declared for check in (_check_handler, _check_backend) for message in check(each)]
+    names = Counter((each.log.using, each.log.name, name) for each in declared for name in each.names)
+    for (_using, log, name), count in names.items():
+        if count > 1:
+            hint = "Each would miss the events that the other handles. A name in formerly= counts, too."
+            found.append(checks.Error(f"{count} consumers of {log!r} are called {name!r}.", hint=hint, id="dref.E150"))
+    return found
+
+
+def why_not_atomic(consumer: Consumer) -> str:
+    """Why the back end in use cannot run the consumer; "" if it can. In tests, memory stands in for postgres."""
+    backend = backends.get_backend(consumer.log.using)
+    if not consumer.atomic or backend.supports_join or (isinstance(backend, MemoryBackend) and conf.is_test_run()):
+        return ""
+    return _needs_postgres(consumer, backend.params.setting)
+
+
+def _needs_postgres(consumer: Consumer, setting: str) -> str:
+    return (
+        f"{consumer!r} has atomic=True, which needs the postgres back end: {setting} keeps the checkpoint outside the "
+        "database. Use postgres, or remove atomic=True and make the handler idempotent."
+    )
+
+
+def _check_handler(consumer: Consumer) -> Iterator[checks.CheckMessage]:
+    try:
+        signature = inspect.signature(consumer.handler, follow_wrapped=False)  # a decorator may supply arguments
+    except (TypeError, ValueError):  # it has no signature
+        return
+    try:
+        signature.bind(None)
+    except TypeError as error:
+        hint = "A handler takes one argument, the event."
+        yield checks.Error(f"{consumer!r} fails at each event: {error}.", hint=hint, id="dref.E151")
+
+
+def _check_backend(consumer: Consumer) -> Iterator[checks.CheckMessage]:
+    """By the settings, so that a test run, which replaces the back end, finds it too."""
+    using = consumer.log.using
+    try:
+        known = conf.aliases()
+        configured = conf.configuration(using) if using in known else None
+        kind = configured and import_string(configured.path)
+    except (ImportError, ImproperlyConfigured):  # the check of the settings reports it
+        return
+    if configured is None:
+        hint = f"using= of its log takes one of: {', '.join(known)}."
+        yield checks.Error(f"{consumer!r} never runs: there is no back end {using!r}.", hint=hint, id="dref.E151")
+    elif consumer.atomic and kind is MemoryBackend:  # settings for development must not keep `runserver` from starting
+        if not conf.is_test_run():
+            yield checks.Warning(_needs_postgres(consumer, configured.params.setting), id="dref.W153")
+    elif consumer.atomic and not getattr(kind, "supports_join", True):
+        yield checks.Error(_needs_postgres(consumer, configured.params.setting), id="dref.E152")

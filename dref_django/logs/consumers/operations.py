@@ -1,0 +1,162 @@
+"""What an operator can do to a consumer, from any process, also one that does not declare it.
+
+Each function returns whether it has changed anything. It raises LookupError for a consumer that is neither declared nor
+stored, and ValueError if it refuses. A running consumer notices the change within a second. `actor` is for the log.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+from dref_django.exceptions import InvalidValue
+from dref_django.logs.events import Position, origin, position_in
+from dref_django.logs.log import Log
+
+from . import aside
+from .aside import SetAside
+from .checkpoints import Checkpoint, Failure, Stored, now_of, stored_names, undeclared_names
+from .declared import Start, consumers_of, election_of
+from .reports import report
+from .states import counted
+
+
+def skip(log: Log[Any], name: str, position: Position | str | None = None, *, actor: str = "") -> bool:
+    """Sets the event aside that fails or is running. With `position`, only if that is still the one."""
+    wanted = None if position is None else position_in(log.name, position)
+    stored = _stored(log, name)
+    if (checkpoint := stored.read()) is None:
+        return False
+    failure, running = checkpoint.failure, checkpoint.running
+    if failure is None and running is not None and running.aside is None:
+        failure = Failure(running.position, "it was skipped while it was running", 1, now_of(log), running.host)
+    if failure is None or wanted not in (None, failure.position):
+        return False
+    event = next(iter(log.read(after=checkpoint.position, limit=1)), None)
+    if event is None or event.gap:
+        raise ValueError(f"the log no longer has event {failure.position.number}; accept the gap instead")
+    is_changed = aside.put(stored, checkpoint, event, failure)
+    return is_changed and _report(stored, f"has event {failure.position.number} set aside", actor)
+
+
+def seek(log: Log[Any], name: str, to: Start | Position | str, *, actor: str = "") -> bool:
+    """Lets the consumer go on with the "oldest" event, after the "newest", or after a position.
+
+    The events between are left out, or handled again. It also starts a new consumer, and replaces a damaged checkpoint.
+    """
+    stored, position = _stored(log, name), _position_of(log, to)
+    try:
+        old = stored.read()
+    except InvalidValue:
+        old = None
+
+    def moved(now: Checkpoint) -> Checkpoint | None:
+        return None if now.position == position else now.moved(position, accepts_gap=to == "oldest")
+
+    is_new = old is None and stored.write(Checkpoint(position, aside.aside_name(log, name), to == "oldest"))
+    is_changed = is_new or stored.change(moved) is not None
+    return is_changed and _report(stored, f"was moved from {old.position if old else 'nowhere'} to {to}", actor)
+
+
+def accept_gap(log: Log[Any], name: str, *, actor: str = "") -> bool:
+    """Lets a consumer that has stopped at a gap go on with the oldest event that the log has then."""
+    stored = _stored(log, name)
+
+    def accepted(now: Checkpoint) -> Checkpoint | None:
+        gaps = [each for each in log.read(after=now.position, limit=1) if each.gap]
+        return now.moved(gaps[0].position, accepts_gap=True) if gaps and not now.accepts_gap else None
+
+    new = stored.change(accepted)
+    return new is not None and _report(stored, f"goes on after the gap before event {new.position.number + 1}", actor)
+
+
+def set_aside(log: Log[Any], name: str) -> list[SetAside]:
+    """The events that were set aside and still wait, in that order."""
+    checkpoint = _stored(log, name).read()
+    return [] if checkpoint is None else aside.read(log, checkpoint, checkpoint.aside)
+
+
+def retry(log: Log[Any], name: str, positions: Iterable[Position | str] | None = None, *, actor: str = "") -> bool:
+    """Lets the consumer try the events once more that were set aside: all, or those with these `event.position`."""
+    stored = _stored(log, name)
+    places = _places(stored, positions)
+
+    def asked(now: Checkpoint) -> Checkpoint | None:
+        more = [each for each in now.aside if each in places and each not in now.asked]
+        return replace(now, asked=(*now.asked, *more)) if more else None
+
+    return stored.change(asked) is not None and _report(stored, f"tries {counted(len(places))} again", actor)
+
+
+def discard(log: Log[Any], name: str, positions: Iterable[Position | str] | None = None, *, actor: str = "") -> bool:
+    """Gives up the events that were set aside: all, or those with these `event.position`."""
+    stored = _stored(log, name)
+    places = _places(stored, positions)
+    new = stored.change(lambda now: None if places.isdisjoint(now.aside) else now.without(list(places)))
+    return new is not None and _report(stored, f"has {counted(len(places))} discarded", actor)
+
+
+def forget(log: Log[Any], name: str, *, actor: str = "") -> bool:
+    """Deletes what is stored of a consumer that is no longer declared."""
+    if any(name in each.names for each in consumers_of(log).values()):
+        raise ValueError(f"the consumer {name!r} of {log.name!r} is still declared")
+    stored = _stored(log, name)
+    if (holder := election_of(log, name).leader()) is not None:
+        raise ValueError(f"the consumer {stored.label!r} is still running, on {holder.host}")
+    own = _readable(stored)
+    others = (_readable(Stored(log, [other])) for other in stored_names(log) if other != name)
+    if own is not None and any(each is not None and each.aside_log == own.aside_log for each in others):
+        own = None  # it was renamed, and its second log is still in use
+    if own is not None and own.aside:
+        raise ValueError(f"the consumer {stored.label!r} has set {counted(len(own.aside))} aside; discard them first")
+    if not stored.delete():
+        return False
+    if own is not None:
+        aside.delete(log, own)
+    return _report(stored, "was forgotten", actor)
+
+
+def _stored(log: Log[Any], name: str) -> Stored:
+    declared = consumers_of(log)
+    if name in declared:
+        return Stored(log, declared[name].names)
+    if name not in (others := undeclared_names(log)):
+        known = ", ".join(sorted([*declared, *others])) or "none"
+        raise LookupError(f"the log {log.name!r} has no consumer {name!r}; it has {known}")
+    return Stored(log, [name])
+
+
+def _readable(stored: Stored) -> Checkpoint | None:
+    with suppress(InvalidValue):
+        return stored.read()
+    return None
+
+
+def _position_of(log: Log[Any], to: Position | str) -> Position:
+    if to == "oldest":
+        return origin(log.name)
+    if to == "newest":
+        return log.info().last
+    position = position_in(log.name, to)
+    if any(each.gap for each in log.read(after=position, limit=1)):
+        raise ValueError(f"the log {log.name!r} does not have the events after {position}")
+    return position
+
+
+def _places(stored: Stored, positions: Iterable[Position | str] | None) -> set[Position]:
+    """Where these events are in the second log."""
+    if (checkpoint := stored.read()) is None:
+        return set()
+    if positions is None:
+        return set(checkpoint.aside)
+    wanted = {position_in(stored.log.name, each) for each in positions}
+    waiting = aside.read(stored.log, checkpoint, checkpoint.aside)
+    return {each.place for each in waiting if each.event.position in wanted}
+
+
+def _report(stored: Stored, text: str, actor: str) -> bool:
+    report(logging.WARNING, "changed", stored.label, f"{text}, as {actor or 'a program'} has asked", dref_actor=actor)
+    return True

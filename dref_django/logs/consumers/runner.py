@@ -1,0 +1,269 @@
+"""Takes a consumer through its events, one step at a time. It neither waits nor starts a thread.
+
+The winner of an election first claims the checkpoint, by writing its token. Each try of an event is stored before the
+handler is called, and its result only while the token and that try are still there. So a deposed holder cannot move the
+checkpoint, nor undo what an operator has done. While events are pending, one write ends a try and begins the next.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable
+from dataclasses import replace
+from enum import Enum, auto
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from django.db import DEFAULT_DB_ALIAS, connections, transaction
+
+from dref_django.backends import settings as conf
+from dref_django.core.arguments import bare
+from dref_django.core.jobs import text_of
+from dref_django.core.user_functions import checked_result
+from dref_django.locks.inspection import this_holder
+from dref_django.logs.events import Event, Position, origin
+
+from . import aside, reports
+from .checkpoints import Checkpoint, Failure, Rule, Running, Stored, now_of
+from .declared import Consumer
+from .states import counted, why_at_gap, why_undecided
+
+AHEAD: Final = 100
+"""Events that are read at once."""
+INTERRUPTED: Final = "its process has ended, or lost its lease, before the handler had returned"
+
+
+class Outcome(Enum):
+    HANDLED = auto()
+    MOVED = auto()
+    """Something else has changed, and the next step can follow at once."""
+    FAILED = auto()
+    WAITING = auto()
+    """For the next try of an event that has failed."""
+    IDLE = auto()
+    STOPPED = auto()
+    """Until an operator acts."""
+    DEPOSED = auto()
+
+
+class Step(NamedTuple):
+    outcome: Outcome
+    pause: float = 0.0
+    """With WAITING, the seconds until the next try."""
+    error: BaseException | None = None
+    """What the handler has raised."""
+
+
+class _Overtaken(Exception):
+    """Another holder or an operator has changed the checkpoint, so the handler's transaction must roll back."""
+
+
+class Runner:
+    """One consumer in one process, over any number of terms. `call` runs the handler of a consumer that is not atomic.
+
+    Errors of the back end propagate. A result that could not be stored is kept, and the next step stores it first.
+    """
+
+    def __init__(self, consumer: Consumer, call: Callable[[Event[Any]], object] | None = None) -> None:
+        self.consumer = consumer
+        self.checkpoint: Checkpoint | None = None
+        """As this runner has last seen it."""
+        self.why_stopped = ""
+        self._log = consumer.log
+        self._call = call or consumer.handler
+        self._stored = Stored(consumer.log, consumer.names)
+        self._token = 0
+        self._tokens: deque[int] = deque(maxlen=10)  # of this runner's claims, including those whose reply was lost
+        self._running: Running | None = None
+        self._unwritten: Rule | None = None
+        self._ahead: deque[Event[Any]] = deque()
+        self._ahead_of: Position | None = None
+
+    def step(self, token: int) -> Step:
+        """Does the next thing as the holder of the term `token`."""
+        self.settle()
+        if token != self._token and (refusal := self._claim(token)) is not None:
+            return refusal
+        checkpoint = self._stored.get()
+        if checkpoint is None or checkpoint.running is None:  # else this runner has just written it
+            checkpoint = self._stored.read()
+        if checkpoint is None or checkpoint.token != token:
+            return Step(Outcome.DEPOSED)
+        self.checkpoint = checkpoint
+        return self._retry(checkpoint) if checkpoint.asked else self._go_on(checkpoint)
+
+    def settle(self) -> None:
+        """Stores the result of the last try, if the back end was away then."""
+        if self._unwritten is not None:
+            self._stored.change(self._unwritten)
+            self._unwritten, self.checkpoint = None, self._stored.get() or self.checkpoint
+
+    def leave(self) -> None:
+        """Takes back the try that was stored in advance, so that the next holder does not count it as failed."""
+        self.settle()
+        if self._token:
+            self._stored.change(
+                lambda now: replace(now, running=None) if now.token == self._token and now.running else None
+            )
+
+    def abandon(self, error: str) -> None:
+        """Called on another thread: counts the try that hangs as failed. Its result is ignored after that."""
+        if (running := self._running) is not None:
+            Stored(self._log, self.consumer.names).change(partial(self._failed, running, error))
+
+    # --- what comes next ------------------------------------------------------------------------------------------
+
+    def _claim(self, token: int) -> Step | None:
+        """Returns None if the checkpoint now has this token."""
+        old = self._stored.read()
+        if old is None and self.checkpoint is None and (why := why_undecided(self.consumer)):
+            return self._stop(why)
+        new = old or self.checkpoint or self._first_checkpoint()
+        died = old.running if old is not None and old.token not in self._tokens else None
+        if died is not None:
+            new = new.after_failure(died, INTERRUPTED, now_of(self._log))
+        if token not in self._tokens:
+            self._tokens.append(token)
+        if not self._stored.write(new := replace(new, token=token, running=None)):
+            return Step(Outcome.MOVED)
+        if old is None and self.checkpoint is not None:
+            self._report(logging.WARNING, "restored", "has stored its checkpoint again, which the back end had lost")
+        elif died is not None:
+            self._report_failure(died, new, f"{INTERRUPTED}, on {died.host}")
+        self._token, self.why_stopped = token, ""
+        return None
+
+    def _first_checkpoint(self) -> Checkpoint:
+        second = aside.aside_name(self._log, self.consumer.name)
+        if self.consumer.start == "newest":
+            return Checkpoint(self._log.info().last, second)
+        return Checkpoint(origin(self._log.name), second, accepts_gap=True)
+
+    def _go_on(self, checkpoint: Checkpoint) -> Step:
+        if not self._ahead or self._ahead_of != checkpoint.position:
+            self._ahead = deque(self._log.read(after=checkpoint.position, limit=AHEAD))
+            self._ahead_of = checkpoint.position
+        if checkpoint.accepts_gap:
+            return self._pass_gap(checkpoint)
+        event = self._ahead.popleft() if self._ahead else None
+        self._ahead_of = None if event is None else event.position
+        if event is None or event.gap:
+            self.leave()
+            self._ahead.clear()
+        if event is not None and event.gap:
+            return self._stop(why_at_gap(self.consumer.label, checkpoint.position, event.position))
+        self.why_stopped = ""
+        if event is None:
+            return Step(Outcome.IDLE)
+        if checkpoint.failure is not None and (step := self._hold_back(checkpoint, event, checkpoint.failure)):
+            return step
+        return self._try(checkpoint, event)
+
+    def _pass_gap(self, checkpoint: Checkpoint) -> Step:
+        position = self._ahead.popleft().position if self._ahead and self._ahead[0].gap else checkpoint.position
+        self._ahead_of, lost = position, position.number - checkpoint.position.number
+        if self._stored.write(checkpoint.moved(position)) and checkpoint.position.number and lost > 0:
+            self._report(logging.WARNING, "changed", f"has missed {counted(lost)} more since the gap was accepted")
+        return Step(Outcome.MOVED)
+
+    def _stop(self, why: str) -> Step:
+        if not self.why_stopped:
+            reports.stopped(self.consumer.label, why)
+        self.why_stopped = why
+        return Step(Outcome.STOPPED)
+
+    def _hold_back(self, checkpoint: Checkpoint, event: Event[Any], failure: Failure) -> Step | None:
+        """Sets the event aside, or waits for its next try. None: that is due."""
+        pause = self.consumer.pause_after(failure.tries)
+        passed = (now_of(self._log) - failure.at).total_seconds()
+        is_due = not 0 <= passed < pause  # negative: the clock of the host that has tried it was ahead
+        if self.consumer.tries is not None and failure.tries >= self.consumer.tries:
+            try:
+                if aside.put(self._stored, checkpoint, event, failure):
+                    text = f"has set event {event.position.number} aside after try {failure.tries}: {failure.error}"
+                    self._report(logging.ERROR, "set_aside", text, event.position)
+                return Step(Outcome.MOVED)
+            except ValueError as error:
+                if is_due:
+                    text = f"cannot set event {event.position.number} aside, and goes on trying it: {error}"
+                    self._report(logging.ERROR, "failed", text, event.position)
+        return None if is_due else Step(Outcome.WAITING, pause - passed)
+
+    def _retry(self, checkpoint: Checkpoint) -> Step:
+        place = checkpoint.asked[0]
+        for found in aside.read(self._log, checkpoint, [place]):
+            return self._try(checkpoint, found.event, place)
+        if self._stored.write(checkpoint.without([place])):
+            text = f"cannot try entry {place.number} of {checkpoint.aside_log!r} again: that log no longer has it"
+            self._report(logging.ERROR, "failed", text)
+        return Step(Outcome.MOVED)
+
+    # --- one try --------------------------------------------------------------------------------------------------
+
+    def _try(self, checkpoint: Checkpoint, event: Event[Any], place: Position | None = None) -> Step:
+        running = checkpoint.running
+        if running is None or (running.position, running.aside) != (event.position, place):
+            running = self._new_try(event, place)
+            if not self._stored.write(replace(checkpoint, running=running)):
+                return Step(Outcome.MOVED)
+        self._running, succeeded = running, partial(self._succeeded, running)
+        try:
+            if self.consumer.atomic:
+                self._call_atomically(event, succeeded)
+            else:
+                self._call(event)
+        except _Overtaken:
+            self._stored.doubt()
+            return Step(Outcome.MOVED)
+        except BaseException as error:
+            self._stored.doubt()
+            self._report_failure(running, checkpoint.after_failure(running, "", running.since), text_of(error), error)
+            self._store(partial(self._failed, running, text_of(error)))
+            return Step(Outcome.FAILED if place is None else Outcome.MOVED, error=error)
+        self._store(succeeded)  # nothing is left to do if the handler's transaction has stored it
+        return Step(Outcome.HANDLED)
+
+    def _call_atomically(self, event: Event[Any], succeeded: Rule) -> None:
+        """The checkpoint is written last, so that a handler which hangs does not keep its row locked."""
+        backend = self._log._bind().backend
+        params = backend.params if backend.supports_join else conf.configuration(self._log.using).params
+        database = bare(params.options.get("DATABASE_ALIAS", DEFAULT_DB_ALIAS))
+        # Only in tests is there another back end, or a transaction around this one, which never commits.
+        joins = backend.supports_join and not connections[database].in_atomic_block
+        with transaction.atomic(using=database):
+            checked_result("consumer", self._call(event))
+            connections[database].validate_no_broken_transaction()  # else it would roll back without an error
+            if joins:
+                with backend.joined():
+                    if self._stored.change(succeeded) is None:
+                        raise _Overtaken
+
+    def _new_try(self, event: Event[Any], place: Position | None = None) -> Running:
+        return Running(event.position, now_of(self._log), this_holder()["host"], place)
+
+    def _succeeded(self, running: Running, now: Checkpoint) -> Checkpoint | None:
+        if (now.token, now.running) != (self._token, running):
+            return None
+        new = now.after_success(running)
+        has_next = running.aside is None and not new.asked and self._ahead and not self._ahead[0].gap
+        return replace(new, running=self._new_try(self._ahead[0])) if has_next else new
+
+    def _failed(self, running: Running, error: str, now: Checkpoint) -> Checkpoint | None:
+        if (now.token, now.running) != (self._token, running):
+            return None
+        return now.after_failure(running, error, now_of(self._log))
+
+    def _store(self, result: Rule) -> None:
+        self._unwritten = result
+        self.settle()
+
+    def _report_failure(self, running: Running, new: Checkpoint, why: str, error: BaseException | None = None) -> None:
+        how = "which stays set aside" if running.aside or new.failure is None else f"try {new.failure.tries}"
+        text = f"has failed at event {running.position.number}, {how}: {why}"
+        self._report(logging.ERROR, "failed", text, running.position, error)
+
+    def _report(
+        self, level: int, event: str, text: str, position: Position | None = None, error: BaseException | None = None
+    ) -> None:
+        reports.report(level, event, self.consumer.label, text, position, error)

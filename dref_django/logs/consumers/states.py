@@ -1,0 +1,155 @@
+"""How far consumers have come and what holds them up, for health, metrics, the admin and the shell."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Any
+
+from dref_django.exceptions import InvalidValue
+from dref_django.locks.election import Leader
+from dref_django.logs.events import Position
+from dref_django.logs.log import Log
+
+from .checkpoints import Checkpoint, Failure, Running, Stored, now_of, undeclared_names
+from .declared import GRACE, Consumer, consumers, consumers_of, election_of, label_of
+
+
+@dataclass(frozen=True)
+class ConsumerState:
+    """One consumer, as every process sees it."""
+
+    log: Log[Any]
+    name: str
+    consumer: Consumer | None
+    """None if it is stored, but not declared in this process."""
+    holder: Leader | None
+    """The process that consumes now."""
+    position: Position | None = None
+    """All events up to here are handled or set aside. None before its first start."""
+    lag: int = 0
+    """Events after `position`."""
+    lag_seconds: float = 0.0
+    """The age of the oldest of them."""
+    running: Running | None = None
+    is_stuck: bool = False
+    """Whether `running` has taken longer than `time_limit`."""
+    failure: Failure | None = None
+    failures: int = 0
+    """All tries that have ever failed."""
+    gap: Position | None = None
+    """If it has stopped at a gap: the position after which the log goes on."""
+    stopped: str = ""
+    """Why it cannot go on without an operator, and what to do."""
+    aside: int = 0
+    """Events that were set aside, and wait for an operator."""
+    asked: int = 0
+    """Those of them that are to be tried again."""
+
+    @property
+    def label(self) -> str:
+        return label_of(self.log, self.name)
+
+    @property
+    def declared(self) -> bool:
+        return self.consumer is not None
+
+    @property
+    def is_late(self) -> bool:
+        return self.lag_seconds > (GRACE if self.consumer is None else self.consumer.grace)
+
+    @property
+    def problems(self) -> list[str]:
+        """What keeps it from handling events in time, in sentences that name it."""
+        if self.stopped:
+            return [self.stopped]
+        found = [] if self.failure is None else [why_failing(self.label, self.failure)]
+        name = f"consumer {self.label!r}"
+        if self.is_stuck and self.running is not None:
+            found.append(f"{name} is stuck at event {self.running.position.number} on {self.running.host}")
+        if self.is_late:
+            found.append(f"{name} is {counted(self.lag)} and {self.lag_seconds:.0f} s behind")
+        return found
+
+
+def states(log: Log[Any]) -> list[ConsumerState]:
+    """Of the log's consumers that are declared or stored, sorted by name."""
+    declared, end = consumers_of(log), log.info().last
+    return [_state(log, name, declared.get(name), end) for name in sorted([*declared, *undeclared_names(log)])]
+
+
+def declared_states(using: str) -> list[ConsumerState]:
+    """Of all consumers on a back end that this process declares."""
+    declared = consumers(using)
+    ends = {name: log.info().last for name, log in {each.log.name: each.log for each in declared}.items()}
+    return [_state(each.log, each.name, each, ends[each.log.name]) for each in declared]
+
+
+def state_of(consumer: Consumer) -> ConsumerState:
+    return _state(consumer.log, consumer.name, consumer, consumer.log.info().last)
+
+
+def _state(log: Log[Any], name: str, consumer: Consumer | None, end: Position) -> ConsumerState:
+    names = (name,) if consumer is None else consumer.names
+    holders = (election_of(log, each).leader() for each in names)
+    state = ConsumerState(log, name, consumer, next(filter(None, holders), None))
+    try:
+        checkpoint = Stored(log, names).read()
+    except InvalidValue as error:
+        return replace(state, stopped=str(error))
+    if checkpoint is not None:
+        return _with_lag(_with_checkpoint(state, checkpoint), checkpoint.position, checkpoint.accepts_gap, end)
+    if consumer is None or consumer.start == "newest":
+        return state
+    return _with_lag(replace(state, stopped=why_undecided(consumer)), None, True, end)
+
+
+def _with_checkpoint(state: ConsumerState, checkpoint: Checkpoint) -> ConsumerState:
+    running, limit = checkpoint.running, state.consumer and state.consumer.time_limit
+    return replace(
+        state,
+        position=checkpoint.position,
+        running=running,
+        is_stuck=bool(running and limit and (now_of(state.log) - running.since).total_seconds() > limit),
+        failure=checkpoint.failure,
+        failures=checkpoint.failures,
+        aside=len(checkpoint.aside),
+        asked=len(checkpoint.asked),
+    )
+
+
+def _with_lag(state: ConsumerState, after: Position | None, accepts_gap: bool, end: Position) -> ConsumerState:
+    pending = state.log.read(after=after, limit=2)
+    if pending and pending[0].gap and after is not None and not accepts_gap:
+        state = replace(state, gap=pending[0].position, stopped=why_at_gap(state.label, after, pending[0].position))
+    if (first := next((each for each in pending if not each.gap), None)) is None:
+        return state
+    age = (state.log._bind().now() - first._record[1]) / 1e6
+    return replace(state, lag=max(end.number - first.position.number, 0) + 1, lag_seconds=max(age, 0.0))
+
+
+def why_failing(label: str, failure: Failure) -> str:
+    times = "once" if failure.tries == 1 else f"{failure.tries} times"
+    return f"consumer {label!r} has failed {times} at event {failure.position.number} ({failure.error})"
+
+
+def why_at_gap(label: str, position: Position, gap: Position) -> str:
+    missed = gap.number - position.number
+    cause = f"it has missed {counted(missed)}" if missed > 0 else "the log was cleared, has expired or was set back"
+    return (
+        f"consumer {label!r} has stopped at a gap after event {position.number}: {cause}. "
+        f"`manage.py dref consumers --accept-gap {label}` lets it go on with event {gap.number + 1}"
+    )
+
+
+def why_undecided(consumer: Consumer) -> str:
+    """Why a new consumer does not start: it may be a renamed one, which would handle all events again. Else ""."""
+    if consumer.start is not None or not (others := undeclared_names(consumer.log)):
+        return ""
+    return (
+        f"consumer {consumer.label!r} is new and does not start, since {', '.join(map(repr, others))} is stored but "
+        f'not declared. If it was renamed, give it formerly={others[0]!r}; else start="oldest" or start="newest"'
+    )
+
+
+def counted(events: int) -> str:
+    return "1 event" if events == 1 else f"{events} events"

@@ -1,0 +1,64 @@
+"""Runs consumers in a project's tests: `consume(bill)` handles the pending events, in the caller's thread."""
+
+from __future__ import annotations
+
+import inspect
+import secrets
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import Any
+
+from asgiref.sync import async_to_sync, sync_to_async
+
+from dref_django.logs.events import Event
+from dref_django.logs.log import Log
+
+from .declared import Consumer, consumers, consumers_of
+from .runner import Outcome, Runner
+
+
+def consume(what: Log[Any] | Callable[..., Any], *, raise_errors: bool = True) -> int:
+    """Handles the pending events of a handler's consumer, or of all consumers of a log. Returns how many.
+
+    A new consumer begins with the oldest event, whatever its `start`. A handler's exception is recorded as in
+    production and then raised, and the next call tries the event again. A gap raises AssertionError. With
+    `raise_errors=False` nothing is raised, and the next try of an event is due when the clock has moved on.
+    """
+    if isinstance(what, Log):
+        found = list(consumers_of(what).values())
+    else:
+        found = [each for each in consumers() if each.handler is inspect.unwrap(what, stop=_is_handler)]
+    if not found:
+        raise LookupError(f"no consumer is declared for {what!r}. Is its module imported?")
+    found = [replace(each, start="oldest", backoff=0 if raise_errors else each.backoff) for each in found]
+    return sum(_consume(each, raise_errors) for each in found)
+
+
+async def aconsume(what: Log[Any] | Callable[..., Any], *, raise_errors: bool = True) -> int:
+    """For async tests. Async handlers run on the test's event loop."""
+    return await sync_to_async(consume)(what, raise_errors=raise_errors)
+
+
+def _is_handler(function: Callable[..., Any]) -> bool:
+    return any(each.handler is function for each in consumers())
+
+
+def _consume(consumer: Consumer, raise_errors: bool) -> int:
+    def call(event: Event[Any]) -> object:
+        result = consumer.handler(event)
+        return async_to_sync(_awaited)(result) if inspect.isawaitable(result) and not consumer.atomic else result
+
+    runner, token, handled = Runner(consumer, call), secrets.randbits(62) + 1, 0
+    while True:
+        step = runner.step(token)
+        if step.error is not None and (raise_errors or not isinstance(step.error, Exception)):
+            raise step.error
+        if step.outcome is Outcome.STOPPED and raise_errors:
+            raise AssertionError(runner.why_stopped)
+        if step.outcome not in (Outcome.HANDLED, Outcome.MOVED, Outcome.FAILED):
+            return handled
+        handled += step.outcome is Outcome.HANDLED
+
+
+async def _awaited(job: Awaitable[Any]) -> None:
+    await job

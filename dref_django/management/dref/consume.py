@@ -1,0 +1,75 @@
+"""`manage.py dref consume` runs the consumers of logs."""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Sequence
+from typing import Any, Final
+
+from django.core.management.base import BaseCommand, CommandError, CommandParser
+
+from dref_django import backends
+from dref_django.backends import settings as conf
+from dref_django.backends.memory import MemoryBackend
+from dref_django.logs.consumers.declared import Consumer, consumers
+from dref_django.logs.consumers.worker import STOP_WITHIN, Workers
+
+from . import exits
+from .arguments import number
+from .signals import run_until_ended
+from .terminal import show_log
+
+EXIT_WITHIN: Final = 10.0
+"""Seconds that Python has to exit while a handler still runs."""
+
+
+class Consume(BaseCommand):
+    help = "Runs the consumers of logs, until it is ended. Run it on any number of hosts: each consumer works on one."
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        parser.add_argument("names", nargs="*", metavar="NAME", help="billing, or orders:billing (default: all)")
+        parser.add_argument("--drain", action="store_true", help="exit when the events that are there now are handled")
+        parser.add_argument(
+            "--grace",
+            type=number(0, "seconds"),
+            default=STOP_WITHIN,
+            help="seconds that running handlers have to end after SIGTERM (default: %(default)g)",
+        )
+
+    def handle(self, *args: Any, **options: Any) -> None:
+        chosen = _chosen(options["names"])
+        workers = Workers(chosen, drain=options["drain"], stop_within=options["grace"])
+        in_use = [backends.get_backend(each.log.using) for each in chosen]
+        if any(isinstance(each, MemoryBackend) for each in in_use) and not conf.is_test_run():
+            self.stderr.write("Warning: on the memory back end, this process sees no events of other processes.")
+        show_log(options["verbosity"])
+        run_until_ended([workers])
+        busy = workers.busy.copy()
+        if busy:
+            _exit_soon()
+        troubles = [
+            each.trouble or f"consumer {each.consumer.label!r} has not ended within {options['grace']:g} s"
+            for each in workers.workers
+            if each.trouble or each in busy
+        ]
+        if troubles:
+            raise CommandError(f"{'; '.join(troubles)}.", returncode=exits.NO)
+
+
+def _chosen(names: Sequence[str]) -> list[Consumer]:
+    declared = consumers()
+    if not declared:
+        raise CommandError("There are no consumers: declare them in the logs.py of an app.", returncode=exits.NO)
+    for name in names:
+        if not any(name in (each.name, each.label) for each in declared):
+            known = ", ".join(each.label for each in declared)
+            raise CommandError(f"There is no consumer {name!r}. These are declared: {known}.", returncode=exits.USAGE)
+    return [each for each in declared if not names or each.name in names or each.label in names]
+
+
+def _exit_soon() -> None:
+    """At exit Python waits for the threads of executors, and a handler may hang in one (`sync_to_async`)."""
+    timer = threading.Timer(EXIT_WITHIN, os._exit, [exits.NO])
+    timer.daemon = True
+    timer.start()

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
         DRefError,
         InvalidName,
         InvalidValue,
+        LimitTimeout,
         LockLost,
         LockTimeout,
         NotFound,
@@ -29,6 +30,9 @@ if TYPE_CHECKING:
         ValueTooLarge,
         WrongKind,
     )
+    from .limits.addresses import client_address
+    from .limits.limit import Limit, Verdict
+    from .limits.views import limit
     from .locks.election import Election
     from .locks.fenced_models import FencedModel
     from .locks.fencing import fence
@@ -68,6 +72,7 @@ _HOMES = {
         "DRefError",
         "InvalidName",
         "InvalidValue",
+        "LimitTimeout",
         "LockLost",
         "LockTimeout",
         "NotFound",
@@ -90,6 +95,9 @@ _HOMES = {
     "locks.semaphore": ("Semaphore",),
     "logs.events": ("Event", "Position"),
     "logs.log": ("Log",),
+    "limits.addresses": ("client_address",),
+    "limits.limit": ("Limit", "Verdict"),
+    "limits.views": ("limit",),
     "series.series": ("Series",),
     "streams.callbacks": ("start",),
     "streams.change": ("Change",),
@@ -115,6 +123,8 @@ __all__ = [
     "FlagRequiredMixin",
     "InvalidName",
     "InvalidValue",
+    "Limit",
+    "LimitTimeout",
     "Lock",
     "LockLost",
     "LockTimeout",
@@ -130,12 +140,15 @@ __all__ = [
     "Unavailable",
     "Unsupported",
     "ValueTooLarge",
+    "Verdict",
     "WrongKind",
+    "client_address",
     "current_run",
     "fence",
     "flag_required",
     "is_refresh",
     "join_transaction",
+    "limit",
     "lock",
     "once",
     "schedule",

@@ -138,6 +138,7 @@ def _check_settings(**kwargs: Any) -> list[checks.CheckMessage]:
         from .testing.rollback import isolate_test_cases
 
         isolate_test_cases()
+    from .limits.checks import check_limits
     from .logs.consumers.checks import check_consumers
     from .monitoring.checks import check_live_settings, check_refs, check_settings
     from .schedules.checks import check_schedules
@@ -146,6 +147,7 @@ def _check_settings(**kwargs: Any) -> list[checks.CheckMessage]:
         *check_settings(**kwargs),
         *check_refs(**kwargs),
         *check_schedules(**kwargs),
+        *check_limits(**kwargs),
         *check_consumers(**kwargs),
         *check_live_settings(**kwargs),
     ]
@@ -154,7 +156,10 @@ def _check_settings(**kwargs: Any) -> list[checks.CheckMessage]:
 def _check_servers(**kwargs: Any) -> list[checks.CheckMessage]:
     from .compat.checks import check_stripes
     from .fields.renames.strays import check_strays
+    from .limits.checks import check_support
     from .monitoring.checks import check_servers
 
     messages = check_servers(**kwargs)
-    return messages if any(each.is_serious() for each in messages) else messages + check_stripes() + check_strays()
+    if any(each.is_serious() for each in messages):
+        return messages
+    return messages + check_stripes() + check_strays() + check_support()

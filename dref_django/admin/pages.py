@@ -13,7 +13,7 @@ from django.urls import URLPattern, path, reverse
 from dref_django.backends import settings as conf
 from dref_django.exceptions import DRefError
 
-from . import flags, health, locks, presence, ref, refs, rights, schedule_times, schedules, series, settings
+from . import flags, health, limits, locks, presence, ref, refs, rights, schedule_times, schedules, series, settings
 from .frame import Frame
 
 View = Callable[..., HttpResponse]
@@ -39,6 +39,7 @@ class RefAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
             page("schedules/times/", schedule_times.form, "schedule_times"),
             page("series/", series.listing, "series"),
             page("series/chart/", series.one, "one_series"),
+            page("limits/", limits.listing, "limits"),
             page("health/", health.health, "health"),
             page("health/accept/", health.accept_store, "accept"),
             page("<path:object_id>/change/", ref.one, "change"),

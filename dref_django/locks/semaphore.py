@@ -35,7 +35,7 @@ class Semaphore(Lock[OtherwiseT]):
     - `permits`: 1 to 1000; every process must give the same number. Lowering it takes effect as holders leave.
     - `ttl`, `timeout`, `on_lost`, `reentrant`, `otherwise`, `using`: as for `Lock`. `timeout=0` takes a permit that is
       free now, also when others wait their turn.
-    - `at_least`: seconds for which a permit stays taken from its acquisition; use it as a rate limit.
+    - `at_least`: seconds for which a permit stays taken from its acquisition. For a mere rate, see `Limit`.
 
     Tokens rise per permit, not across the semaphore. A token identifies the acquisition but does not show which of two
     holders came first, so `fence` is of no use with more than one permit.

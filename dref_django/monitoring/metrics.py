@@ -3,8 +3,8 @@
     DREF_METRICS = True                                         # in the settings
     path("metrics/", dref_django.monitoring.metrics.scrape)     # or any other view of prometheus_client.REGISTRY
 
-Labels are few: alias of the back end, kind of operation, outcome, kind of lock; never a name. Operations are counted in
-one place, `Backend.execute`. Gauges are computed at each scrape.
+Labels are few: alias of the back end, kind of operation, outcome, kind of lock; never a ref's name or a limit's key.
+Operations are counted in one place, `Backend.execute`. Gauges are computed at each scrape.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from dref_django.backends.base import Executed
 from dref_django.core.commands import Acquire, Break, Release, Renew, Reply, Status
 from dref_django.core.views import endpoint
 from dref_django.exceptions import DRefError, OutcomeUnknown, Unavailable
+from dref_django.limits import limit
 from dref_django.live.page_counts import counts
 from dref_django.locks import renewal
 from dref_django.schedules import records
@@ -38,6 +39,8 @@ LATENCIES: Final = (0.0001, 0.0003, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0
 WAITS: Final = (0.001, 0.01, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 1800.0)
 MOST_OWNERS: Final = 10_000
 """Locks whose waiting or holding time is measured at the same time. Beyond that the oldest ones are dropped."""
+MOST_LIMITS: Final = 500
+"""Limits that are counted under their own names. Further ones, whose names a project makes up, are "other"."""
 
 
 class Metrics:
@@ -60,6 +63,10 @@ class Metrics:
         )
         self.lost = Counter("dref_locks_lost", "Locks of this process that ended before their release.", **locks)
         self.broken = Counter("dref_locks_broken", "Locks that this process took from others.", **locks)
+        self.limit_calls = Counter(
+            "dref_limit_calls", "Calls of limits by outcome.", ["alias", "limit", "outcome"], registry=registry
+        )
+        self._limits: set[str] = set()
         self._waiting: dict[str, float] = {}
         self._holding: dict[str, float] = {}
         registry.register(self)
@@ -67,7 +74,7 @@ class Metrics:
     def close(self) -> None:
         """Removes all our metrics from the registry."""
         own = (self.operations, self.latency, self.waits, self.holds, self.lost, self.broken, self)
-        for collector in own:
+        for collector in (*own, self.limit_calls):
             self.registry.unregister(collector)
 
     # --- operations ---------------------------------------------------------------------------------------------
@@ -107,6 +114,11 @@ class Metrics:
         elif owner not in self._holding:  # else this is a repeated request
             self.waits.labels(alias, kind).observe(now - self._waiting.pop(owner, began))
             _remember(self._holding, owner, now)
+
+    def observe_limit(self, asked: limit.Limit, outcome: str) -> None:
+        if len(self._limits) < MOST_LIMITS:
+            self._limits.add(asked.name)
+        self.limit_calls.labels(asked.using, asked.name if asked.name in self._limits else "other", outcome).inc()
 
     # --- computed at each scrape --------------------------------------------------------------------------------
 
@@ -218,6 +230,7 @@ def enable(registry: CollectorRegistry = REGISTRY) -> Metrics:
     if _enabled is None:
         _enabled = Metrics(registry)
         observing.add(_enabled.observe)
+        limit.observers.append(_enabled.observe_limit)
     return _enabled
 
 
@@ -226,6 +239,7 @@ def disable() -> None:
     global _enabled
     if _enabled is not None:
         observing.remove(_enabled.observe)
+        limit.observers.remove(_enabled.observe_limit)
         _enabled.close()
         _enabled = None
 

@@ -104,6 +104,7 @@ ROUTES = [
     Route(f"{ADMIN}schedules/times/?name=billing", "billing"),
     Route(f"{ADMIN}series/", "test.revenue"),
     Route(f"{ADMIN}series/chart/?name=test.revenue", "test.revenue"),
+    Route(f"{ADMIN}limits/", "Rates"),
     Route(f"{ADMIN}health/", "memory"),
     Route(f"{ADMIN}health/accept/", post="", status=302),
     Route(f"{ADMIN}test.motto/change/", "Carpe diem"),

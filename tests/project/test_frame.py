@@ -32,7 +32,7 @@ LAYERS = [
     {"streams", "testing"},
     {"locks"},
     {"refs"},
-    {"logs", "rollouts", "schedules", "series", "tracking"},
+    {"limits", "logs", "rollouts", "schedules", "series", "tracking"},
     {"backups", "fields", "live", "signals"},
     {"monitoring"},
     {"compat"},

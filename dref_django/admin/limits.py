@@ -1,0 +1,62 @@
+"""The admin's page of limits: their rates, and the counts of one key."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from django.contrib import messages
+from django.http import Http404, HttpRequest, HttpResponse
+from django.utils.translation import gettext as _
+
+from dref_django.limits import catalog
+from dref_django.limits.limit import Limit
+
+from . import rights
+from .audit import NothingDone, recorded
+from .frame import Frame
+
+PAGE: Final = 100
+
+
+def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
+    rights.demand(rights.may_see_refs(request))
+    declared = catalog.limits(frame.using)
+    if "name" in request.GET:
+        return _one(frame, request, [each for each in declared if each.name == request.GET["name"]])
+    prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
+    found = [each for each in declared if each.name.startswith(prefix) and each.name > after]
+    choices = {"refuse": _("refuses"), "allow": _("allows"), "raise": _("raises an error")}
+    context = {
+        "title": _("Limits"),
+        "prefix": prefix,
+        "rows": [(each, choices[each.unavailable], frame.url("limits", name=each.name)) for each in found[:PAGE]],
+        "first": frame.url("limits", q=prefix) if after else "",
+        "following": frame.url("limits", q=prefix, after=found[PAGE - 1].name) if len(found) > PAGE else "",
+    }
+    return frame.render("limits.html", context)
+
+
+def _one(frame: Frame, request: HttpRequest, alike: list[Limit]) -> HttpResponse:
+    """`alike`: the limits of one name, which share their counts. Keys are posted, to keep them out of access logs."""
+    if not alike:
+        raise Http404("this process declares no such limit")
+    limit = alike[0]
+    context: dict[str, Any] = {"title": limit.name, "rates": [", ".join(each.rates) for each in alike]}
+    if request.method == "POST":
+        key = catalog.typed_key(limit, request.POST.get("key", ""))
+        if "reset" in request.POST:
+            _reset(request, limit, key)
+        usages = [usage for each in alike for usage in each.usage(key)]
+        context |= {"key": key, "usages": usages, "has_counts": any(usage.used for usage in usages)}
+    return frame.render("limit.html", context)
+
+
+def _reset(request: HttpRequest, limit: Limit, key: str) -> None:
+    rights.demand(rights.may(request, rights.CHANGE))
+    try:
+        with recorded(request, f"limit {limit.name}", "Reset one key"):
+            if not limit.reset(key):
+                raise NothingDone
+        messages.success(request, _("The key was reset."))
+    except NothingDone:
+        messages.warning(request, _("The key has no counts; nothing was done."))

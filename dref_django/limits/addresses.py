@@ -1,0 +1,113 @@
+"""Finds the address of a request's client.
+
+Each proxy appends the address of its own peer to a header, and a client may begin that header with anything. So it is
+read from the right, for as long as the one who wrote an item is trusted.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Mapping
+from functools import lru_cache
+from ipaddress import IPv4Address, IPv6Address, IPv6Network, ip_address
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+from .settings import UNIX, Proxies, configured
+
+if TYPE_CHECKING:
+    from django.http import HttpRequest
+
+logger = logging.getLogger("dref_django")
+
+Address: TypeAlias = IPv4Address | IPv6Address
+
+MOST_HOPS: Final = 32
+LONGEST_HOP: Final = 100
+"""Characters."""
+SUSPICIOUS: Final = 20
+"""After so many requests in a row through a proxy that is not trusted, a warning is logged."""
+
+_NAT64: Final = IPv6Network("64:ff9b::/96")
+_WITH_PORT: Final = re.compile(r"\[(.+)\](?::\w+)?|([0-9.]+):\w+")
+_FOR: Final = re.compile(r"(?:^|;)\s*for=([^;]*)", re.IGNORECASE)
+_SET_BY_PROXIES: Final = ("HTTP_X_FORWARDED_FOR", "HTTP_X_FORWARDED_PROTO", "HTTP_X_REAL_IP", "HTTP_FORWARDED")
+
+_in_a_row = 0
+
+
+def client_address(request: HttpRequest) -> str:
+    """The key under which `by="ip"` counts a request: "203.0.113.7", or for IPv6 a network, "2001:db8::/64".
+
+    A forwarded address counts only if `DREF_LIMITS["TRUSTED_PROXIES"]` names the proxy. "" if there is no address.
+    """
+    return address_behind(request.META, configured().proxies or Proxies())
+
+
+def address_behind(meta: Mapping[str, Any], proxies: Proxies) -> str:
+    address, hops = parsed(str(meta.get("REMOTE_ADDR") or "")[:LONGEST_HOP]), _hops(meta)
+    for distance, hop in enumerate(reversed(hops)):
+        if distance >= proxies.nearest and not _is_trusted(address, proxies):
+            break
+        if (before := parsed(hop)) is None and not hop.startswith(UNIX):
+            break  # such as "unknown". What stands further left may be the client's own words.
+        address = before
+    if _in_a_row < SUSPICIOUS:
+        _watch_for_a_proxy(meta, address, hops)
+    return "" if address is None else key_of(address, configured().ipv6_prefix)
+
+
+@lru_cache(maxsize=4096)
+def parsed(text: str) -> Address | None:
+    """The address in a text, which may have a port, brackets or a zone."""
+    if with_port := _WITH_PORT.fullmatch(text):
+        text = with_port[1] or with_port[2]
+    try:
+        address = ip_address(text.partition("%")[0])
+    except ValueError:
+        return None
+    return getattr(address, "ipv4_mapped", None) or address
+
+
+@lru_cache(maxsize=4096)
+def key_of(address: Address, ipv6_prefix: int) -> str:
+    """One subscriber has a whole IPv6 network. An address that only wraps one of IPv4 counts as that."""
+    if isinstance(address, IPv4Address):
+        return str(address)
+    if address in _NAT64:
+        return str(IPv4Address(address.packed[-4:]))
+    wrapped = address.ipv4_mapped or address.sixtofour or (address.teredo and address.teredo[1])
+    return str(wrapped or IPv6Network((int(address), ipv6_prefix), strict=False))
+
+
+def _hops(meta: Mapping[str, Any]) -> list[str]:
+    header = configured().header
+    if not (text := meta.get(header)):
+        return []
+    hops = text.rsplit(",", MOST_HOPS)[-MOST_HOPS:]
+    if header == "HTTP_FORWARDED":  # RFC 7239
+        hops = [found[1] if (found := _FOR.search(hop)) else "" for hop in hops]
+    return [hop.strip(' \t"')[:LONGEST_HOP] for hop in hops]
+
+
+def _is_trusted(address: Address | None, proxies: Proxies) -> bool:
+    return proxies.unix if address is None else any(address in network for network in proxies.networks)
+
+
+def _watch_for_a_proxy(meta: Mapping[str, Any], counted: Address | None, hops: list[str]) -> None:
+    """Warns once if the counted addresses seem to be those of a proxy. A single client may send any header."""
+    global _in_a_row
+    if hops:
+        is_proxy = counted is None or counted != parsed(hops[0])
+    else:
+        is_proxy = counted is None or (counted.is_private and any(name in meta for name in _SET_BY_PROXIES))
+    _in_a_row = in_a_row = _in_a_row + 1 if is_proxy else 0
+    if in_a_row == SUSPICIOUS:
+        logger.warning(
+            "dref: the last %d requests seem to have come through a proxy (%s), so limits by address count all its "
+            "visitors as one. If it is yours, let it set the header %s, and add it to DREF_LIMITS['TRUSTED_PROXIES'].",
+            SUSPICIOUS,
+            counted or UNIX,
+            configured().header.removeprefix("HTTP_").replace("_", "-").title(),
+            extra={"dref_event": "untrusted_proxy"},
+        )

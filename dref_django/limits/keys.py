@@ -1,0 +1,66 @@
+"""Turns the key of a limit into the name of its entry."""
+
+from __future__ import annotations
+
+import json
+from hashlib import blake2b
+from ipaddress import IPv4Address, IPv6Address
+from typing import Any, Final, Protocol, TypeAlias
+from uuid import UUID
+
+from dref_django.core.names import GROUP_SEPARATOR
+from dref_django.exceptions import InvalidValue
+
+from .addresses import key_of
+from .settings import configured
+
+PREFIX: Final = "dref.limit:"
+
+
+class HasKey(Protocol):
+    """A user, or a row of any model."""
+
+    @property
+    def pk(self) -> Any: ...
+
+
+Key: TypeAlias = "str | bytes | int | UUID | IPv4Address | IPv6Address | HasKey | tuple[Key, ...] | None"
+
+
+def entry_name(limit: str, key: Key) -> str:
+    """Each key has a group of its own, so the keys of one limit spread over the slots of a Redis Cluster.
+
+    The hash has a fixed size, whatever a client sends. It is keyed, so the store does not reveal addresses or user
+    names, and a client cannot choose keys that all fall into one slot.
+    """
+    data = str.encode(key if isinstance(key, str) else key_text(key), "utf-8", "surrogatepass")
+    return f"{PREFIX}{limit}:{blake2b(data, digest_size=16, key=configured().secret).hexdigest()}{GROUP_SEPARATOR}n"
+
+
+def key_text(key: Any) -> str:
+    """The key as an operator would type it. Keys with equal texts share their counts. Raises InvalidValue."""
+    if key is None or isinstance(key, str):
+        return key or ""
+    if isinstance(key, int) and not isinstance(key, bool):
+        return str(int(key))
+    if isinstance(key, bytes):
+        return key.decode("utf-8", "surrogateescape")
+    if isinstance(key, UUID):
+        return str(key)
+    if isinstance(key, IPv4Address | IPv6Address):
+        return key_of(key, configured().ipv6_prefix)
+    if isinstance(key, tuple):
+        return json.dumps([key_text(part) for part in key], ensure_ascii=False)
+    if hasattr(key, "is_authenticated") and not key.is_authenticated:
+        return ""
+    if not hasattr(key, "pk"):
+        raise InvalidValue(
+            "the key of a limit is a text, an integer, a UUID, an IP address, a user, a row or a tuple of these, "
+            f"not a {type(key).__name__}"
+        )
+    if key.pk is None:
+        raise InvalidValue(f"a {key.__class__.__name__} that is not saved cannot be the key of a limit")
+    if hasattr(key, "is_authenticated"):
+        return key_text(key.pk)
+    model = key._meta.concrete_model._meta.label_lower if hasattr(key, "_meta") else key.__class__.__name__
+    return f"{model}:{key_text(key.pk if isinstance(key.pk, tuple) else str(key.pk))}"

@@ -1,0 +1,246 @@
+"""`Limit`, and the limits that this process has declared."""
+
+from __future__ import annotations
+
+import itertools
+import time
+import weakref
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final, NamedTuple, TypeAlias
+
+from dref_django import backends
+from dref_django.backends import settings as conf
+from dref_django.backends.base import Backend
+from dref_django.backends.recipes import Flow, Pause, adrive, drive, new_idempotency_key
+from dref_django.core.clock import Duration, any_seconds, clock
+from dref_django.core.commands import Delete, Read, Reply, Status, Take, check_name
+from dref_django.core.waker import Waker
+from dref_django.core.windows import read_tallies, room_in
+from dref_django.exceptions import DRefError, InvalidName, LimitTimeout, WrongKind
+
+from .keys import Key, entry_name
+from .outages import outages_of
+from .rates import Rate, spelt, windows_of
+from .refusals import refusals_of
+from .settings import CHOICES, WhenUnavailable, configured
+
+LONGEST_NAME: Final = 100
+"""Characters. The name is part of the names of the entries."""
+ASK_AGAIN: Final = 1.0
+"""Seconds: the longest pause of `wait`, so that it notices a reset, and the `retry_after` of an outage."""
+
+Observer: TypeAlias = Callable[["Limit", str], None]
+observers: Final[list[Observer]] = []
+"""Called with each outcome: "passed", "refused" or "unavailable". Empty unless metrics are on."""
+
+_declared: Final[weakref.WeakValueDictionary[int, Limit]] = weakref.WeakValueDictionary()
+_numbers: Final = itertools.count()
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """The answer of a limit. It is true if the call may go ahead."""
+
+    allowed: bool
+    remaining: int
+    """What the tightest rate has left, after this call."""
+    retry_after: float = 0.0
+    """Seconds until the same call would be allowed, unless others come first. 0 if it was allowed."""
+    unavailable: bool = False
+    """True if the back end did not answer, so that the limit's `unavailable=` has decided."""
+
+    def __bool__(self) -> bool:
+        return self.allowed
+
+
+class Usage(NamedTuple):
+    """How much of one rate a key has used."""
+
+    rate: str
+    used: int
+    remaining: int
+    retry_after: float
+    """Seconds until this rate has room for one more; 0 if it has now."""
+
+
+class Limit:
+    """Lets at most so many calls pass in any span of a period, for each key, in all processes together::
+
+        logins = Limit("login", "5/m", "100/d")
+
+        if not logins.take(username):
+            ...
+
+    A key is a text, an integer, a UUID, an IP address, a user, a row or a tuple of these. 7, "7" and the user 7 are one
+    key. So are None, "" and an anonymous user, which is the key of calls that give none.
+
+    `unavailable` says what `take` does while the back end is away: "refuse", "allow", or "raise" its error. By default
+    `DREF_LIMITS["UNAVAILABLE"]` decides, else it refuses. Counts are never part of a transaction.
+    """
+
+    def __init__(
+        self, name: str, *rates: Rate, unavailable: WhenUnavailable | None = None, using: str = conf.DEFAULT_ALIAS
+    ) -> None:
+        if len(check_name(name)) > LONGEST_NAME:
+            raise InvalidName(f"the name of a limit may have {LONGEST_NAME} characters, this one has {len(name)}")
+        if not rates:
+            raise ValueError(f'the limit {name!r} has no rate. The name comes first: Limit("login", "5/m")')
+        self.name = name
+        self.using = using
+        self._unavailable = checked_choice(unavailable)
+        self._windows = windows_of(rates)
+        self._lowest = min(self._windows, key=lambda window: window.limit)
+        _declared[next(_numbers)] = self
+
+    def __repr__(self) -> str:
+        using = "" if self.using == conf.DEFAULT_ALIAS else f", using={self.using!r}"
+        return f"Limit({self.name!r}, {', '.join(map(repr, self.rates))}{using})"
+
+    @property
+    def rates(self) -> tuple[str, ...]:
+        return tuple(map(spelt, self._windows))
+
+    @property
+    def unavailable(self) -> WhenUnavailable:
+        return self._unavailable or configured().unavailable
+
+    def take(self, key: Key = None, cost: int = 1) -> Verdict:
+        """Counts `cost` for the key if every rate has room for it. A refused call uses up nothing.
+
+        Raises ValueError for a cost that a rate could never allow.
+        """
+        backend = backends.get_backend(self.using)
+        return drive(backend, self._take(backend, key, cost))
+
+    async def atake(self, key: Key = None, cost: int = 1) -> Verdict:
+        backend = backends.get_backend(self.using)
+        return await adrive(backend, self._take(backend, key, cost))
+
+    def wait(self, key: Key = None, cost: int = 1, *, timeout: Duration | None = 30.0) -> Verdict:
+        """Waits until `take` allows the call. Waiters are served in no particular order.
+
+        Raises `LimitTimeout` as soon as it is certain that this takes longer than `timeout` seconds (None: for ever).
+        """
+        backend = backends.get_backend(self.using)
+        return drive(backend, self._wait(backend, key, cost, timeout))
+
+    async def await_(self, key: Key = None, cost: int = 1, *, timeout: Duration | None = 30.0) -> Verdict:
+        """The async twin of `wait`. `await` is a keyword."""
+        backend = backends.get_backend(self.using)
+        return await adrive(backend, self._wait(backend, key, cost, timeout))
+
+    def usage(self, key: Key = None) -> list[Usage]:
+        """What the key has used of each rate. It counts nothing, and raises `Unavailable` if the back end is away."""
+        backend = backends.get_backend(self.using)
+        return drive(backend, self._usage(backend, key))
+
+    async def ausage(self, key: Key = None) -> list[Usage]:
+        backend = backends.get_backend(self.using)
+        return await adrive(backend, self._usage(backend, key))
+
+    def reset(self, key: Key = None) -> bool:
+        """Forgets the counts of one key, and returns whether it had any. Raises `Unavailable` if the back end is away.
+
+        Other processes may go on refusing the key for a second.
+        """
+        backend = backends.get_backend(self.using)
+        return drive(backend, resetting(backend, self.name, key))
+
+    async def areset(self, key: Key = None) -> bool:
+        backend = backends.get_backend(self.using)
+        return await adrive(backend, resetting(backend, self.name, key))
+
+    def _take(self, backend: Backend, key: Key, cost: int) -> Flow[Verdict]:
+        if type(cost) is not int or cost < 1:
+            raise ValueError(f"{self!r}: cost must be a whole number, 1 or more, not {cost!r}")
+        if not self._lowest.limit:
+            return self._observed(Verdict(False, 0, self._lowest.period / 1e6))
+        if cost > self._lowest.limit:
+            raise ValueError(f"{self!r}: a cost of {cost} can never pass {spelt(self._lowest)}")
+        take = Take(entry_name(self.name, key), cost, self._windows)
+        refusals, outages = refusals_of(backend), outages_of(backend)
+        if recalled := refusals.recall(take):
+            return self._observed(Verdict(False, recalled[0], recalled[1] / 1e6))
+        started = clock()
+        try:
+            outages.check(take.name)
+            reply: Reply = yield take
+        except DRefError as error:
+            choice = self.unavailable
+            outages.failed(self.name, choice, take.name, error, clock() - started)
+            verdict = self._observed(Verdict(choice == "allow", 0, 0.0 if choice == "allow" else ASK_AGAIN, True))
+            if choice == "raise":
+                raise
+            return verdict
+        if outages.failure is not None:
+            outages.recovered()
+        if reply.status is Status.WRONG_KIND or not isinstance(reply.data, int):
+            raise self._damaged()
+        if reply.status is Status.APPLIED:
+            return self._observed(Verdict(True, reply.data))
+        wait = reply.left or 0
+        refusals.remember(take, reply.data, wait)
+        return self._observed(Verdict(False, reply.data, wait / 1e6))
+
+    def _observed(self, verdict: Verdict) -> Verdict:
+        for observer in observers:
+            observer(self, "unavailable" if verdict.unavailable else "passed" if verdict else "refused")
+        return verdict
+
+    def _wait(self, backend: Backend, key: Key, cost: int, timeout: Duration | None) -> Flow[Verdict]:
+        patience = float("inf") if timeout is None else any_seconds("timeout", timeout)
+        deadline = clock() + patience
+        while not (verdict := (yield from self._take(backend, key, cost))):
+            if clock() + verdict.retry_after > deadline:
+                raise self._too_late(backend, verdict, patience)
+            yield Pause(min(verdict.retry_after, ASK_AGAIN), Waker())
+        return verdict
+
+    def _too_late(self, backend: Backend, verdict: Verdict, patience: float) -> LimitTimeout:
+        why = f"it refuses for {verdict.retry_after:.3f} s"
+        if verdict.unavailable:
+            why = outages_of(backend).trouble() or "the back end was away"
+        error = LimitTimeout(f"{self!r} does not allow the call within {patience:g} s: {why}")
+        error.retry_after = verdict.retry_after
+        return error
+
+    def _usage(self, backend: Backend, key: Key) -> Flow[list[Usage]]:
+        reply: Reply = yield Read(entry_name(self.name, key))
+        now = backend.clock.now() or max(time.time_ns() // 1000, reply.version)  # the version is the server's time
+        try:
+            tallies = read_tallies(reply.data, now)
+        except ValueError:
+            raise self._damaged() from None
+        found = []
+        for window in self._windows:
+            used = sum(tally.taken for tally in tallies if tally.period * 1000 == window.period)
+            remaining, wait = room_in(window, tallies, now)
+            found.append(Usage(spelt(window), used, remaining, wait / 1e6))
+        return found
+
+    def _damaged(self) -> WrongKind:
+        return WrongKind(f"{self!r}: what is stored for this key are not the counts of a limit. reset() removes it.")
+
+
+def resetting(backend: Backend, limit: str, key: Key) -> Flow[bool]:
+    """The recipe of `reset`, which needs no rates."""
+    if backend.supports_join and backend.is_joined():  # the row would stay locked, and every `take` of the key wait
+        raise DRefError(f"The limit {limit!r} is no part of a transaction. Call reset() after join_transaction().")
+    name = entry_name(limit, key)
+    reply: Reply = yield Delete(name, op=new_idempotency_key())
+    refusals_of(backend).forget(name)
+    return reply.existed
+
+
+def checked_choice(unavailable: WhenUnavailable | None) -> WhenUnavailable | None:
+    if unavailable is not None and unavailable not in CHOICES:
+        raise ValueError(f'unavailable must be "refuse", "allow" or "raise", not {unavailable!r}')
+    return unavailable
+
+
+def declared_limits() -> list[Limit]:
+    """Of all back ends, in the order of their names. Of several that are alike, one."""
+    living = (reference() for reference in _declared.valuerefs())
+    found = {(each.name, each.using, each._windows): each for each in living if each is not None}
+    return [found[alike] for alike in sorted(found)]

@@ -1,0 +1,118 @@
+"""Keeps track of a back end that fails to count: for the log, for the health check, and so that callers need not wait.
+
+After a failure that has cost its caller much of TIMEOUT, limits stop asking that server. A task on the background loop
+asks in their place until it answers. A quick failure, such as one lost reply, affects only its own call.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import threading
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from dref_django.backends.base import Backend
+from dref_django.core import event_loop
+from dref_django.core.backoff import Backoff
+from dref_django.core.clock import clock
+from dref_django.core.commands import Read
+from dref_django.core.futures import Future
+from dref_django.core.lifecycle import PerBackend, Stage
+from dref_django.core.supervisor import LOG_EVERY, STABLE
+from dref_django.exceptions import DRefError, Unavailable
+
+logger = logging.getLogger("dref_django")
+
+_DONE: Final = {"refuse": "refuses", "allow": "allows", "raise": "raises an error for"}
+
+
+class _Away(NamedTuple):
+    cause: str
+    asking: Future[None]
+
+
+class Failure(NamedTuple):
+    """The last of the failures since the back end has counted something."""
+
+    cause: str
+    at: float
+
+
+class Outages:
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._mutex = threading.Lock()
+        self._away: dict[object, _Away] = {}
+        """By shard: the other nodes of a Redis Cluster go on counting."""
+        self._logged_at = -math.inf
+        self._awaits_recovery = False
+        self._is_closed = False
+        self.failure: Failure | None = None
+        self.uncounted = 0
+        """All calls of this process that the back end has not decided."""
+
+    def check(self, name: str) -> None:
+        """Raises `Unavailable` at once if the server of this entry is known to be away."""
+        if self._away and (away := self._away.get(self._backend.shard(name))) and not away.asking.done():
+            raise Unavailable(away.cause)
+
+    def failed(self, limit: str, choice: str, name: str, error: DRefError, seconds: float) -> None:
+        """Notes that a call for the entry `name` has failed after `seconds`. `choice` is the limit's `unavailable`."""
+        now = clock()
+        with self._mutex:
+            self.failure = Failure(str(error), now)
+            self.uncounted += 1
+            if is_due := now - self._logged_at >= LOG_EVERY:
+                self._logged_at, self._awaits_recovery = now, True
+            if seconds >= self._backend.params.timeout / 2 and not self._is_closed:
+                self._stop_asking(name, str(error))
+        if is_due:
+            logger.error(
+                "dref: the limit %r cannot count, and %s every call meanwhile (%d of all limits so far): %s",
+                limit,
+                _DONE[choice],
+                self.uncounted,
+                error,
+                extra={"dref_event": "limit_unavailable", "dref_alias": self._backend.params.alias, "dref_name": limit},
+            )
+
+    def recovered(self) -> None:
+        with self._mutex:
+            is_news, self._awaits_recovery, self.failure = self._awaits_recovery, False, None
+        if is_news:
+            extra = {"dref_event": "limit_recovered", "dref_alias": self._backend.params.alias}
+            logger.warning("dref: limits count again; %d calls were not counted so far", self.uncounted, extra=extra)
+
+    def trouble(self) -> str:
+        """For the health check; "" if there is none."""
+        failure = self.failure
+        if failure is None or clock() - failure.at > STABLE:
+            return ""
+        return f"limits cannot count ({self.uncounted} calls of this process so far): {failure.cause}"
+
+    def close(self) -> None:
+        with self._mutex:
+            self._is_closed = True
+        for away in self._away.values():
+            away.asking.cancel()
+
+    def _stop_asking(self, name: str, cause: str) -> None:
+        shard = self._backend.shard(name)
+        if shard in self._away and not self._away[shard].asking.done():
+            return
+        with suppress(RuntimeError):  # no thread can be started: each call must then find out for itself
+            event_loop.get_loop()
+            self._away[shard] = _Away(cause, event_loop.submit(self._until_it_answers(name)))
+
+    async def _until_it_answers(self, name: str) -> None:
+        backoff = Backoff(longest=0.5)
+        while True:
+            with suppress(DRefError):
+                await self._backend.aexecute([Read(name)])
+                return
+            await asyncio.sleep(backoff.next())
+
+
+outages_of: Final = PerBackend(Stage.REFS, Outages, at_exit=Outages.close, on_discard=Outages.close)

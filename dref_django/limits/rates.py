@@ -1,0 +1,101 @@
+"""Reads rates as people write them, such as "100/hour", "10/5m" and "5 per minute"."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from datetime import timedelta
+from fractions import Fraction
+from functools import lru_cache
+from typing import Final, TypeAlias
+
+from dref_django.core.arguments import bare
+from dref_django.core.commands import MAX_LIMIT, MAX_PERIOD, Window
+
+Rate: TypeAlias = str | tuple[int, float | timedelta]
+
+MOST_RATES: Final = 8
+"""Of one limit. Each makes the entry of every key longer."""
+
+_SECOND: Final = 1_000_000
+_UNITS: Final = {
+    **dict.fromkeys(("ms", "msec", "millisecond", "milliseconds"), 1000),
+    **dict.fromkeys(("", "s", "sec", "secs", "second", "seconds"), _SECOND),
+    **dict.fromkeys(("m", "min", "mins", "minute", "minutes"), 60 * _SECOND),
+    **dict.fromkeys(("h", "hr", "hrs", "hour", "hours"), 3600 * _SECOND),
+    **dict.fromkeys(("d", "day", "days"), 86_400 * _SECOND),
+    **dict.fromkeys(("w", "wk", "week", "weeks"), 7 * 86_400 * _SECOND),
+}
+_UNEVEN: Final = {
+    **dict.fromkeys(("mo", "mon", "month", "months"), "30d"),
+    **dict.fromkeys(("y", "yr", "year", "years"), "365d"),
+}
+"""Other libraries disagree on these: Django REST framework reads "month" as a minute, `limits` a year as 360 days."""
+
+_RATE: Final = re.compile(
+    r"""
+    (?P<count> [0-9]{1,20} (?:_[0-9]{3}){0,5} )
+    \s* (?: r | reqs? | requests? | calls? | times? | tries | attempts? )?
+    \s* (?: / | per | every | each | in | an?\s )
+    \s* (?P<times> [0-9]{1,15} (?:\.[0-9]{1,2})? )?  # not "1.500", which is 1500 in some countries
+    \s* (?P<unit> [a-z]* )
+    """,
+    re.VERBOSE | re.IGNORECASE,
+)
+_BETWEEN: Final = re.compile(r"[,;|\r\n]")
+_EXAMPLES: Final = 'Write a whole number without separators, and a period: "1000/hour", "10/5m" or "5 per minute"'
+
+
+def windows_of(rates: Iterable[Rate]) -> tuple[Window, ...]:
+    """The windows of these rates, the shortest first. Of two with one period the lower holds. Raises ValueError."""
+    limits: dict[int, int] = {}
+    for rate in rates:
+        for period, limit in _of_text(rate) if isinstance(rate, str) else [_of_pair(rate)]:
+            limits[period] = min(limit, limits.get(period, limit))
+    if not 1 <= len(limits) <= MOST_RATES:
+        raise ValueError(f'a limit needs 1 to {MOST_RATES} rates, such as "5/m", "100/d"; it has {len(limits)}')
+    return tuple(Window(*each) for each in sorted(limits.items()))
+
+
+def spelt(window: Window) -> str:
+    """The rate of a window, as in "10/5m"."""
+    unit = next(unit for unit in ("d", "h", "m", "s", "ms") if window.period % _UNITS[unit] == 0)
+    times = window.period // _UNITS[unit]
+    return f"{window.limit}/{'' if times == 1 else times}{unit}"
+
+
+@lru_cache(maxsize=256)  # a limit may be made for each request
+def _of_text(text: str) -> tuple[Window, ...]:
+    parts = [bare(part) for part in _BETWEEN.split(bare(text))]
+    return tuple(_of_part(part, text) for part in [part for part in parts if part] or [""])
+
+
+def _of_part(part: str, text: str) -> Window:
+    match = _RATE.fullmatch(part)
+    if match is None or not (match["times"] or match["unit"]):
+        raise ValueError(f"{text!r} is no rate. {_EXAMPLES}")
+    count, unit = int(match["count"]), match["unit"].lower()
+    if match["unit"] == "M":
+        raise ValueError(f'{text!r}: "M" may mean minute or month. Write "{count}/minute" or "{count}/30d"')
+    if unit in _UNEVEN:
+        raise ValueError(f'{text!r}: a {match["unit"]} has no fixed length. Write days: "{count}/{_UNEVEN[unit]}"')
+    if unit not in _UNITS:
+        raise ValueError(f"{text!r}: {match['unit']!r} is none of second, minute, hour, day and week. {_EXAMPLES}")
+    return _checked(text, count, Fraction(match["times"] or 1) * _UNITS[unit])
+
+
+def _of_pair(rate: object) -> Window:
+    match rate:
+        case (int(count), timedelta() as period):
+            return _checked(rate, count, period // timedelta(microseconds=1))
+        case (int(count), int(seconds) | float(seconds)) if abs(seconds) < MAX_PERIOD:
+            return _checked(rate, count, round(seconds * _SECOND))
+    raise ValueError(f'a rate is a text such as "5/m", or a count and its seconds such as (5, 60), not {rate!r}')
+
+
+def _checked(rate: object, count: int, period: Fraction | int) -> Window:
+    if not 0 <= count <= MAX_LIMIT:
+        raise ValueError(f"{rate!r}: the count must be from 0 to {MAX_LIMIT:,}")
+    if not 0 < period <= MAX_PERIOD or period % 1000:
+        raise ValueError(f'{rate!r}: the period must be whole milliseconds, from 1 ms to ten years, as in "10/5m"')
+    return Window(int(period), count)

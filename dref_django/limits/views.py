@@ -1,0 +1,229 @@
+"""`@limit`: answers 429 in place of a view when a limit refuses."""
+
+from __future__ import annotations
+
+import inspect
+import math
+import sys
+from collections.abc import Awaitable, Callable, Hashable, Iterable
+from functools import partial, wraps
+from http import HTTPMethod, HTTPStatus
+from typing import Any, Final, Literal, TypeAlias, TypeVar, cast
+from urllib.parse import quote
+
+from asgiref.sync import async_to_sync, iscoroutinefunction, sync_to_async
+from django.core.exceptions import ImproperlyConfigured
+from django.http import HttpRequest, HttpResponse, HttpResponseBase
+from django.utils.cache import add_never_cache_headers
+from django.utils.translation import gettext as _
+
+from dref_django.backends import settings as conf
+from dref_django.core.arguments import as_list
+
+from .addresses import client_address
+from .keys import Key
+from .limit import Limit, Verdict, checked_choice
+from .rates import Rate, windows_of
+from .settings import WhenUnavailable, configured
+from .view_names import default_name, innermost
+
+V = TypeVar("V", bound=Callable[..., Any])
+By: TypeAlias = Literal["ip", "user", "user_or_ip", "everybody"] | Callable[[Any], "Key | Awaitable[Key]"]
+Respond: TypeAlias = Callable[[Any, Verdict], HttpResponseBase | Awaitable[HttpResponseBase]]
+
+
+def _user(request: HttpRequest) -> Key:
+    if not hasattr(request, "user"):
+        raise ImproperlyConfigured("A limit by user needs request.user. Add AuthenticationMiddleware to MIDDLEWARE.")
+    return request.user if getattr(request.user, "is_authenticated", False) else None
+
+
+_KEYS: Final[dict[str, Callable[[HttpRequest], Key]]] = {
+    "ip": client_address,
+    "user": _user,
+    "user_or_ip": lambda request: _user(request) or client_address(request),
+    "everybody": lambda request: None,
+}
+
+
+def limit(
+    *rates: Rate | Limit,
+    by: By = "ip",
+    methods: str | Iterable[str] | None = None,
+    name: str | None = None,
+    unavailable: WhenUnavailable | None = None,
+    using: str | None = None,
+    response: Respond | None = None,
+    headers: bool = False,
+) -> Callable[[V], V]:
+    """Limits a sync or async view, a class-based view, or one of its methods::
+
+        @limit("5/m", "100/d", by="ip", methods="POST")
+        def login(request): ...
+
+    - `rates`: the rates of a limit of this view's own, or one `Limit` that views share. `name`, `unavailable` and
+      `using` are those of `Limit`; the default name is the view's dotted path.
+    - `by`: "ip", "user" (anonymous visitors count as one), "user_or_ip", "everybody", or a function that returns the
+      key for a request.
+    - `methods`: the HTTP methods that count; by default all. GET includes HEAD.
+    - `response`: a function `(request, verdict)` that answers refused requests, in place of a plain 429. Its response
+      gets `Retry-After`, and is kept out of caches.
+    - `headers`: adds the header `RateLimit` of the IETF's draft to every response.
+    """
+    if not callable(by) and by not in _KEYS:
+        raise ValueError(f"by must be one of {', '.join(map(repr, _KEYS))} or a function of the request, not {by!r}")
+    counted = _methods(methods)
+    own = [rate for rate in rates if not isinstance(rate, Limit)]
+    shared = next((rate for rate in rates if isinstance(rate, Limit)), None)
+    if shared is not None and (len(rates) > 1 or (name, unavailable, using) != (None, None, None)):
+        raise ValueError(f"{shared!r} has its own rates, name, unavailable and using. Give them there, not to @limit.")
+    windows = None if shared else windows_of(own)
+    options: dict[str, Any] = {"unavailable": checked_choice(unavailable), "using": using or conf.DEFAULT_ALIAS}
+    if name is not None:
+        shared = Limit(name, *own, **options)
+    label = shared.name if shared else by if isinstance(by, str) else "default"  # clients need not see a view's path
+    guards: dict[str, _Guard] = {}
+
+    def guard_of(view: Callable[..., Any], place: Hashable) -> _Guard:
+        known_as = shared.name if shared else default_name(view, by, (place, windows, counted))
+        if known_as not in guards:
+            its = shared or Limit(known_as, *own, **options)
+            guards[known_as] = _Guard(its, by, counted, response, label if headers else None)
+        return guards[known_as]
+
+    def decorate(view: V) -> V:
+        if getattr(view, "__module__", "") == "django.utils.decorators":  # `method_decorator` first tries a dummy
+            return view
+        if by in ("user", "user_or_ip") and _authenticates_later(view):
+            raise ImproperlyConfigured(
+                f"@limit(by={by!r}) would count before Django REST framework has authenticated the visitor. Put it "
+                "below @api_view or on a method such as post(), or use dref_django.limits.throttling."
+            )
+        caller = sys._getframe(1)
+        guard = guard_of(view, (caller.f_code.co_filename, caller.f_lineno))
+        if not isinstance(view, type):
+            return cast("V", _guarded(view, guard))
+        if not hasattr(view, "dispatch"):
+            raise TypeError(f"@limit guards a view, and {view.__name__} has no dispatch(). Use Limit.take() instead.")
+        view.dispatch = _guarded(view.dispatch, guard)
+        return view
+
+    return decorate
+
+
+class _Guard:
+    """One limit in front of one view. `label` names it in the header RateLimit; None: there is no such header."""
+
+    def __init__(
+        self, limit: Limit, by: By, methods: frozenset[str] | None, response: Respond | None, label: str | None
+    ) -> None:
+        self._limit = limit
+        self._key: Callable[..., Any] = _KEYS[by] if isinstance(by, str) else by
+        self._may_query = by not in ("ip", "everybody")
+        self._methods = methods
+        self._response = response
+        self._label = label
+
+    def serve(self, request: HttpRequest, view: Callable[[], Any]) -> Any:
+        if self._methods is not None and request.method not in self._methods:
+            return view()
+        verdict = self._limit.take(_call(self._key, request))
+        return self._with_headers(view() if verdict else _call(self._respond(), request, verdict), verdict)
+
+    async def aserve(self, request: HttpRequest, view: Callable[[], Any]) -> Any:
+        if self._methods is not None and request.method not in self._methods:
+            return await view()
+        verdict = await self._limit.atake(await _acall(self._key, request) if self._may_query else self._key(request))
+        if verdict:
+            return self._with_headers(await view(), verdict)
+        respond = self._respond()
+        refusal = _too_many(request, verdict) if respond is _too_many else await _acall(respond, request, verdict)
+        return self._with_headers(refusal, verdict)
+
+    def _respond(self) -> Callable[..., Any]:
+        return self._response or configured().response or _too_many
+
+    def _with_headers(self, response: Any, verdict: Verdict) -> Any:
+        if not verdict:
+            if not isinstance(response, HttpResponseBase):
+                raise TypeError(f"{self._respond()!r} must return a response, not {response!r}")
+            response.setdefault("Retry-After", str(_whole_seconds(verdict)))
+            add_never_cache_headers(response)
+        if self._label is not None and not verdict.unavailable and isinstance(response, HttpResponseBase):
+            item = f'"{quote(self._label, safe=" :/")}";r={verdict.remaining}'
+            item += "" if verdict else f";t={_whole_seconds(verdict)}"
+            response["RateLimit"] = ", ".join(filter(None, (item, response.get("RateLimit"))))
+        return response
+
+
+def _guarded(view: Callable[..., Any], guard: _Guard) -> Callable[..., Any]:
+    """Wraps a function `(request, ...)` or a method `(self, request, ...)`."""
+    bound_to = _instance_of(view)
+
+    async def aguarded(*args: Any, **kwargs: Any) -> Any:
+        return await guard.aserve(_request_in(args, kwargs), partial(view, *args, **kwargs))
+
+    def guarded(*args: Any, **kwargs: Any) -> Any:
+        request = _request_in(args, kwargs)
+        instance = args[0] if args and args[0] is not request else bound_to
+        # The `dispatch` of an async class-based view is a plain function that returns a coroutine.
+        serve = guard.aserve if getattr(instance, "view_is_async", False) else guard.serve
+        return serve(request, partial(view, *args, **kwargs))
+
+    return wraps(view)(aguarded if _is_async(view) else guarded)
+
+
+def _request_in(args: tuple[Any, ...], kwargs: dict[str, Any]) -> HttpRequest:
+    for each in (*args[:2], kwargs.get("request")):
+        if hasattr(each, "META"):  # also the request of Django REST framework, which is no HttpRequest
+            return cast("HttpRequest", each)
+    raise TypeError("@limit guards views, whose first argument is the request. Elsewhere use Limit.take().")
+
+
+def _instance_of(view: Any) -> Any:
+    """The instance of a class-based view whose method `method_decorator` has given us, else None."""
+    inner = innermost(view)
+    return getattr(inner.func if isinstance(inner, partial) else inner, "__self__", None)
+
+
+def _authenticates_later(view: Any) -> bool:
+    is_dispatch = getattr(view, "__name__", "") == "dispatch"
+    owners = (view, getattr(view, "cls", None), _instance_of(view) if is_dispatch else None)
+    return any(hasattr(owner, "perform_authentication") for owner in owners)
+
+
+def _methods(given: str | Iterable[str] | None) -> frozenset[str] | None:
+    if given is None:
+        return None
+    methods = frozenset(str(method).upper() for method in as_list(given))
+    if not methods or not methods <= {*HTTPMethod, "QUERY"}:
+        raise ValueError(f'methods must be HTTP methods, such as "POST" or ["PUT", "PATCH"], not {given!r}')
+    return methods | {"HEAD"} if "GET" in methods else methods  # Django answers HEAD with the code for GET
+
+
+def _is_async(function: Callable[..., Any]) -> bool:
+    inner = function.func if isinstance(function, partial) else type(function).__call__
+    return iscoroutinefunction(function) or iscoroutinefunction(inner)
+
+
+def _call(function: Callable[..., Any], *args: Any) -> Any:
+    result = function(*args)
+    return async_to_sync(_awaited)(result) if inspect.iscoroutine(result) else result
+
+
+async def _acall(function: Callable[..., Any], *args: Any) -> Any:
+    """A plain function of the project runs in the request's thread, where it may query the database."""
+    return await (function(*args) if _is_async(function) else sync_to_async(_call)(function, *args))
+
+
+async def _awaited(coroutine: Awaitable[Any]) -> Any:
+    return await coroutine
+
+
+def _whole_seconds(verdict: Verdict) -> int:
+    return max(1, math.ceil(verdict.retry_after))
+
+
+def _too_many(request: HttpRequest, verdict: Verdict) -> HttpResponse:
+    text = _("Too many requests. Try again in %(seconds)d s.") % {"seconds": _whole_seconds(verdict)}
+    return HttpResponse(f"{text}\n", "text/plain; charset=utf-8", HTTPStatus.TOO_MANY_REQUESTS)

@@ -1,0 +1,71 @@
+"""`manage.py dref limits` lists the limits, and shows or resets the counts of one key."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.core.management.base import BaseCommand, CommandError, CommandParser
+
+from dref_django import backends
+from dref_django.backends.recipes import drive
+from dref_django.core.commands import check_name
+from dref_django.limits import catalog
+from dref_django.limits.limit import Limit, resetting
+
+from . import exits
+from .arguments import add_json, add_using
+from .printing import duration, write_json, write_table
+
+
+class Limits(BaseCommand):
+    help = "Lists the limits, or shows what a key has used of one."
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        parser.add_argument("name", nargs="?", help="the limit")
+        parser.add_argument("key", nargs="?", help='an address, a user\'s primary key ...; "" for calls without one')
+        parser.add_argument("--reset", action="store_true", help="forget the counts of this key")
+        add_using(parser)
+        add_json(parser)
+
+    def handle(self, *args: Any, **options: Any) -> None:
+        name, key, using = options["name"], options["key"], options["using"]
+        backend = backends.get_backend(using)
+        found = [each for each in catalog.limits(using) if name in (None, each.name)]
+        if key is not None and found:
+            key = catalog.typed_key(found[0], key)
+        unknown = "" if found else f" No limit {name!r} is declared on the back end {using!r}."
+        if options["reset"]:
+            if key is None:
+                raise CommandError('--reset needs a limit and a key; "" is that of everybody.', returncode=exits.USAGE)
+            if not drive(backend, resetting(backend, check_name(name), key)):  # also one that is made at run time
+                raise CommandError(f"The key {key!r} has no counts.{unknown}", returncode=exits.NO)
+            if options["json"]:
+                write_json(self.stdout, {"name": name, "key": key, "reset": True})
+            else:
+                self.stdout.write(f"The key {key!r} of {name} was reset.")
+        elif name is not None and not found:
+            raise CommandError(unknown.strip(), returncode=exits.NO)
+        elif key is None:
+            self._list(found, options["json"])
+        else:
+            self._show(found, key, options["json"])
+
+    def _list(self, found: list[Limit], as_json: bool) -> None:
+        if as_json:
+            for each in found:
+                write_json(self.stdout, {"name": each.name, "rates": each.rates, "unavailable": each.unavailable})
+            return
+        width = max((len(each.name) for each in found), default=0)  # a table would cut the names that must be typed
+        for each in found:
+            self.stdout.write(f"{each.name:{width}}  {', '.join(each.rates)}  (unavailable: {each.unavailable})")
+        if not found:
+            self.stdout.write("No limits are declared.")
+
+    def _show(self, found: list[Limit], key: str, as_json: bool) -> None:
+        usages = [usage for each in found for usage in each.usage(key)]
+        if as_json:
+            for usage in usages:
+                write_json(self.stdout, {"key": key, **usage._asdict()})
+            return
+        rows = [(key, *usage[:3], duration(usage.retry_after or None)) for usage in usages]
+        write_table(self.stdout, ("KEY", "RATE", "USED", "REMAINING", "REFUSES FOR"), rows)

@@ -1,0 +1,37 @@
+import weakref
+
+import pytest
+
+from dref_django.limits import addresses
+from dref_django.testing import ManualClock, isolate
+from tests.support.kinds import KINDS, installed, make
+
+
+@pytest.fixture(autouse=True)
+def own_limits(monkeypatch):
+    """A limit that stayed declared would make the health checks of later tests probe their back ends."""
+    monkeypatch.setattr("dref_django.limits.limit._declared", weakref.WeakValueDictionary())
+    monkeypatch.setattr("dref_django.limits.view_names._numbers", {})
+    monkeypatch.setattr(addresses, "_in_a_row", 0)
+
+
+@pytest.fixture
+def clock():
+    """Of an empty back end in memory."""
+    clock = ManualClock()
+    with isolate(clock=clock):
+        yield clock
+
+
+@pytest.fixture(params=[*KINDS, "cluster"])
+def every_backend(request):
+    with installed(make(request.param, request)) as backend:
+        yield backend
+
+
+def passes(limit, times, key=None):
+    return sum(bool(limit.take(key)) for _ in range(times))
+
+
+def logged(caplog, event):
+    return [record.getMessage() for record in caplog.records if getattr(record, "dref_event", "") == event]

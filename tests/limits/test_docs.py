@@ -1,0 +1,10 @@
+"""The examples of docs/limits.md run."""
+
+import pytest
+
+from tests.support.examples import run_examples
+
+
+@pytest.mark.usefixtures("clock")
+def test_every_example_of_the_page_runs():
+    assert run_examples("docs/limits.md") == 5

@@ -1,0 +1,105 @@
+"""The throttle classes for Django REST framework."""
+
+import pytest
+from django.contrib.auth.models import User
+from django.core.checks import run_checks
+from django.core.exceptions import ImproperlyConfigured
+from rest_framework.decorators import api_view
+from rest_framework.response import Response
+from rest_framework.test import APIRequestFactory, force_authenticate
+from rest_framework.views import APIView
+
+from dref_django import limit
+from dref_django.limits import catalog, throttling
+from dref_django.limits.throttling import AnonRateThrottle, ScopedRateThrottle, SimpleRateThrottle, UserRateThrottle
+
+RATES = {"anon": "1/min", "user": "2/min, 3/day", "uploads": "1/5m", "free": None}
+
+
+@pytest.fixture(autouse=True)
+def _rates(settings, clock):
+    settings.REST_FRAMEWORK = {"DEFAULT_THROTTLE_RATES": RATES}
+    throttling._limit.cache_clear()
+
+
+def view_with(*classes, **attributes):
+    attributes |= {"throttle_classes": classes, "get": lambda self, request: Response()}
+    return type("Api", (APIView,), attributes).as_view()
+
+
+def get(view, user=None, **meta):
+    request = APIRequestFactory().get("/", **meta)
+    force_authenticate(request, user and User(pk=user))
+    return view(request)
+
+
+def codes(view, *users, **meta):
+    return [get(view, user, **meta).status_code for user in users]
+
+
+def test_anonymous_visitors():
+    view = view_with(AnonRateThrottle)
+    assert codes(view, None, None, 7, 7) + codes(view, None, REMOTE_ADDR="203.0.113.7") == [200, 429, 200, 200, 200]
+    assert get(view)["Retry-After"] == "61"
+
+
+def test_users_with_two_rates(clock):
+    view = view_with(UserRateThrottle)
+    assert codes(view, 7, 7, 7, 8, None) == [200, 200, 429, 200, 200]
+    clock.advance(61)
+    assert codes(view, 7, 7) == [200, 429]
+
+
+def test_scopes():
+    first, second, free, none = (
+        view_with(ScopedRateThrottle, throttle_scope=scope) for scope in ("uploads", "uploads", "free", None)
+    )
+    assert codes(first, 7) + codes(second, 7, 8) == [200, 429, 200]
+    assert codes(free, 7, 7) + codes(none, 7, 7) == [200] * 4
+
+
+@pytest.mark.parametrize(("proxies", "second"), [(None, 429), (1, 200)])
+def test_forwarded_addresses_need_num_proxies(settings, proxies, second):
+    settings.REST_FRAMEWORK = {"DEFAULT_THROTTLE_RATES": RATES, "NUM_PROXIES": proxies}
+    view = view_with(AnonRateThrottle)
+    assert [codes(view, None, HTTP_X_FORWARDED_FOR=f"203.0.113.{host}")[0] for host in (1, 2)] == [200, second]
+
+
+def test_subclasses_keep_their_meaning():
+    class Burst(UserRateThrottle):
+        rate = "3/min"
+
+    class ByPlan(SimpleRateThrottle):
+        rate = "1/min"
+
+        def get_cache_key(self, request, view):
+            self.num_requests = request.user.pk
+            return self.cache_format % {"scope": self.scope, "ident": request.user.pk}
+
+    assert codes(view_with(Burst, UserRateThrottle), 7, 7, 7) == [200, 200, 429]
+    assert codes(view_with(ByPlan), 1, 1, 2, 2, 2) == [200, 429, 200, 200, 429]
+
+
+def test_operators_find_the_scopes_and_their_keys():
+    found = {each.name: each for each in catalog.limits("default")}
+    assert set(found) == {"drf.anon", "drf.user", "drf.uploads"}
+    view = view_with(UserRateThrottle)
+    codes(view, 7, 7)
+    assert found["drf.user"].reset("7")
+    assert codes(view, 7) == [200]
+
+
+def test_a_wrong_rate_is_found_by_the_checks(settings):
+    settings.REST_FRAMEWORK = {"DEFAULT_THROTTLE_RATES": {"user": "1000/month"}}
+    (message,) = [each for each in run_checks(tags=["dref"]) if each.id == "dref.W142"]
+    assert '"1000/30d"' in message.msg
+    with pytest.raises(ImproperlyConfigured, match="1000/30d"):
+        get(view_with(UserRateThrottle))
+
+
+def test_the_decorator_counts_users_only_after_their_authentication():
+    guard = limit("1/m", by="user")
+    assert codes(api_view()(guard(lambda request: Response())), 7, 8, 7) == [200, 200, 429]
+    for early in (view_with(), view_with().cls):
+        with pytest.raises(ImproperlyConfigured, match="below @api_view"):
+            guard(early)

@@ -1,0 +1,200 @@
+"""`@limit` on every kind of view."""
+
+from functools import partial
+from types import ModuleType
+
+import pytest
+from asgiref.sync import async_to_sync
+from django.contrib.auth.models import User
+from django.http import HttpResponse, JsonResponse
+from django.test import AsyncClient, Client
+from django.urls import path
+from django.utils.decorators import method_decorator
+from django.views import View
+from django.views.decorators.csrf import csrf_exempt
+from django.views.generic import RedirectView
+
+from dref_django import Limit, limit
+from dref_django.limits.limit import declared_limits
+
+pytestmark = pytest.mark.usefixtures("clock")
+
+
+def plain(request, word=""):
+    return HttpResponse(word)
+
+
+async def awaiting(request):
+    return HttpResponse()
+
+
+def class_of(is_async, decorator=lambda handler: handler):
+    def get(self, request):
+        return HttpResponse()
+
+    async def aget(self, request):
+        return HttpResponse()
+
+    return type("Page", (View,), {"get": decorator(aget if is_async else get), "__module__": __name__})
+
+
+@pytest.fixture
+def route(settings):
+    """Serves views at /0, /1 ..."""
+
+    def serve(*views):
+        urls = ModuleType("urls")
+        urls.urlpatterns = [path(str(number), view) for number, view in enumerate(views)]
+        settings.ROOT_URLCONF = urls
+
+    return serve
+
+
+def codes(*numbers, client=None, method="get", **options):
+    return [getattr(client or Client(), method)(f"/{number}", **options).status_code for number in numbers]
+
+
+def names():
+    return [each.name.removeprefix(f"{__name__}.") for each in declared_limits()]
+
+
+FORMS = {
+    "function": lambda guard, is_async: guard(awaiting if is_async else plain),
+    "partial": lambda guard, is_async: guard(partial(awaiting if is_async else plain)),
+    "class": lambda guard, is_async: guard(class_of(is_async)).as_view(),
+    "method": lambda guard, is_async: class_of(is_async, guard).as_view(),
+    "as_view": lambda guard, is_async: guard(class_of(is_async).as_view()),
+    "method_decorator": lambda guard, is_async: class_of(is_async, method_decorator(guard)).as_view(),
+    "dispatch": lambda guard, is_async: method_decorator([guard, csrf_exempt], "dispatch")(
+        class_of(is_async)
+    ).as_view(),
+}
+
+
+@pytest.mark.parametrize("form", FORMS)
+@pytest.mark.parametrize("is_async", [False, True], ids=["sync", "async"])
+def test_a_refusal_is_a_429_under_wsgi_and_asgi(route, clock, form, is_async):
+    route(FORMS[form](limit("2/m"), is_async))
+    ways = [Client().get, async_to_sync(AsyncClient().get)]
+    assert [get("/0").status_code for get in ways] == [200, 200]
+    clock.advance(0.5)
+    for response in (get("/0") for get in ways):
+        assert (response.status_code, response["Retry-After"]) == (429, "60")
+        assert "no-store" in response["Cache-Control"]
+        assert "RateLimit" not in response
+    assert codes(0, REMOTE_ADDR="203.0.113.7") == [200]
+    clock.advance(60)
+    assert codes(0) == [200]
+
+
+async def by_language(request):
+    return request.GET.get("language")
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize("view", [plain, awaiting])
+@pytest.mark.parametrize(
+    ("by", "expected"),
+    [
+        ("ip", [200, 200, 429, 429, 200]),
+        ("user", [200, 429, 200, 200, 429]),
+        ("user_or_ip", [200, 429, 200, 200, 200]),
+        ("everybody", [200, 429, 429, 429, 429]),
+        (lambda request: request.user.username, [200, 429, 200, 200, 429]),
+        (by_language, [200, 429, 429, 429, 429]),
+    ],
+)
+def test_by(route, view, by, expected):
+    route(limit("1/m", by=by)(view))
+    ada, bob = Client(), Client()
+    ada.force_login(User.objects.create(username="ada"))
+    bob.force_login(User.objects.create(username="bob"))
+    visits = [(ada, 1), (ada, 2), (bob, 1), (Client(), 1), (Client(), 3)]
+    assert [codes(0, client=client, REMOTE_ADDR=f"203.0.113.{host}")[0] for client, host in visits] == expected
+
+
+@pytest.mark.parametrize("view", [plain, awaiting])
+def test_only_the_given_methods_count(route, view):
+    route(limit("1/m", methods="post")(view), limit("1/m", methods=["GET"])(view))
+    assert codes(0, 0) + codes(0, 0, method="post") == [200, 200, 200, 429]
+    assert codes(1) + codes(1, method="head") == [200, 429]
+
+
+def test_views_share_a_limit_or_a_name(route):
+    shared = Limit("shared", "1/m")
+    route(*(guard(view) for guard in (limit(shared), limit("1/m", name="named")) for view in (plain, awaiting)))
+    assert codes(0, 1, 2, 3) == [200, 429, 200, 429]
+    shared.reset("127.0.0.1")
+    assert codes(1) == [200]
+
+
+def in_json(request, verdict):
+    return JsonResponse({"wait": round(verdict.retry_after)}, status=420)
+
+
+@pytest.mark.parametrize("view", [plain, awaiting])
+def test_a_response_of_the_project(route, settings, view):
+    settings.DREF_LIMITS = {"RESPONSE": f"{__name__}.in_json"}
+    route(limit("0/m")(view), limit("0/m", response=lambda request, verdict: HttpResponse(status=403))(view))
+    response = Client().get("/0")
+    assert (response.status_code, response.json(), response["Retry-After"]) == (420, {"wait": 60}, "60")
+    assert "no-store" in response["Cache-Control"]
+    assert codes(1) == [403]
+
+
+def test_the_draft_header(route):
+    route(limit("2/m", name='lög"in', headers=True)(limit("9/m", headers=True)(plain)))
+    assert [Client().get("/0")["RateLimit"] for _ in range(3)][::2] == [
+        '"l%C3%B6g%22in";r=1, "ip";r=8',
+        '"l%C3%B6g%22in";r=0;t=61',
+    ]
+
+
+class TestDefaultNames:
+    def test_views_that_look_alike_do_not_share_counts(self, route):
+        guard, others = limit("1/m"), [type(name, (class_of(False),), {}) for name in "AB"]
+        route(
+            *(guard(RedirectView.as_view(url=url)) for url in ("/a", "/b")),
+            *(guard(partial(plain, word=word)) for word in "ab"),
+            guard(lambda request: HttpResponse("a")),
+            guard(lambda request: HttpResponse("b")),
+            guard(plain),
+            guard(plain),
+            *(method_decorator(guard, "dispatch")(each).as_view() for each in others),
+        )
+        assert 429 not in codes(*range(10))
+        assert codes(*range(10)) == [429] * 10
+
+    def test_stacked_limits_count_a_request_once_each(self, route):
+        stacked = method_decorator([limit("2/m"), limit("3/m"), limit("4/m", by="everybody")], "get")
+        route(limit("2/m")(limit("3/m")(plain)), stacked(class_of(False)).as_view())
+        assert codes(0, 0, 0, 1, 1, 1) == [200, 200, 429] * 2
+        assert names() == ["Page.get:everybody", "Page.get:ip", "Page.get:ip#2", "plain:ip", "plain:ip#2"]
+
+    def test_a_view_that_is_decorated_for_each_request_is_limited(self, route):
+        def view(request):
+            return limit("1/m", by=lambda request: "a")(RedirectView.as_view(url="/"))(request)
+
+        route(view)
+        assert codes(0, 0) == [302, 429]
+
+    def test_long_ones_are_shortened(self, route):
+        route(*(limit("1/m")(type(first + "x" * 200, (class_of(False),), {})).as_view() for first in "AB"))
+        assert codes(0, 1, 0) == [200, 200, 429]
+
+
+@pytest.mark.parametrize(
+    ("declare", "said"),
+    [
+        (lambda: limit(plain), "a rate is a text"),
+        (limit, "1 to 8 rates"),
+        (lambda: limit("5/m", by="IP address"), "by must be one of"),
+        (lambda: limit("5/m", methods="PSOT"), "HTTP methods"),
+        (lambda: limit("5/m", methods=[]), "HTTP methods"),
+        (lambda: limit(Limit("x", "1/m"), unavailable="allow"), "Give them there"),
+        (lambda: limit("5/m")(plain)(7), r"use Limit.take\(\)"),
+    ],
+)
+def test_mistakes_are_named(declare, said):
+    with pytest.raises((TypeError, ValueError), match=said):
+        declare()

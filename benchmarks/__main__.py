@@ -36,6 +36,7 @@ BENCHMARKS: Final = (
     "mirror",
     "hot_counters",
     "series",
+    "limits",
     "raft",
     "etcd",
     "raft_costs",
@@ -57,6 +58,8 @@ PACKAGES: Final = (
     "python-redis-lock",
     "pysyncobj",
     "channels_redis",
+    "limits",
+    "django-ratelimit",
 )
 MARK: Final = "<!-- Everything below is written by `make bench`. -->\n"
 

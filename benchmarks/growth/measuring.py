@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 from benchmarks import harness
 
 from .kind import LONG, Calls, Kind
+from .limits import Limits
 from .locks import Lists, Locks, Members
 from .refs import Buffered, Callbacks, Declared, Grouped, Pages, Refs, Watched
 from .rows import Rows
@@ -27,7 +28,7 @@ KINDS: Final[dict[str, type[Kind]]] = {
     kind.__name__.lower(): kind
     for kind in (
         *(Refs, Grouped, Declared, Watched, Callbacks, Buffered, Series, Pages),
-        *(Locks, Lists, Members, Schedules, Scheduled, Rows),
+        *(Limits, Locks, Lists, Members, Schedules, Scheduled, Rows),
     )
 }
 FEW: Final = 1000

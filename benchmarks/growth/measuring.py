@@ -18,6 +18,7 @@ from benchmarks import harness
 from .kind import LONG, Calls, Kind
 from .limits import Limits
 from .locks import Lists, Locks, Members
+from .logs import Events, Logs
 from .refs import Buffered, Callbacks, Declared, Grouped, Pages, Refs, Watched
 from .rows import Rows
 from .schedules import Scheduled, Schedules
@@ -28,7 +29,7 @@ KINDS: Final[dict[str, type[Kind]]] = {
     kind.__name__.lower(): kind
     for kind in (
         *(Refs, Grouped, Declared, Watched, Callbacks, Buffered, Series, Pages),
-        *(Limits, Locks, Lists, Members, Schedules, Scheduled, Rows),
+        *(Limits, Locks, Lists, Members, Schedules, Scheduled, Rows, Events, Logs),
     )
 }
 FEW: Final = 1000

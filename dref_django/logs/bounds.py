@@ -12,6 +12,8 @@ from dref_django.core.commands import INT_MAX
 SECOND: Final = 1_000_000
 GRACE: Final = 7 * 86_400 * SECOND
 """Microseconds for which events stay stored after a declaration has stopped asking for them: a deploy may be undone."""
+MARGIN: Final = 60 * SECOND
+"""Microseconds that may pass between a look at the open page's deadline and the append that relies on it."""
 FEWEST_BYTES: Final = 1000
 
 

@@ -27,13 +27,15 @@ class Follower(Watcher[Event[T]]):
     """The events and gaps of a log, in order: `for`, `async for`, `with` and `async with`.
 
     Iteration ends after `timeout` seconds without an event (None: never), when the follower is closed, or when its back
-    end is discarded. With `poll`, it reads after that many quiet seconds, in case a notification was lost.
+    end is discarded. It waits while the back end is away, unless that is so from the start.
+
+    After `poll` quiet seconds (default: HEARTBEAT) it reads, in case a notification was lost.
     """
 
     def __init__(self, cursor: Cursor[T], timeout: Duration | None = None, poll: float | None = None) -> None:
         backend = cursor.binding.backend
         super().__init__(lambda: backend, timeout, name=cursor.binding.open)
-        self._cursor, self._poll = cursor, poll
+        self._cursor, self._poll = cursor, poll or backend.params.heartbeat
         self._ready: deque[Event[T]] = deque()
         self._must_read = True
         self._read_at = 0.0
@@ -52,7 +54,7 @@ class Follower(Watcher[Event[T]]):
     def _look(self) -> Flow[Look[Event[T]]]:
         if not self._ready:
             self._take_change()
-            if self._must_read or (self._poll is not None and not self._ready and self._until_poll() == 0):
+            if self._must_read or not (self._ready or self._until_poll()):
                 yield from self._read()
         return Look((self._ready.popleft(),)) if self._ready else Look(None, self._until_poll())
 
@@ -70,10 +72,11 @@ class Follower(Watcher[Event[T]]):
     def _read(self) -> Flow[None]:
         self._must_read = True
         self._hold((yield from self._cursor.fetch(AHEAD)))
+        self._has_delivered = True  # also with no event: a quiet log is no reason to fail at an outage
 
     def _hold(self, events: list[Event[T]]) -> None:
         self._ready.extend(events)
         self._must_read, self._read_at = not self._cursor.is_at_end, clock()
 
-    def _until_poll(self) -> float | None:
-        return None if self._poll is None else max(self._read_at + self._poll - clock(), 0)
+    def _until_poll(self) -> float:
+        return max(self._read_at + self._poll - clock(), 0)

@@ -7,7 +7,9 @@ fewer events than `SPAN`, so the page of an event is in one of two parts that fo
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import Final, NamedTuple
 
 from dref_django.backends.recipes import Flow
@@ -39,9 +41,12 @@ class Filed(NamedTuple):
         newest = max(time for _, time, _, _ in page.records())
         return cls(page.first, page.last, page.offset, len(page.body), newest, expires)
 
+    def stored(self) -> bytes:
+        return ITEM.pack(*self)
 
-def packed(pages: Iterable[Filed]) -> bytes:
-    return b"".join(ITEM.pack(*each) for each in pages)
+
+def unpacked(items: bytes) -> Iterator[Filed]:
+    return map(Filed._make, ITEM.iter_unpack(items))
 
 
 class Index:
@@ -57,11 +62,14 @@ class Index:
             replies = yield [Read(index_name(self._log, part)) for part in missing]
             self.parts.update(zip(missing, replies, strict=True))
 
-    def listed(self, part: int) -> list[Filed]:
+    def items(self, part: int, start: int = 0) -> bytes:
+        """Those of a part's pages that end at `start` or later. It may list `SPAN` pages, so they stay packed."""
         data = self.parts[part].data or b""
         if isinstance(data, int) or len(data) % ITEM.size:
             raise damaged(self._log)
-        return [each for each in map(Filed._make, ITEM.iter_unpack(data)) if each.last < self._end]
+        places = range(0, len(data), ITEM.size)
+        low, high = (bisect_left(places, n, key=lambda at: ITEM.unpack_from(data, at)[1]) for n in (start, self._end))
+        return data[low * ITEM.size : high * ITEM.size]
 
     def parts_for(self, start: int, count: int) -> range:
         """The parts that list the pages of `count` events from `start` on, or of as many as one request can find."""
@@ -70,16 +78,16 @@ class Index:
         return range(start // SPAN, min((start + count - 1) // SPAN + 1, start // SPAN + AT_ONCE - 1, self._top) + 1)
 
     def following(self, start: int, count: int = 1, since: int = 0) -> Flow[list[Filed]]:
-        """The next pages that have events from the number `start` and the time `since` on. Empty if there is none."""
+        """Up to `count` pages that have events from the number `start` and the time `since` on. Empty if none has."""
         while parts := self.parts_for(start, count):
             yield from self.load(parts)
-            if found := [each for part in parts for each in self._young(part, since) if each.last >= start]:
+            if found := list(islice(self._young(parts, start, since), count)):
                 return found
             start = SPAN * (yield from self._first_living(parts.stop, since))
         return []
 
-    def _young(self, part: int, since: int) -> list[Filed]:
-        return [each for each in self.listed(part) if each.newest >= since]
+    def _young(self, parts: Iterable[int], start: int, since: int) -> Iterator[Filed]:
+        return (each for part in parts for each in unpacked(self.items(part, start)) if each.newest >= since)
 
     def _first_living(self, low: int, since: int) -> Flow[int]:
         """Skips the parts that have expired, by bisection: they expire in their order."""
@@ -87,5 +95,5 @@ class Index:
         while low < high:
             middle = (low + high) // 2
             yield from self.load([middle])
-            low, high = (low, middle) if self._young(middle, since) else (middle + 1, high)
+            low, high = (low, middle) if any(self._young([middle], 0, since)) else (middle + 1, high)
         return low

@@ -14,7 +14,7 @@ from dref_django.core.commands import OP_ID_SIZE, Data
 from dref_django.core.names import GROUP_SEPARATOR, RESERVED
 from dref_django.exceptions import InvalidValue
 
-from .bounds import Bounds, Terms
+from .bounds import MARGIN, Bounds, Terms
 
 PREFIX: Final = RESERVED + "log:"
 """With the name of a log, the group of its entries."""
@@ -75,6 +75,17 @@ def damaged(log: str) -> InvalidValue:
 
 def packed(key: bytes, time: int, codec: int, value: bytes) -> bytes:
     return HEADER.pack(len(value), key, time, codec) + value
+
+
+def key_of_start(time: int) -> bytes:
+    """The key of position 0 in a log with a `ttl`: the minute in which the log was begun, or was found absent."""
+    return NUMBER.pack(time // MARGIN)
+
+
+def may_have_expired(ttl: int, earlier: bytes, later: bytes) -> bool:
+    """Whether a whole log can have come and gone between two keys of position 0."""
+    minutes = int.from_bytes(later) - int.from_bytes(earlier)
+    return earlier != NO_KEY and 0 < 2 * ttl < minutes * MARGIN - MARGIN
 
 
 class Page(NamedTuple):

@@ -13,7 +13,7 @@ from .binding import Binding
 from .bounds import Bounds
 from .events import Event, Position, as_datetime
 from .index import AT_ONCE, SPAN, Index
-from .pages import Page, page_name
+from .pages import Page, key_of_start, may_have_expired, page_name
 
 T = TypeVar("T")
 
@@ -100,14 +100,17 @@ class _Walk:
         self.end: Position | None = None
         """Set when the open page is read, too."""
         self.index = Index(open_page)
-        self._binding, self._open, self._now = binding, open_page, binding.now()
+        self._binding, self._now = binding, binding.now()
 
         keep, _, ttl = binding.bounds or open_page.terms.bounds
+        if ttl and open_page == Page(binding.name):
+            open_page = open_page._replace(key_before=key_of_start(self._now))
+        self._open, self._ttl = open_page, ttl
         self._since = self._now - ttl + 1 if ttl else 0
         self._oldest = max(open_page.oldest, open_page.cleared + 1, open_page.last - keep + 1 if keep else 0)
         self._next = self._oldest  # the next number to look at
         self._expected: int | None = None  # the number that may follow without a gap; None: any
-        self._key: bytes | None = None  # of the event before the expected one
+        self._key = b""  # of the event before the expected one
         if after is None:
             self._next = max(self._oldest, first)
         elif after.number > open_page.last:
@@ -145,7 +148,7 @@ class _Walk:
         if start > page.last + 1:
             return True
         key, records = page.since(start)
-        if start == self._expected and key != self._key:
+        if start == self._expected and self._comes_from_elsewhere(start, key):
             self._expected = ELSEWHERE
             if not self.events:  # there is no telling where the two histories part
                 self._next = self._oldest
@@ -161,6 +164,9 @@ class _Walk:
         if self._expected == page.last + 1:
             self._key = key
         return True
+
+    def _comes_from_elsewhere(self, start: int, key: bytes) -> bool:
+        return key != self._key if start > 1 else may_have_expired(self._ttl, self._key, key)
 
     def _add_gap(self, number: int, key: bytes) -> None:
         self.events.append(Event(self._binding, number, (key, self._now, 0, b""), gap=True))
@@ -180,7 +186,8 @@ def info(binding: Binding) -> Flow[Info]:
     yield from walk.run(1)
     stored = yield from walk.index.following(max(page.oldest, page.cleared + 1))
     size = page.offset - (stored[0].offset if stored else page.offset) + len(page.body)
-    last, bounds = Position(page.last, page.last_key, binding.checksum), binding.bounds or page.terms.bounds
+    last = walk.end or Position(page.last, page.last_key, binding.checksum)
+    bounds = binding.bounds or page.terms.bounds
     if not walk.events:
         return Info(None, last, 0, size, None, bounds)
     first = walk.events[0].position

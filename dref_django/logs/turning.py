@@ -13,16 +13,13 @@ from dref_django.backends.recipes import Flow, new_idempotency_key
 from dref_django.core.commands import ABSENT, Command, Delete, Reply, Status, Write
 from dref_django.exceptions import OutcomeUnknown, Unavailable
 
-from . import index as indexes
 from .binding import Binding
-from .bounds import DEFAULT, GRACE, SECOND, Bounds, Terms
-from .index import SPAN, Filed, Index
-from .pages import EMPTY_SIZE, FORMAT, REGISTER, Page, index_name, page_name
+from .bounds import DEFAULT, GRACE, MARGIN, SECOND, Bounds, Terms
+from .index import SPAN, Filed, Index, unpacked
+from .pages import EMPTY_SIZE, FORMAT, REGISTER, Page, index_name, key_of_start, page_name
 
 logger = logging.getLogger("dref_django")
 
-MARGIN: Final = 60 * SECOND
-"""Microseconds that may pass between a look at the open page's deadline and the append that relies on it."""
 MOST_REMOVED: Final = 200
 """Pages that one batch deletes. The next turns remove the rest."""
 
@@ -81,11 +78,16 @@ class Turn:
     def _successor(self, old: Page, *, is_first: bool) -> Page:
         binding = self._binding
         terms = Terms(binding.bounds or DEFAULT) if is_first else old.terms.under(binding.bounds, binding.now())
+        key = old.last_key
+        if is_first and terms.ttl:
+            key = key_of_start(binding.now())
+        elif self._clear and old.last:
+            key = new_idempotency_key()  # so that no position from before fits
         return Page(
             log=old.log,
             last=old.last + bool(self._record),
             body=self._record,
-            key_before=new_idempotency_key() if self._clear else old.last_key,  # no position from before fits
+            key_before=key,
             first=old.last + 1,
             previous=old.first if old.body else old.previous,
             cleared=old.last if self._clear else old.cleared,
@@ -119,11 +121,12 @@ class Turn:
         log, ttl = old.log, new.terms.ttl or None
         commands: list[Command] = []
         for part, read in self._index.parts.items():
-            staying = [each for each in self._index.listed(part) if each.first >= new.oldest]
+            staying = self._index.items(part, new.oldest)
             if filing and part == old.last // SPAN:
                 commands.append(Write(page_name(log, old.first), old.stored(), None, ttl, new_idempotency_key()))
-                lasts = max(ttl, read.left or 0) if ttl and all(each.expires for each in staying) else None
-                data = indexes.packed(staying + filing)
+                expires = read.left is not None or all(each.expires for each in unpacked(staying))
+                lasts = max(ttl, read.left or 0) if ttl and expires else None  # as long as its pages
+                data = staying + filing[0].stored()
                 commands.append(Write(index_name(log, part), data, None, lasts, new_idempotency_key()))
             elif read.data is not None and not staying:
                 commands.append(_delete(index_name(log, part)))

@@ -15,10 +15,10 @@ from dref_django.exceptions import Conflict, DRefError, OutcomeUnknown
 from dref_django.refs import echoes
 
 from .binding import Binding
-from .bounds import SECOND
+from .bounds import MARGIN, SECOND
 from .events import Position
 from .pages import REGISTER, Page, filed_prefix, packed, page_name
-from .turning import MARGIN, MOST_REMOVED, Turn
+from .turning import MOST_REMOVED, Turn
 
 logger = logging.getLogger("dref_django")
 
@@ -42,7 +42,7 @@ def append(binding: Binding, codec: int, value: bytes) -> Flow[Position]:
     except OutcomeUnknown as error:
         return Position((yield from _settle(binding, key, time, error)), key, binding.checksum)
     if reply.left is not None:
-        yield from _outlive(binding)
+        yield from _outlive(binding, reply.left)
     if is_refresh():
         yield from echoes.note(binding.open, reply.version)
     return Position(cast("int", reply.data), key, binding.checksum)
@@ -124,10 +124,12 @@ def _spare_time(binding: Binding, reply: Reply) -> int:
     return max(reply.left - terms.ttl - MARGIN, 0) if terms.ttl else 0
 
 
-def _outlive(binding: Binding) -> Flow[None]:
-    """After an append to a page with a deadline, which this declaration may not know of."""
+def _outlive(binding: Binding, left: int) -> Flow[None]:
+    """After an append to a page with a deadline, which the writer may not have known of."""
     if binding.bounds and binding.bounds.ttl:
-        return
+        if left >= binding.bounds.ttl:
+            return
+        binding.lives_until = float("-inf")  # the process was paused, or an older state was restored
     try:
         yield from keep_alive(binding, create=False)
     except DRefError as error:  # the event is stored, so the caller must not be told that it failed

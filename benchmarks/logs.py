@@ -100,8 +100,9 @@ def more_settings(cluster: str, folder: str) -> AbstractContextManager[Any]:
         "cluster": {"BACKEND": "redis", "OPTIONS": {"URL": cluster, "CLUSTER": True}},
         "raft": {"BACKEND": "raft", "OPTIONS": {"DATA_DIR": folder}},
     }
+    aliases = getattr(settings, "DREF_BACKENDS", {}) | more
     storage = f"{APP}.storage.DjangoModelStorage"
-    return override_settings(DREF_BACKENDS=settings.DREF_BACKENDS | more, EVENTSTREAM_STORAGE_CLASS=storage)
+    return override_settings(DREF_BACKENDS=aliases, EVENTSTREAM_STORAGE_CLASS=storage)
 
 
 def ours() -> Calls:

@@ -44,7 +44,7 @@ class Position:
         return f"<Position {self}>"
 
     @classmethod
-    def parse(cls, text: str) -> Position:
+    def parse(cls, text: object) -> Position:
         """The reverse of `str`. Raises ValueError."""
         match = _TEXT.fullmatch(text.strip()) if isinstance(text, str) else None
         if match is None:

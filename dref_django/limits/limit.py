@@ -174,7 +174,7 @@ class Limit:
                 raise
             return verdict
         if outages.failure is not None:
-            outages.recovered()
+            outages.counted()
         if reply.status is Status.WRONG_KIND or not isinstance(reply.data, int):
             raise self._damaged()
         if reply.status is Status.APPLIED:

@@ -25,6 +25,9 @@ from dref_django.exceptions import DRefError, Unavailable
 
 logger = logging.getLogger("dref_django")
 
+SLOW: Final = 0.25
+"""The part of TIMEOUT from which on a failure is slow. Retries end early when their next pause would outlast it."""
+
 _DONE: Final = {"refuse": "refuses", "allow": "allows", "raise": "raises an error for"}
 
 
@@ -66,7 +69,7 @@ class Outages:
             self.uncounted += 1
             if is_due := now - self._logged_at >= LOG_EVERY:
                 self._logged_at, self._awaits_recovery = now, True
-            if seconds >= self._backend.params.timeout / 2 and not self._is_closed:
+            if seconds >= self._backend.params.timeout * SLOW and not self._is_closed:
                 self._stop_asking(name, str(error))
         if is_due:
             logger.error(
@@ -78,8 +81,11 @@ class Outages:
                 extra={"dref_event": "limit_unavailable", "dref_alias": self._backend.params.alias, "dref_name": limit},
             )
 
-    def recovered(self) -> None:
+    def counted(self) -> None:
+        """Notes that a call was answered. That ends the failure, unless another shard is still away."""
         with self._mutex:
+            if not all(away.asking.done() for away in self._away.values()):
+                return
             is_news, self._awaits_recovery, self.failure = self._awaits_recovery, False, None
         if is_news:
             extra = {"dref_event": "limit_recovered", "dref_alias": self._backend.params.alias}

@@ -25,7 +25,7 @@ class Sharded(MemoryBackend):
     """Each limit is a shard, and those in `away` cannot be reached."""
 
     def __init__(self):
-        super().__init__(Params(timeout=0.02))
+        super().__init__(Params(timeout=0.1))
         self.away, self.takes = {"x"}, 0
 
     def shard(self, name):
@@ -73,8 +73,7 @@ def test_only_the_first_call_waits_and_is_logged_and_counting_goes_on_afterwards
     assert passes(limit, 100) == 100
     assert away.takes == attempts
     assert passes(Limit("on another shard", "2/h", unavailable="allow"), 5) == 2
-    limit.take()
-    assert "102 calls" in health.check().reasons[0]
+    assert "101 calls" in health.check().reasons[0]
     away.away = set()
     wait_until(lambda: not limit.take().unavailable, "the limit to count again", PATIENCE)
     assert passes(limit, 5) == 1

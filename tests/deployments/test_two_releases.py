@@ -4,7 +4,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.releases.stores import RELEASES, Shop, raft_setting, served, unpack
+from tests.releases.stores import RELEASES, Shop, ShopError, raft_setting, served, unpack
 from tests.support.children import ROOT
 from tests.support.servers import free_port
 
@@ -28,16 +28,22 @@ def test_processes_of_two_releases_share_refs_and_locks(kind, earlier, tmp_path,
         with Shop(tmp_path, *setting) as new:
             new.ask("join")
             work_together(old, new, total=2 * TIMES)
+            if kind != "redis":
+                lacks_logs_and_limits(new, cure={"postgres": "migrate", "raft": "Upgrade dref_django on"}[kind])
             assert old.ask("acquire")
             new.ask("manage", "migrate")
             assert not new.ask("acquire")
             old.ask("release")
             work_together(old, new, total=4 * TIMES)
             old.kill()
+            assert new.ask("count", 0) == 4 * TIMES  # on raft it hosts the node from here on
             with Shop(tmp_path, *setting, tree=earlier) as taken_back:
                 taken_back.ask("manage", "migrate")
                 taken_back.ask("join")
                 work_together(taken_back, new, total=6 * TIMES)
+                assert new.ask("log", 1, 2) == [1, 2]
+                assert [new.ask("take") for _ in range(3)] == [True, True, False]
+                work_together(taken_back, new, times=10, total=6 * TIMES + 20)
 
 
 def test_three_nodes_are_upgraded_one_by_one(earlier, tmp_path):
@@ -54,14 +60,25 @@ def test_three_nodes_are_upgraded_one_by_one(earlier, tmp_path):
         for node in nodes:
             node.answer()
             node.ask("snapshot_every", 30)
-        # The second node is taken back once. While a node is away, the majority needs both of the others.
-        for step, (number, tree) in enumerate([(0, ROOT), (1, ROOT), (1, earlier), (2, ROOT), (1, ROOT)], 1):
+        # The second node is taken back, after all were upgraded and before a log or a limit is used. While a node is
+        # away, the majority needs both of the others.
+        for step, (number, tree) in enumerate([(0, ROOT), (1, ROOT), (2, ROOT), (1, earlier), (1, ROOT)], 1):
             nodes[number].kill()
             work_together(nodes[number - 1], nodes[number - 2], times=20, total=40 * step)
             nodes[number] = start(number, tree)
             nodes[number].answer()
             nodes[number].ask("snapshot_every", 30)
+            if step in (1, 2, 4):
+                lacks_logs_and_limits(nodes[0], cure="Upgrade dref_django on")
         assert [node.ask("count", 0) for node in nodes] == [200] * 3
+        assert [node.ask("log", number) for number, node in enumerate(nodes)] == [[0], [0, 1], [0, 1, 2]]
+        assert [node.ask("take") for node in nodes] == [True, True, False]
+
+
+def lacks_logs_and_limits(worker, *, cure):
+    for order in (["log", 7], ["take"]):
+        with pytest.raises(ShopError, match=f"Unsupported: .*{cure}"):
+            worker.ask(*order)
 
 
 def work_together(one, two, *, total, times=TIMES):

@@ -3,6 +3,7 @@
 import pytest
 
 from dref_django.backends import Backend
+from dref_django.core.commands import SINCE
 from dref_django.testing.conformance import BackendConformance
 from tests.backends.conformance.conftest import MakePair
 
@@ -13,6 +14,9 @@ class Conformance(BackendConformance):
     @pytest.fixture
     def backend(self, make_pair: MakePair) -> Backend:
         return make_pair(self.kind)[0]
+
+    def test_no_command_is_left_out(self, backend):
+        assert all(map(backend.supports, SINCE))
 
 
 class Served(Conformance):

@@ -85,6 +85,17 @@ class Orders:
     def order(self, number):
         self.latest.set(Order(number, "paid"))
 
+    def log(self, *numbers):
+        """Appends these orders, and returns the numbers of all."""
+        orders = dref_django.Log("orders", type=Order)
+        for number in numbers:
+            orders.append(Order(number))
+        return [event.value.number for event in orders.read()]
+
+    def take(self):
+        """From a limit of two."""
+        return bool(dref_django.Limit("logins", "2/d", unavailable="raise").take("ada"))
+
     def flag_answers(self, name, visitors):
         flag = dref_django.Flag(name)
         for ref in (flag, flag.rollout):

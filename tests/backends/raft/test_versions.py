@@ -39,7 +39,7 @@ def test_version_waits_for_the_first_use_which_needs_only_a_majority(tmp_path):
 
 @pytest.mark.parametrize(
     ("command", "was_lost", "error"),
-    [(Add("n", 1), False, DRefError), (TAKE, False, Unsupported), (TAKE, True, ReplyLost)],
+    [(Add("n", 2**63), False, DRefError), (TAKE, False, Unsupported), (TAKE, True, ReplyLost)],
 )
 def test_refusal_says_that_nothing_was_changed_only_if_that_is_certain(command, was_lost, error):
     call = Call(SPACE, [command], None, 0)

@@ -16,7 +16,7 @@ from typing import Final
 
 import msgpack
 
-from dref_django.backends.raft.encoding import decode_commands, encode_commands
+from dref_django.backends.raft.encoding import encode_commands
 from dref_django.backends.raft.node.sessions import WINDOW
 from dref_django.backends.raft.node.state_machine import only_reads
 from dref_django.backends.raft.requests import Answer, Ask, Question, Request, Responder
@@ -53,6 +53,7 @@ class Call:
         self.now = now
         self.only_reads = only_reads(commands)
         self.commands = encode_commands(commands)
+        self._batch = commands
         self.deadline = deadline
         if awaited is None:
             self.future: Future[bytes] = Future()
@@ -74,7 +75,7 @@ class Call:
 
     def refusal(self, reason: str) -> Exception:
         """The error for REFUSED. A leader of 5c37b41 has no other answer for a command that some node lacks."""
-        if needed_version(decode_commands(self.commands)) == 1:
+        if needed_version(self._batch) == 1:
             return DRefError(reason)
         return ReplyLost(reason) if self.was_lost else Unsupported(reason)  # an earlier leader may have applied it
 

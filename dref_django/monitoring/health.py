@@ -2,7 +2,8 @@
 
 - READY: the back end answers, and watched values are up to date.
 - STALE: it answers, but this process's listener is disconnected or catching up: `peek` and pages may show old values.
-- LATE: it answers, but scheduled functions are not started at their times, on any host, or a run is stuck.
+- LATE: it answers, but scheduled functions are not started at their times, on any host, or a run is stuck; or a
+  consumer of a log is behind, failing or stopped.
 - DEGRADED: it answers, but something needs an operator, such as a lost store or background work that fails.
 - DOWN: it does not answer, or its tables do not fit this release: changes fail, and locks cannot be taken. Also a new
   host of the embedded cluster, until its node has taken its place.
@@ -37,6 +38,7 @@ from dref_django.core.views import endpoint
 from dref_django.exceptions import DRefError
 from dref_django.fields.mirror_flusher import reported_trouble
 from dref_django.limits.catalog import why_failing
+from dref_django.logs.consumers.states import counted, declared_states
 from dref_django.schedules import records
 from dref_django.streams.hub import FeedStatus, get_hub
 
@@ -45,7 +47,7 @@ TIMEOUT: Final = 2.0
 PROBE: Final = grouped("probe", "dref.health")
 """A name that is only read, never written."""
 NAMED: Final = 5
-"""A reason lists this many schedules by name and only counts the rest."""
+"""A reason lists this many schedules or consumers by name and only counts the rest."""
 
 
 class State(StrEnum):
@@ -87,10 +89,11 @@ def check(alias: str = conf.DEFAULT_ALIAS, *, timeout: Duration = TIMEOUT) -> He
     except DRefError as error:
         defaults = ("peek() returns defaults for what was never read",) if get_hub(backend).is_unreachable else ()
         return Health(alias, kind, State.DOWN, (str(error), *defaults), None)
+    behind, set_aside = consumer_trouble(backend)
     found = {
         State.STALE: _why_stale(backend),
-        State.LATE: why_late(backend),
-        State.DEGRADED: why_degraded(backend, timeout),
+        State.LATE: (*why_late(backend), *behind),
+        State.DEGRADED: (*why_degraded(backend, timeout), *set_aside),
     }
     state = next((state for state, reasons in found.items() if reasons), State.READY)
     warnings = backend.warnings(min(timeout, backend.params.timeout))
@@ -154,6 +157,21 @@ def why_late(backend: Backend) -> tuple[str, ...]:
             f"no running scheduler knows {_listed(unknown)}: they have an older release, or do not import it"
         )
     return tuple(reasons)
+
+
+def consumer_trouble(backend: Backend) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Returns why this process's declared consumers do not handle events in time, and which have set events aside."""
+    try:
+        found = declared_states(backend.params.alias)
+    except DRefError as error:
+        return (f"it is not known whether consumers keep up: {error}",), ()
+    reasons = [problem for each in found for problem in each.problems]
+    if len(reasons) > NAMED:
+        reasons[NAMED:] = [f"and {len(reasons) - NAMED} more problems of consumers"]
+    if not isinstance(backend, MemoryBackend) and (idle := [each.label for each in found if each.holder is None]):
+        reasons.append(f"no host runs `manage.py dref consume` for {_listed(idle)}")
+    set_aside = (f"consumer {each.label!r} has set {counted(each.aside)} aside" for each in found if each.aside)
+    return tuple(reasons), tuple(set_aside)
 
 
 def _listed(names: list[str]) -> str:

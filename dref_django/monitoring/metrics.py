@@ -34,6 +34,7 @@ from dref_django.schedules.declared import schedules
 from dref_django.streams.hub import FeedStatus, get_hub
 
 from .health import ping
+from .logs import consumer_metrics, is_event
 
 LATENCIES: Final = (0.0001, 0.0003, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0)
 WAITS: Final = (0.001, 0.01, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 1800.0)
@@ -66,6 +67,7 @@ class Metrics:
         self.limit_calls = Counter(
             "dref_limit_calls", "Calls of limits by outcome.", ["alias", "limit", "outcome"], registry=registry
         )
+        self.events = Counter("dref_events_appended", "Events that were added to logs.", ["alias"], registry=registry)
         self._limits: set[str] = set()
         self._waiting: dict[str, float] = {}
         self._holding: dict[str, float] = {}
@@ -74,7 +76,7 @@ class Metrics:
     def close(self) -> None:
         """Removes all our metrics from the registry."""
         own = (self.operations, self.latency, self.waits, self.holds, self.lost, self.broken, self)
-        for collector in (*own, self.limit_calls):
+        for collector in (*own, self.limit_calls, self.events):
             self.registry.unregister(collector)
 
     # --- operations ---------------------------------------------------------------------------------------------
@@ -88,6 +90,8 @@ class Metrics:
         for command, reply in zip(batch.commands, batch.replies, strict=False):
             if isinstance(command, Acquire | Renew | Release | Break):
                 self._lease(alias, command, reply, now - batch.seconds, now)
+            elif reply.status is Status.APPLIED and is_event(command):
+                self.events.labels(alias).inc()
 
     def _lease(
         self, alias: str, command: Acquire | Renew | Release | Break, reply: Reply, began: float, now: float
@@ -146,6 +150,7 @@ class Metrics:
         yield from _live([alias for alias, _ in backends.in_use()])
         yield _mirror()
         yield from _schedules()
+        yield from consumer_metrics()
 
     def describe(self) -> Iterator[Metric]:
         """Describes no metrics, so that registering does not call `collect`, which uses the back ends."""

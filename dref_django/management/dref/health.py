@@ -6,6 +6,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict
+from itertools import chain
 from typing import Any, Final
 
 from django.core import checks
@@ -31,6 +32,7 @@ from .probes import FAILED, examine
 
 MISFIT: Final = "dref.W075"
 LATE: Final = "dref.W076"
+BEHIND: Final = "dref.W077"
 NOT_COMPARED: Final = "dref.W112"
 PARTLY_RESTORED: Final = "dref.W135"
 WORDS: Final = {checks.INFO: "note", checks.WARNING: "warning", checks.ERROR: "error"}
@@ -151,6 +153,7 @@ def _findings() -> Iterator[checks.CheckMessage]:
                 yield from _unfinished_restore(alias)
                 yield from _misfits(alias)
                 yield from _late(alias)
+                yield from _behind(alias)
     except (ImproperlyConfigured, DRefError) as error:
         yield checks.Error(str(error), id=FAILED)
 
@@ -196,3 +199,9 @@ def _late(alias: str) -> Iterator[checks.CheckMessage]:
     for reason in health.why_late(backends.get_backend(alias)):
         hint = "`manage.py dref schedules` shows each. Run `manage.py dref schedule` on every host."
         yield checks.Warning(f"Schedules are not started in time: {reason}.", hint=hint, id=LATE)
+
+
+def _behind(alias: str) -> Iterator[checks.CheckMessage]:
+    for reason in chain(*health.consumer_trouble(backends.get_backend(alias))):
+        hint = "`manage.py dref consumers` shows each, and skips, retries or discards events."
+        yield checks.Warning(f"Events are not handled in time: {reason}.", hint=hint, id=BEHIND)

@@ -1,0 +1,58 @@
+"""The metrics of logs and their consumers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
+
+from dref_django import backends
+from dref_django.core.commands import Append, Command, Write
+from dref_django.exceptions import DRefError, InvalidValue
+from dref_django.logs.consumers.declared import consumers
+from dref_django.logs.consumers.states import ConsumerState, declared_states
+from dref_django.logs.pages import PREFIX, Page, log_of, open_name
+
+from .health import ping
+
+LABELS: Final = ("alias", "log", "consumer")
+GAUGES: Final[dict[str, tuple[str, Callable[[ConsumerState], float]]]] = {
+    "lag_events": ("Events that it has yet to handle.", lambda state: state.lag),
+    "lag_seconds": ("Age of the oldest event that it has yet to handle.", lambda state: state.lag_seconds),
+    "running": ("1 when a host consumes.", lambda state: state.holder is not None),
+    "stopped": ("1 when it waits for an operator, as at a gap.", lambda state: bool(state.stopped)),
+    "tries": ("Failed tries of the event that holds it up.", lambda state: state.failure.tries if state.failure else 0),
+    "set_aside": ("Events that were set aside, and wait for an operator.", lambda state: state.aside),
+}
+
+
+def is_event(command: Command) -> bool:
+    """Whether the command adds an event. The first of a page comes with the `Write` that begins the page."""
+    if not isinstance(command, Write) or not command.name.startswith(PREFIX):
+        return isinstance(command, Append)
+    log = log_of(command.name)
+    if log is None or command.name != open_name(log) or not isinstance(command.data, bytes):
+        return False
+    try:
+        return Page.of(log, command.data).last_key == command.op
+    except InvalidValue:  # a restore writes whatever the backup has
+        return False
+
+
+def consumer_metrics() -> Iterator[Metric]:
+    """These cover all hosts, so it is enough to scrape one process. An unreachable back end is skipped."""
+    gauges = {name: GaugeMetricFamily(f"dref_consumer_{name}", GAUGES[name][0], labels=LABELS) for name in GAUGES}
+    failures = CounterMetricFamily("dref_consumer_failures", "Tries that have failed, on all hosts.", labels=LABELS)
+    for alias in sorted({each.log.using for each in consumers()}):
+        try:
+            ping(backends.get_backend(alias))  # a scrape must not wait for long
+            found = declared_states(alias)
+        except DRefError:
+            continue
+        for state in found:
+            labels = [alias, state.log.name, state.name]
+            failures.add_metric(labels, state.failures)
+            for name, (_, value_of) in GAUGES.items():
+                gauges[name].add_metric(labels, float(value_of(state)))
+    yield from (*gauges.values(), failures)

@@ -1,0 +1,184 @@
+"""Consumers on threads, and `manage.py dref consume`: elections, time limits, draining and stopping."""
+
+import asyncio
+import threading
+from dataclasses import replace
+
+import pytest
+from asgiref.sync import sync_to_async
+
+from dref_django import Log
+from dref_django.locks.inspection import break_lock
+from dref_django.logs.consumers import operations, worker
+from dref_django.logs.consumers.declared import consumers
+from dref_django.logs.consumers.testing import consume
+from dref_django.management.dref import consume as command
+from tests.logs.conftest import filled
+from tests.logs.consumers.conftest import Handler, billing, deploy, host, reported, state, until
+from tests.management.conftest import dref
+from tests.support.patience import FOR_EVER, PATIENCE
+
+
+def test_one_host_consumes_and_the_next_goes_on_after_it(every_backend, orders):
+    first, second = billing(filled(orders, [1, 2])), Handler()
+    with host() as leaving:
+        until(lambda: first.handled == [1, 2])
+        with host([replace(consumers()[0], handler=second)]):
+            orders.append(3)
+            until(lambda: first.handled == [1, 2, 3])
+            assert state(orders).holder is not None
+            leaving.stop()
+            until(lambda: not leaving.busy)
+            filled(orders, [4, 5])
+            until(lambda: second.handled == [4, 5])
+    assert (state(orders).holder, state(orders).lag, state(orders).failures) == (None, 0, 0)
+
+
+@pytest.mark.usefixtures("dref_isolated")
+class TestWorkers:
+    def test_a_notification_wakes_it(self, orders, monkeypatch):
+        monkeypatch.setattr(worker, "POLL", FOR_EVER)
+        bill = billing(orders)
+        with host():
+            for count in (1, 2, 3):
+                orders.append(count)
+                until(lambda count=count: len(bill.handled) == count)
+
+    def test_it_polls_when_notifications_are_lost(self, orders, monkeypatch):
+        monkeypatch.setattr("dref_django.backends.memory.MemoryFeed.publish", lambda *_: None)
+        bill = billing(orders)
+        with host():
+            for count in (1, 2, 3):
+                orders.append(count)
+                until(lambda count=count: len(bill.handled) == count)
+
+    def test_a_holder_whose_lease_was_broken_gives_way(self, orders):
+        entered, go_on, second = threading.Event(), threading.Event(), Handler()
+        filled(orders, [1, 2]).consumer("billing", backoff=0.001)(lambda event: (entered.set(), go_on.wait(PATIENCE)))
+        with host() as first:
+            assert entered.wait(PATIENCE)
+            break_lock("dref.consumer:orders:billing", kind="election")
+            with host([replace(consumers()[0], handler=second)]):
+                until(lambda: state(orders).lag == 0)
+                go_on.set()
+                first.stop()
+                until(lambda: not first.busy)
+        assert (second.handled, state(orders).position.number) == ([1, 2], 2)
+
+    def test_a_renamed_consumer_waits_for_the_release_before(self, orders):
+        old = billing(filled(orders, [1]), name="invoices")
+        with host() as before:
+            until(lambda: old.handled == [1])
+            deploy()
+            new = billing(orders, formerly="invoices")
+            with host():
+                orders.append(2)
+                until(lambda: old.handled == [1, 2])
+                before.stop()
+                until(lambda: not before.busy)
+                orders.append(3)
+                until(lambda: new.handled == [3])
+
+    def test_an_operator_gets_a_running_consumer_past_an_event(self, orders):
+        bill = billing(filled(orders, [1, 2]), bad=[1], backoff=FOR_EVER)
+        with host():
+            until(lambda: state(orders).failure is not None)
+            assert operations.skip(orders, "billing")
+            until(lambda: bill.handled == [2])
+
+    def test_a_quiet_log_with_a_ttl_does_not_end_in_a_gap(self, clock):
+        log = filled(Log("orders", ttl=10), [1])
+        bill = billing(log)
+        assert dref("consume", "--drain").code == 0
+        for _ in range(5):
+            clock.advance(100)
+            assert dref("consume", "--drain").code == 0
+        log.append(2)
+        assert (dref("consume", "--drain").code, bill.handled) == (0, [1, 2])
+
+
+@pytest.mark.usefixtures("dref_isolated")
+class TestCommand:
+    def test_drain_runs_the_named_consumers_to_the_end(self, orders):
+        refunds = filled(Log("refunds"), [9])
+        bill, mail, repay = billing(filled(orders, [1, 2])), billing(orders, name="mail"), billing(refunds)
+        assert dref("consume", "orders:billing", "--drain").code == 0
+        assert (bill.handled, mail.handled, repay.handled) == ([1, 2], [], [])
+        assert dref("consume", "billing", "--drain").code == 0
+        assert (bill.handled, mail.handled, repay.handled) == ([1, 2], [], [9])
+
+    def test_drain_ends_though_events_keep_coming(self, orders):
+        filled(orders, [1, 2]).consumer("billing")(lambda event: orders.append(0))
+        assert dref("consume", "--drain").code == 0
+        assert (state(orders).position.number, state(orders).running) == (2, None)
+
+    def test_drain_waits_for_the_host_that_consumes(self, orders):
+        bill = billing(filled(orders, [1]))
+        with host():
+            until(lambda: bill.handled == [1])
+            filled(orders, range(2, 50))
+            assert (dref("consume", "--drain").code, bill.handled) == (0, [*range(1, 50)])
+
+    def test_drain_fails_at_an_event_that_nothing_sets_aside(self, orders):
+        billing(filled(orders, [1, 2, 3]), bad=[2])
+        mail = billing(orders, name="mail", bad=[2], tries=3, backoff=0.001)
+        found = dref("consume", "--drain")
+        assert found.code == 1
+        assert found.err == "consumer 'orders:billing' has failed once at event 2 (RuntimeError: cannot bill 2)."
+        assert mail.tried == [1, 2, 2, 2, 3]
+
+    def test_drain_fails_at_a_gap(self, orders):
+        consume(billing(filled(orders, [1])))
+        filled(orders, [2]).clear()
+        found = dref("consume", "--drain")
+        assert (found.code, "--accept-gap orders:billing" in found.err) == (1, True)
+
+    def test_a_mistyped_name_lists_the_known_ones(self, orders):
+        assert "declare them in the logs.py of an app" in dref("consume").err
+        billing(orders)
+        found = dref("consume", "biling")
+        assert (found.code, found.err) == (2, "There is no consumer 'biling'. These are declared: orders:billing.")
+
+    def test_stored_consumers_that_nobody_declares_are_reported(self, orders, caplog):
+        consume(billing(orders, name="invoices"))
+        deploy()
+        billing(orders, start="oldest")
+        assert dref("consume", "--drain").code == 0
+        (line,) = reported(caplog, "undeclared")
+        assert "--forget orders:invoices" in line
+
+    def test_async_handlers_share_one_event_loop(self, orders):
+        loops, values = set(), []
+
+        @filled(orders, [1, 2]).consumer("billing")
+        async def bill(event):
+            loops.add(asyncio.get_running_loop())
+            await sync_to_async(values.append)(event.value)
+
+        assert (dref("consume", "--drain").code, values, len(loops)) == (0, [1, 2], 1)
+
+    def test_an_async_handler_that_hangs_is_cancelled(self, orders, monkeypatch):
+        monkeypatch.setattr(worker, "CANCEL_WITHIN", FOR_EVER)
+
+        @filled(orders, [1]).consumer("billing", time_limit=0.05, tries=1)
+        async def bill(event):
+            await asyncio.Event().wait()
+
+        monkeypatch.setattr(worker, "clock", lambda: 0.0)  # only the event loop sees the time pass
+        assert dref("consume", "--drain").code == 0
+        assert "time_limit of 0.05 s" in operations.set_aside(orders, "billing")[0].failure.error
+
+    def test_a_plain_handler_that_hangs_ends_the_command(self, orders, monkeypatch, caplog):
+        exits, go_on = [], threading.Event()
+        monkeypatch.setattr(command, "_exit_soon", lambda: exits.append(True))
+
+        @filled(orders, [1]).consumer("billing", time_limit=0.05)
+        def bill(event):
+            go_on.wait(PATIENCE)
+
+        found = dref("consume")
+        go_on.set()
+        until(lambda: state(orders).holder is None)
+        assert (found.code, exits, "'orders:billing' is stuck" in found.err) == (1, [True], True)
+        assert "It is at:" in reported(caplog, "stuck")[0]
+        assert (state(orders).position.number, state(orders).failure.tries) == (0, 1)

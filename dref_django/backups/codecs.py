@@ -9,6 +9,9 @@ from dref_django.backends import Backend
 from dref_django.core.codecs import get_codec
 from dref_django.core.commands import Data
 from dref_django.core.names import HISTORY_SUFFIX
+from dref_django.exceptions import InvalidValue
+from dref_django.logs.log import known_log
+from dref_django.logs.pages import CODECS, Page, entry_name, log_of, open_name
 from dref_django.refs.catalog import label
 from dref_django.series.pages import series_of
 
@@ -28,13 +31,31 @@ class CodecCheck:
             return
         if name.startswith(FIELD_RECORDS) or series_of(name) is not None or _is_history_of_integers(name, data):
             return
-        own = name.removesuffix(HISTORY_SUFFIX)
-        ref = declaration(own, self._target.alias, self._using)
-        if ref is None or not ref._codec:
-            raise Refused(
-                f"{label(name)!r} was written with CODEC {self._codec!r}, and {self._target.setting} has CODEC "
-                f"{self._target.codec!r}, which could not read it. Give the target the same CODEC."
-            )
+        aliases = self._target.alias, self._using
+        if (log := log_of(name)) is None:
+            ref = declaration(name.removesuffix(HISTORY_SUFFIX), *aliases)
+            if ref is None or not ref._codec:
+                raise self._refusal(repr(label(name)))
+        elif _short_name(self._codec) not in CODECS.values() and _has_unnamed_codec(log, name, data):
+            declared = (known_log(log, alias) for alias in aliases)
+            if not any(each and each._codec for each in declared):
+                raise self._refusal(f"The log {log!r}")
+
+    def _refusal(self, what: str) -> Refused:
+        return Refused(
+            f"{what} was written with CODEC {self._codec!r}, and {self._target.setting} has CODEC "
+            f"{self._target.codec!r}, which could not read it. Give the target the same CODEC."
+        )
+
+
+def _has_unnamed_codec(log: str, name: str, data: bytes) -> bool:
+    """Events in msgpack or JSON name their codec, and are read with it under any setting."""
+    if name != open_name(log) and not name.startswith(entry_name(log, "page:")):
+        return False
+    try:
+        return any(codec not in CODECS for _, _, codec, _ in Page.of(log, data).records())
+    except InvalidValue:
+        return True
 
 
 def _short_name(codec: str) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+from collections.abc import Iterable
 from typing import Final, cast
 
 from dref_django.backends import Backend
@@ -12,6 +13,9 @@ from dref_django.backends.recipes import drive, new_idempotency_key
 from dref_django.core.commands import INT_MAX, Add, Data, Delete, Expire, Read, Row, Status, Write, in_batches
 from dref_django.core.names import grouped, is_reserved
 from dref_django.exceptions import CounterOverflow, OutcomeUnknown
+from dref_django.logs.copying import by_log, is_filed, whole
+from dref_django.logs.pages import log_of, open_name
+from dref_django.logs.replacing import LeftOut, Replacement
 from dref_django.refs.counter import BufferedCounter, Counter
 from dref_django.schedules import states
 from dref_django.series import copying
@@ -48,6 +52,8 @@ class Copier:
     Counters and series are copied as differences: workers of a new release may be counting in the target while those of
     the old release still count in the source. For other values the last change wins. With `overwrite`, the first pass
     replaces counters and series, too. A move that an earlier Copier has begun goes on where that one stopped.
+
+    A log is copied as a unit, and only until the target's has events of its own. `left_out` names those that it left.
     """
 
     def __init__(self, source: Backend, target: Backend, *, overwrite: bool = False) -> None:
@@ -56,6 +62,7 @@ class Copier:
         self._intact = Source(source)
         self._codecs = CodecCheck(source.params.codec, source.params.alias, target)
         self.has_copied = False
+        self.left_out: dict[str, LeftOut] = {}
         self._receipts = Receipts(source, target)
         self._is_loaded = False
         self.has_begun = self._receipts.exist() and not is_empty(target)
@@ -85,10 +92,16 @@ class Copier:
         count = 0
         with portable_contents(self._source) as contents:
             began = self._now()
-            for batch in batches(self._target, (self._write(row, began) for row in contents.rows)):
-                apply(self._target, batch)
-                count += len(batch)
-                progress("copied", count)
+            for log, rows in by_log(contents.rows):
+                if log is not None:
+                    self._replacement(log, entries := list(rows), began).replace()
+                    count += len(entries)
+                    progress("copied", count)
+                    continue
+                for batch in batches(self._target, (self._write(row, began) for row in rows)):
+                    apply(self._target, batch)
+                    count += len(batch)
+                    progress("copied", count)
         self._intact.check()
         wake_schedulers(self._target)
         self._inherit()
@@ -117,14 +130,19 @@ class Copier:
     def _pass(self, progress: Progress) -> int:
         self._receipts.check()
         count, seen, gone = 0, 0, set(self.copied)
-        for rows in in_batches(portable_rows(self._source, values=True), BATCH, lambda row: row.size):
-            gone.difference_update(row.name for row in rows)
-            if changed := {row.name: row for row in rows if self._has_changed(row)}:
-                self._intact.check()
-                self._copy(changed)
-                count += len(changed)
-            seen += len(rows)
-            progress("compared", seen)
+        for log, together in by_log(portable_rows(self._source, values=True)):
+            if log is not None:
+                gone.discard(open_name(log))
+                count += self._copy_log(log, together)
+                progress("compared", seen := seen + 1)
+                continue
+            for rows in in_batches(together, BATCH, lambda row: row.size):
+                gone.difference_update(row.name for row in rows)
+                if changed := {row.name: row for row in rows if self._has_changed(row)}:
+                    self._intact.check()
+                    self._copy(changed)
+                    count += len(changed)
+                progress("compared", seen := seen + len(rows))
         self._intact.check()
         self._delete(gone)
         self._receipts.end_pass()
@@ -162,6 +180,26 @@ class Copier:
                 self._receipts.send([], {name: after[name] for name in unfinished})
         if any(name.startswith(states.GROUP) for name in rows):
             wake_schedulers(self._target)
+
+    def _copy_log(self, log: str, scanned: Iterable[Row]) -> bool:
+        """A log has one receipt, under the name of its open page. Returns whether anything was copied."""
+        name, read_at, rows = open_name(log), self._now(), list(scanned)
+        version = sum(row.version for row in rows if not is_filed(log, row.name))  # rises with any change
+        if name in self.copied and self.copied[name].version == version:
+            return False
+        replacement = self._replacement(log, whole(self._source.execute, log, rows), read_at)
+        self._intact.check()
+        if (left_out := replacement.follow(overwrite=self._receipts.overwrites)) is not None:
+            self.left_out[log] = left_out
+            return False
+        self.left_out.pop(log, None)
+        self._receipts.send([], {name: Copied(version, None, None)})
+        return True
+
+    def _replacement(self, log: str, rows: list[Row], read_at: float) -> Replacement:
+        for row in rows:
+            self._codecs.check(row.name, row.data)
+        return Replacement(self._target, log, rows, lambda row: self._ttl(row, read_at))
 
     def _send(
         self, batch: list[Add | Write], after: dict[str, Copied | None], rows: dict[str, Row], read_at: float
@@ -201,7 +239,13 @@ class Copier:
 
     def _delete(self, names: set[str]) -> None:
         """What has expired in the source expires in the target by itself, unless a new worker has set it again."""
-        for batch in batches(self._target, (Delete(name, op=new_idempotency_key()) for name in sorted(names))):
+        logs = {name: log for name in sorted(names) if (log := log_of(name)) is not None}
+        for name, log in logs.items():
+            if name == open_name(log):  # earlier releases have left a receipt for each page
+                self._replacement(log, [], self._now()).follow(overwrite=False)
+            self._receipts.send([], {name: None})
+        others = sorted(names - logs.keys())
+        for batch in batches(self._target, (Delete(name, op=new_idempotency_key()) for name in others)):
             deletions = [each for each in batch if not self.copied[each.name].has_expired(self._now())]
             of_series = [each.name + copying.COPIED for each in deletions if series_of(each.name) is not None]
             deletions += [Delete(name, op=new_idempotency_key()) for name in of_series]

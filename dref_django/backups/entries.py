@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from itertools import groupby
 from typing import Any, Final, TypeAlias, TypeVar
 
@@ -11,10 +12,14 @@ from dref_django.backends import Backend
 from dref_django.backends.contents import MARKERS, Contents, all_rows
 from dref_django.backends.identity import marks
 from dref_django.backends.recipes import new_idempotency_key
-from dref_django.core.commands import Add, Delete, Row, Status, Write, in_batches
+from dref_django.core.commands import Add, Delete, Read, Row, Status, Write, in_batches
 from dref_django.core.names import COPIED_SUFFIX, GROUP_SEPARATOR, grouped
-from dref_django.exceptions import DRefError
+from dref_django.exceptions import DRefError, InvalidValue
+from dref_django.limits import keys as limits
 from dref_django.locks import election, partitions, presence_publisher
+from dref_django.logs import copying
+from dref_django.logs.pages import REGISTER, Page, log_of, open_name
+from dref_django.logs.replacing import is_record_of_move
 from dref_django.refs.base import BaseRef
 from dref_django.refs.declared import known_ref
 from dref_django.schedules import states, wakeups
@@ -39,6 +44,8 @@ RECEIPT_SUFFIX: Final = GROUP_SEPARATOR + MARKERS + COPIED_SUFFIX
 """Ends the names of the entries of `receipts.py`, and makes them reserved."""
 _INTERVENTIONS: Final = grouped(states.GROUP, states.GROUP)
 _WAKEUPS: Final = (_INTERVENTIONS, grouped(wakeups.RECENT, states.GROUP))
+_LEFT_BEHIND: Final = (*_LOCAL, _OWNERS, limits.PREFIX, REGISTER)
+"""Redis does not list the counts of limits, so no back end takes them along. A copy of a log registers itself."""
 
 
 class Refused(DRefError):
@@ -50,8 +57,12 @@ class EmptySource(Refused):
 
 
 def is_portable(name: str) -> bool:
-    is_local = name.startswith((*_LOCAL, _OWNERS)) or name.endswith(RECEIPT_SUFFIX) or is_copied_page(name)
-    return not (is_local or name in _WAKEUPS or marks.is_mark(name))
+    return not (name.startswith(_LEFT_BEHIND) or is_of_move(name) or name in _WAKEUPS or marks.is_mark(name))
+
+
+def is_of_move(name: str) -> bool:
+    """Whether the entry notes what a move has copied."""
+    return name.endswith(RECEIPT_SUFFIX) or is_copied_page(name) or is_record_of_move(name)
 
 
 def declaration(name: str, *aliases: str) -> BaseRef[Any] | None:
@@ -65,18 +76,35 @@ def portable_rows(backend: Backend, *, values: bool) -> Iterator[Row]:
 
 
 def is_empty(backend: Backend) -> bool:
-    """States of schedules do not count: a running scheduler writes them into every new store."""
+    """States of schedules and logs without events do not count: schedulers and consumers write them into any store."""
     ignored = (grouped("", states.GROUP), FIELD_RECORDS)
-    return all(row.name.startswith(ignored) for row in portable_rows(backend, values=False))
+    rows = portable_rows(backend, values=False)
+    return all(row.name.startswith(ignored) or _is_of_unused_log(backend, row) for row in rows)
+
+
+def _is_of_unused_log(backend: Backend, row: Row) -> bool:
+    if (log := log_of(row.name)) is None:
+        return False
+    try:
+        return row.name != open_name(log) or not Page.of(log, backend.execute([Read(row.name)])[0].data).last
+    except InvalidValue:
+        return False
 
 
 @contextmanager
 def portable_contents(backend: Backend) -> Iterator[Contents]:
-    """Of one moment, if the back end can do that."""
+    """Of one moment, if the back end can do that. Each log is whole in any case."""
     # A project's subclass may change names or values in `send`, which its parent's `read_contents` would bypass.
     nearest = next(vars(each) for each in type(backend).__mro__ if vars(each).keys() & {"send", "read_contents"})
     with backend.read_contents() if "read_contents" in nearest else Backend.read_contents(backend) as contents:
-        yield contents._replace(rows=(row for row in contents.rows if is_portable(row.name)))
+        rows = (row for row in contents.rows if is_portable(row.name))
+        execute = partial(backend.execute, now=contents.time)
+        yield contents._replace(rows=rows if contents.is_one_moment else _with_whole_logs(execute, rows))
+
+
+def _with_whole_logs(execute: copying.Execute, rows: Iterator[Row]) -> Iterator[Row]:
+    for log, together in copying.by_log(rows):
+        yield from together if log is None else copying.whole(execute, log, together)
 
 
 def batches(backend: Backend, commands: Iterable[C]) -> Iterator[list[C]]:

@@ -17,9 +17,8 @@ from dref_django.backends.identity import marks
 from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core.commands import ABSENT, Add, Delete, Read, Row, Status, Write
 from dref_django.core.names import RESERVED, grouped, is_reserved
-from dref_django.series.copying import is_copied_page
 
-from .entries import RECEIPT_SUFFIX, Refused, apply, batches
+from .entries import RECEIPT_SUFFIX, Refused, apply, batches, is_of_move
 
 MOVE: Final = grouped("move.1", MARKERS)
 """Describes the move, in format 1. Receipts are valid only while it exists."""
@@ -134,8 +133,7 @@ def forget(target: Backend) -> int:
     apply(target, [Delete(MOVE, op=new_idempotency_key())])
     count = 0
     names = (row.name for row in all_rows(target.execute, values=False))
-    records = (name for name in names if name.endswith(RECEIPT_SUFFIX) or is_copied_page(name))
-    for batch in batches(target, (Delete(name, op=new_idempotency_key()) for name in records)):
+    for batch in batches(target, (Delete(name, op=new_idempotency_key()) for name in names if is_of_move(name))):
         apply(target, batch)
         count += sum(each.name.endswith(RECEIPT_SUFFIX) for each in batch)
     return count

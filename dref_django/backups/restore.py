@@ -7,14 +7,18 @@ follow. They are not one atomic step; `unfinished.py` shows a restore that has n
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from dref_django.backends import Backend
 from dref_django.backends.identity import marks
 from dref_django.backends.recipes import new_idempotency_key
-from dref_django.core.commands import Check, Delete, Status, Write
+from dref_django.core.commands import Check, Data, Delete, Row, Status, Write
 from dref_django.exceptions import Conflict, DRefError, OutcomeUnknown
+from dref_django.logs.copying import by_log
+from dref_django.logs.pages import log_of
+from dref_django.logs.replacing import Replacement
 
 from . import clocks
 from .codecs import CodecCheck
@@ -81,31 +85,56 @@ class Restore:
             entries = (entry for entry in self._file.entries() if is_portable(entry.name))
             return (entry for entry in entries if entry.deadline is None or entry.deadline > began)
 
-        def write(entry: Entry) -> Write:
-            ttl = None if entry.deadline is None else max(1, entry.deadline - offset - time.monotonic_ns() // 1000)
-            return Write(entry.name, entry.data, ttl=ttl, op=new_idempotency_key())
+        def as_row(entry: Entry) -> Row:
+            return Row(entry.name, 0, 0, None if entry.deadline is None else entry.deadline - began, entry.data)
 
-        deleted = self._send(self._deletions(live()), ours, "deleted") if replace else 0
-        written = self._send(map(write, live()), ours, "restored")
+        def ttl_of(row: Row) -> int | None:
+            return None if row.left is None else max(1, began + row.left - offset - time.monotonic_ns() // 1000)
+
+        deleted = self._delete_others(live, ours) if replace else 0
+        written = 0
+        for log, rows in by_log(map(as_row, live())):
+            if log is None:
+                writes = (
+                    Write(row.name, cast("Data", row.data), None, ttl_of(row), new_idempotency_key()) for row in rows
+                )
+                written = self._send(writes, ours, "restored", written)
+            else:
+                self._execute([ours])
+                Replacement(self._target, log, entries := list(rows), ttl_of).replace()
+                written += len(entries)
+                self._progress("restored", written)
         self._execute([ours])
         wake_schedulers(self._target)
         marks.inherit(self._target, self._file.header.stores)
         self._execute([Delete(MARKER, ours.expect, new_idempotency_key())])
         return Restored(written, self._file.footer.entries - written, deleted)
 
-    def _deletions(self, kept: Iterator[Entry]) -> Iterator[Delete]:
-        """For all refs that are not among `kept`. Both come in the order of their names."""
+    def _delete_others(self, kept: Callable[[], Iterator[Entry]], ours: Check) -> int:
+        """Deletes the refs and the logs that are not among `kept()`, and returns the number of their entries."""
+        logs: Counter[str] = Counter()
+        count = self._send(self._deletions(kept(), logs), ours, "deleted")
+        if logs:
+            for log in sorted(logs.keys() - {log_of(entry.name) for entry in kept()}):
+                self._execute([ours])
+                Replacement(self._target, log, [], lambda row: None).replace()
+                count += logs[log]
+        return count
+
+    def _deletions(self, kept: Iterator[Entry], logs: Counter[str]) -> Iterator[Delete]:
+        """For all refs that are not among `kept`; both come in the order of their names. Counts the entries of logs."""
         entry = next(kept, None)
         for count, row in enumerate(portable_rows(self._target, values=False), 1):
             while entry is not None and entry.name < row.name:
                 entry = next(kept, None)
-            if entry is None or entry.name != row.name:
+            if (log := log_of(row.name)) is not None:
+                logs[log] += 1
+            elif entry is None or entry.name != row.name:
                 yield Delete(row.name, op=new_idempotency_key())
             self._progress("compared", count)
 
-    def _send(self, commands: Iterable[Write | Delete], ours: Check, done: str) -> int:
-        """Sends the changes for as long as the marker is that of this restore, and returns their number."""
-        count = 0
+    def _send(self, commands: Iterable[Write | Delete], ours: Check, done: str, count: int = 0) -> int:
+        """Sends the changes for as long as the marker is that of this restore, and adds their number to `count`."""
         for batch in batches(self._target, commands):
             if self._target.slot(batch[0].name) == self._target.slot(MARKER):
                 self._execute([ours, *batch])

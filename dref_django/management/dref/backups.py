@@ -24,7 +24,7 @@ from .transfer import Transfer
 
 
 class Backup(Transfer):
-    help = "Saves all refs, fields, histories, rollouts and states of schedules in a file, while the site runs."
+    help = "Saves all refs, fields, histories, rollouts, logs and states of schedules in a file, while the site runs."
     refused = "No backup was made; an earlier file is as it was."
 
     def add_arguments(self, parser: CommandParser) -> None:

@@ -8,7 +8,7 @@ from contextlib import closing
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
-from django.core.management.base import CommandParser
+from django.core.management.base import CommandError, CommandParser
 
 from dref_django import backends
 from dref_django.backends import settings as conf
@@ -20,13 +20,14 @@ from dref_django.core.arguments import bare
 from dref_django.core.waker import Waker
 from dref_django.exceptions import OutcomeUnknown, Unavailable
 
+from . import exits
 from .arguments import number
 from .signals import SIGNAL_CHECK_INTERVAL
 from .transfer import Transfer, ending_with
 
 
 class Copy(Transfer):
-    help = "Copies all refs, fields and histories to another back end, and follows their changes until Ctrl-C."
+    help = "Copies all refs, fields, histories and logs to another back end, and follows their changes until Ctrl-C."
 
     def add_arguments(self, parser: CommandParser) -> None:
         where = "an alias of DREF_BACKENDS, or a back end or URL as in DREF_BACKEND"
@@ -39,6 +40,7 @@ class Copy(Transfer):
 
     def transfer(self, options: dict[str, Any]) -> None:
         names = options["source"], options["target"]
+        self._reported: set[str] = set()
         with (
             closing(self._backend("--from", *names)) as source,
             closing(self._backend("--to", *reversed(names))) as target,
@@ -68,6 +70,9 @@ class Copy(Transfer):
                 self._report(count, count)
             else:
                 raise EmptySource(empty)
+            self._report_logs(copier)
+            if logs := ", ".join(map(repr, sorted(copier.left_out))):
+                raise CommandError(f"All is copied, except for events of these logs: {logs}.", returncode=exits.NO)
 
     def _backend(self, option: str, name: str, other: str) -> backends.Backend:
         """The kind of the default back end means that back end with its OPTIONS, unless it is the `other` side."""
@@ -98,7 +103,8 @@ class Copy(Transfer):
         with ending_with(end):
             if (changed := copier.refresh(self.progress)) or copier.copied:
                 self._report(changed, len(copier.copied))
-            if not copier.has_copied:
+            self._report_logs(copier)
+            if not copier.has_copied and not copier.left_out:
                 self.warn(empty)
             while not _ends_within(ended, interval):
                 try:
@@ -106,12 +112,23 @@ class Copy(Transfer):
                 except (Unavailable, OutcomeUnknown) as error:
                     self.warn(f"The copy goes on after this error: {error}")
             self._refresh(copier, self.progress)
-        if not copier.has_copied:
+        if not copier.has_copied and not copier.left_out:
             raise EmptySource(empty)
 
     def _refresh(self, copier: Copier, progress: Progress = no_progress) -> None:
         if changed := copier.refresh(progress):
             self._report(changed, len(copier.copied))
+        self._report_logs(copier)
+
+    def _report_logs(self, copier: Copier) -> None:
+        for log in sorted(copier.left_out.keys() - self._reported):
+            self._reported.add(log)
+            after = copier.left_out[log].after
+            which = "The source's events" if after is None else f"The source's events after {after}"
+            self.warn(
+                f"The log {log!r} has events of its own in the target, and two logs are never mixed. {which} stay "
+                "there: let its consumers finish them. `--once --overwrite` would replace all that the target has."
+            )
 
     def _report(self, changed: int, total: int) -> None:
         self.stdout.write(f"{changed} copied, {total} in all")

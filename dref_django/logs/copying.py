@@ -1,0 +1,123 @@
+"""Reads all entries of a log as one state, for a backup or a copy, while the log is written and trimmed.
+
+A scan is not of one moment: it may miss pages that were removed under it, and find an index that is newer than the
+open page. Each page names its predecessor and the key of that one's last event, which proves whether none is missing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import groupby
+from typing import Final, TypeAlias, cast
+
+from dref_django.core.commands import Command, Read, Reply, Row, Scan, in_batches
+from dref_django.exceptions import InvalidValue
+
+from . import index
+from .pages import Page, entry_name, filed_prefix, index_name, log_of, open_name, page_name
+
+Execute: TypeAlias = Callable[[Sequence[Command]], list[Reply]]
+Entries: TypeAlias = dict[str, Row]
+"""Of one log, by their stored names."""
+
+ROUNDS: Final = 10
+"""How often a copy catches up with the writers. Then it begins after the pages that they have removed."""
+AT_ONCE: Final = 250
+"""Entries per request."""
+
+
+def by_log(rows: Iterable[Row]) -> Iterator[tuple[str | None, Iterator[Row]]]:
+    """Splits sorted rows into those of each log, and, under None, those between the logs."""
+    return groupby(rows, lambda row: log_of(row.name))
+
+
+def is_filed(log: str, name: str) -> bool:
+    """Whether the entry is a filed page, or a part of the index."""
+    return name.startswith(filed_prefix(log))
+
+
+def head_of(log: str, entries: Entries) -> Page:
+    """The open page. Raises `InvalidValue` if it is damaged."""
+    row = entries.get(open_name(log))
+    return Page.of(log, None if row is None else row.data)
+
+
+def scanned(execute: Execute, prefix: str, *, values: bool) -> Entries:
+    found: Entries = {}
+    after = ""
+    while True:
+        (reply,) = execute([Scan(prefix, after, 1000, values)])
+        found.update((row.name, row) for row in cast("Sequence[Row]", reply.page))
+        if not (after := reply.cursor):
+            return found
+
+
+def whole(execute: Execute, log: str, rows: Iterable[Row]) -> list[Row]:
+    """Completes the `rows` that a scan has found of a log. A damaged log is returned as it is stored."""
+    entries = {row.name: row for row in rows}
+    try:
+        pages = _filed_pages(execute, log, entries)
+        filed = [*(entries[page_name(log, page.first)] for page in pages), *_index(log, pages, entries)]
+    except InvalidValue:
+        return sorted(entries.values())
+    return sorted([*(row for row in entries.values() if not is_filed(log, row.name)), *filed])
+
+
+def _filed_pages(execute: Execute, log: str, entries: Entries) -> list[Page]:
+    """Brings `entries` up to date until they have all pages before the open one, and returns these."""
+    checkpoints = [name for name in entries if name != open_name(log) and not is_filed(log, name)]
+    for _ in range(ROUNDS):
+        for names in (checkpoints, [open_name(log)]):  # in this order, no checkpoint is ahead of the events
+            _read_again(execute, names, entries)
+        pages, is_complete = _chain(log, entries)
+        if not is_complete:
+            stored = _read_new_pages(execute, log, entries)
+            pages, is_complete = _chain(log, entries)
+        if is_complete:
+            break
+        head, now = head_of(log, entries), Page.of(log, execute([Read(open_name(log))])[0].data)
+        if now._replace(last=head.last, body=head.body) == head:  # no turn has removed them: they have expired
+            living = (Page.of(log, entries[name].data) for name in stored if name in entries)
+            return sorted((page for page in living if head.oldest <= page.first < head.first), key=lambda p: p.first)
+    return pages
+
+
+def _chain(log: str, entries: Entries) -> tuple[list[Page], bool]:
+    """The pages that lead up to the open one, the oldest first, and whether they are all that the log keeps."""
+    page = head_of(log, entries)
+    oldest = max(page.oldest, page.cleared + 1)
+    pages: list[Page] = []
+    while page.first > oldest and (row := entries.get(page_name(log, page.previous))) is not None:
+        before = Page.of(log, row.data)
+        if not before.body or (before.last + 1, before.last_key) != (page.first, page.key_before):
+            break
+        pages.append(page := before)
+    return pages[::-1], page.first <= oldest
+
+
+def _read_new_pages(execute: Execute, log: str, entries: Entries) -> Entries:
+    """Returns all stored pages, without values. A page that was removed after it was read stays in `entries`."""
+    stored = scanned(execute, entry_name(log, "page:"), values=False)
+    new = [row for name, row in stored.items() if name not in entries or entries[name].version != row.version]
+    for batch in in_batches(new, AT_ONCE, lambda row: row.size):
+        _read_again(execute, [row.name for row in batch], entries)
+    return stored
+
+
+def _read_again(execute: Execute, names: list[str], entries: Entries) -> None:
+    replies = execute([Read(name) for name in names]) if names else []
+    for name, reply in zip(names, replies, strict=True):
+        if reply.data is None:
+            entries.pop(name, None)
+        else:
+            size = 8 if isinstance(reply.data, int) else len(reply.data)
+            entries[name] = Row(name, reply.version, size, reply.left, reply.data)
+
+
+def _index(log: str, pages: list[Page], entries: Entries) -> Iterator[Row]:
+    """Lists exactly these pages. A part lives as long as the last of its pages."""
+    for part, together in groupby(pages, lambda page: page.last // index.SPAN):
+        lives = [(page, entries[page_name(log, page.first)].left) for page in together]
+        data = b"".join(index.Filed.of(page, left is not None).stored() for page, left in lives)
+        lefts = [left for _, left in lives if left is not None]
+        yield Row(index_name(log, part), 0, len(data), max(lefts) if len(lefts) == len(lives) else None, data)

@@ -24,6 +24,7 @@ from dref_django.management.dref import (
     backups,
     cluster,
     consume,
+    consumers,
     copy,
     exits,
     fields,
@@ -31,6 +32,7 @@ from dref_django.management.dref import (
     import_,
     limits,
     locks,
+    logs,
     refs,
     renames,
     rollouts,
@@ -49,6 +51,8 @@ SUBCOMMANDS: Final[dict[str, type[BaseCommand]]] = {
     "rollout": rollouts.Rollout,
     "watch": refs.Watch,
     "series": series.Series,
+    "logs": logs.Logs,
+    "log": logs.OneLog,
     "limits": limits.Limits,
     "locks": locks.Locks,
     "break": locks.Break,
@@ -68,6 +72,7 @@ SUBCOMMANDS: Final[dict[str, type[BaseCommand]]] = {
     "schedule": schedules.Schedule,
     "schedules": schedules.Schedules,
     "consume": consume.Consume,
+    "consumers": consumers.Consumers,
     "node": cluster.Node,
     "cluster": cluster.Cluster,
     "run": run.Run,
@@ -107,6 +112,8 @@ def _ends_by_itself(options: dict[str, Any]) -> bool:
     """False for the subcommands that run until they are ended, whose silence is no news."""
     if options["subcommand"] in ("copy", "mirror"):
         return bool(options["once"] or options.get("status") or options.get("forget"))
+    if options["subcommand"] == "log":
+        return not options["follow"]
     return options["subcommand"] not in ("watch", "schedule", "consume", "node", "run")
 
 

@@ -77,7 +77,7 @@ class Frame:
         here = self._request.path
         names = {"changelist": _("Refs"), "settings": _("Settings"), "flags": _("Flags"), "locks": _("Locks")}
         names |= {"elections": _("Elections"), "presence": _("Presence"), "schedules": _("Schedules")}
-        names |= {"series": _("Series"), "limits": _("Limits"), "health": _("Health")}
+        names |= {"series": _("Series"), "logs": _("Logs"), "limits": _("Limits"), "health": _("Health")}
         if not rights.may_see_refs(self._request):
             names = {page: title for page, title in names.items() if page in ("locks", "elections")}
         return [(title, self.url(page), here == self.url(page).partition("?")[0]) for page, title in names.items()]

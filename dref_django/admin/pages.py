@@ -13,7 +13,22 @@ from django.urls import URLPattern, path, reverse
 from dref_django.backends import settings as conf
 from dref_django.exceptions import DRefError
 
-from . import flags, health, limits, locks, presence, ref, refs, rights, schedule_times, schedules, series, settings
+from . import (
+    consumers,
+    flags,
+    health,
+    limits,
+    locks,
+    logs,
+    presence,
+    ref,
+    refs,
+    rights,
+    schedule_times,
+    schedules,
+    series,
+    settings,
+)
 from .frame import Frame
 
 View = Callable[..., HttpResponse]
@@ -39,6 +54,9 @@ class RefAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
             page("schedules/times/", schedule_times.form, "schedule_times"),
             page("series/", series.listing, "series"),
             page("series/chart/", series.one, "one_series"),
+            page("logs/", logs.listing, "logs"),
+            page("logs/events/", logs.one, "log"),
+            page("logs/consumer/", consumers.one, "consumer"),
             page("limits/", limits.listing, "limits"),
             page("health/", health.health, "health"),
             page("health/accept/", health.accept_store, "accept"),

@@ -25,7 +25,7 @@ from django.test import Client
 from django.urls import include, path, resolve
 
 import dref_django
-from dref_django import DRef, Flag, Series, schedule
+from dref_django import DRef, Flag, Log, Series, schedule
 from dref_django.core.views import endpoint
 from dref_django.live import ofrep
 from dref_django.live.page_counts import counts
@@ -36,6 +36,7 @@ from dref_django.monitoring.metrics import scrape, scrape_with_token
 from dref_django.monitoring.route_checks import check_routes
 from dref_django.testing import isolate
 from tests import settings as project
+from tests.support.own_logs import own_logs  # noqa: F401
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.probes import patient_probes  # noqa: F401
 
@@ -104,6 +105,9 @@ ROUTES = [
     Route(f"{ADMIN}schedules/times/?name=billing", "billing"),
     Route(f"{ADMIN}series/", "test.revenue"),
     Route(f"{ADMIN}series/chart/?name=test.revenue", "test.revenue"),
+    Route(f"{ADMIN}logs/", "test.orders"),
+    Route(f"{ADMIN}logs/events/?name=test.orders", "Paid in full"),
+    Route(f"{ADMIN}logs/consumer/?name=test.orders&consumer=billing", "test.orders:billing"),
     Route(f"{ADMIN}limits/", "Rates"),
     Route(f"{ADMIN}health/", "memory"),
     Route(f"{ADMIN}health/accept/", post="", status=302),
@@ -138,7 +142,7 @@ def querying(get_response):
 
 
 @pytest.fixture(autouse=True)
-def shop(settings, monkeypatch, own_schedules):
+def shop(settings, monkeypatch, own_schedules, own_logs):  # noqa: F811
     settings.ROOT_URLCONF, settings.DREF_POLICY, settings.DREF_LIVE = __name__, Public, {"HEARTBEAT": FOR_EVER}
     monkeypatch.setattr(ofrep, "PING", FOR_EVER)
     with isolate({"BACKEND": "memory", "TIMEOUT": PATIENCE}):
@@ -147,6 +151,9 @@ def shop(settings, monkeypatch, own_schedules):
         made.revenue = Series("test.revenue")
         made.revenue.add(5)
         made.revenue.flush()
+        made.orders = Log("test.orders")
+        made.orders.append("Paid in full")
+        made.orders.consumer("billing")(print)
         schedule(every=3600, name="billing")(print)
         yield made
     cache.clear()

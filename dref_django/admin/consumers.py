@@ -1,0 +1,128 @@
+"""The admin's page of one consumer of a log, with the buttons that help it on."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+from django.contrib import messages
+from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_noop
+
+from dref_django.exceptions import InvalidValue
+from dref_django.logs.consumers import operations
+from dref_django.logs.consumers.states import ConsumerState, states
+from dref_django.logs.log import Log
+
+from . import rights
+from .audit import NothingDone, recorded
+from .frame import Frame
+from .logs import EVENTS, asking, log_in, shown
+
+
+class Action(NamedTuple):
+    act: Callable[[Log[Any], str, str, str], bool]
+    """Takes the log, the consumer's name, the form's position and the user; returns whether anything was changed."""
+    done: str
+    permission: str = rights.CHANGE
+    question: str = ""
+    consequence: str = ""
+
+
+ACTIONS: Final = {
+    "skip": Action(
+        lambda log, name, position, user: operations.skip(log, name, position, actor=user),
+        gettext_noop("The event %(position)s was set aside."),
+    ),
+    "accept_gap": Action(
+        lambda log, name, position, user: operations.accept_gap(log, name, actor=user),
+        gettext_noop("The consumer goes on after the gap."),
+    ),
+    "seek": Action(
+        lambda log, name, position, user: operations.seek(log, name, position, actor=user),
+        gettext_noop("The consumer was moved to %(position)s."),
+        question=gettext_noop("Move the consumer %(name)s to %(position)s?"),
+        consequence=gettext_noop("The events between are left out, or handled again."),
+    ),
+    "retry": Action(
+        lambda log, name, position, user: operations.retry(log, name, [position], actor=user),
+        gettext_noop("The event %(position)s will be tried again."),
+    ),
+    "retry_all": Action(
+        lambda log, name, position, user: operations.retry(log, name, actor=user),
+        gettext_noop("All events that were set aside will be tried again."),
+    ),
+    "discard": Action(
+        lambda log, name, position, user: operations.discard(log, name, [position], actor=user),
+        gettext_noop("The event %(position)s was discarded."),
+        rights.DELETE,
+        gettext_noop("Discard the event %(position)s?"),
+        gettext_noop("The consumer will never handle it."),
+    ),
+    "forget": Action(
+        lambda log, name, position, user: operations.forget(log, name, actor=user),
+        gettext_noop("The consumer was forgotten."),
+        rights.DELETE,
+        gettext_noop("Forget the consumer %(name)s?"),
+        gettext_noop("If it is declared again, it starts as a new one."),
+    ),
+}
+
+
+def one(frame: Frame, request: HttpRequest) -> HttpResponse:
+    rights.demand(rights.may_see_refs(request))
+    log = log_in(frame, request)
+    state = next((each for each in states(log) if each.name == request.GET.get("consumer")), None)
+    if state is None:
+        raise Http404(f"the log {log.name!r} has no such consumer")
+    if request.method == "POST":
+        return _act(frame, request, state)
+    context = {
+        "title": state.label,
+        "state": state,
+        "log_url": frame.url("log", name=log.name),
+        "held_up": _held_up(state),
+        "aside": _aside(request, state),
+    }
+    return frame.render("consumer.html", context)
+
+
+def _held_up(state: ConsumerState) -> dict[str, Any] | None:
+    """The event that fails or is stuck, if the log still has it."""
+    if state.failure is None and not (state.is_stuck and state.running and state.running.aside is None):
+        return None
+    return next((shown(each) for each in state.log.read(after=state.position, limit=1) if not each.gap), None)
+
+
+def _aside(request: HttpRequest, state: ConsumerState) -> list[dict[str, Any]]:
+    try:
+        waiting = operations.set_aside(state.log, state.name) if state.aside else []
+    except (InvalidValue, LookupError) as error:
+        messages.error(request, str(error))
+        return []
+    return [shown(each.event) | {"failure": each.failure} for each in waiting[:EVENTS]]
+
+
+def _act(frame: Frame, request: HttpRequest, state: ConsumerState) -> HttpResponse:
+    action, position = ACTIONS.get(request.POST.get("action", "")), request.POST.get("position", "").strip()
+    if action is None:
+        raise Http404("there is no such action")
+    rights.demand(rights.may(request, action.permission))
+    back, words = frame.url("consumer", name=state.log.name, consumer=state.name), {"name": state.label}
+    words["position"] = "".join(filter(str.isprintable, position[:60]))
+    if action.question and "sure" not in request.POST:
+        return asking(frame, request, _(action.question) % words, _(action.consequence), back)
+    try:
+        with recorded(request, f"consumer {state.label}", action.done % words):
+            if not action.act(state.log, state.name, position, request.user.get_username()):
+                raise NothingDone
+    except NothingDone:
+        messages.warning(request, _("That is done already, or the consumer has moved on. Nothing was done."))
+    except (LookupError, ValueError) as error:
+        messages.error(request, _("Nothing was done: %(reason)s") % {"reason": error})
+    else:
+        messages.success(request, _(action.done) % words)
+        if action is ACTIONS["forget"]:
+            back = frame.url("logs")
+    return HttpResponseRedirect(back)

@@ -1,0 +1,124 @@
+"""The admin's pages of logs: their list, and the events and consumers of one."""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Final
+
+from django.contrib import messages
+from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
+from django.utils.translation import gettext as _
+
+from dref_django.exceptions import InvalidName, InvalidValue
+from dref_django.live.view import view_of
+from dref_django.logs import catalog, reading
+from dref_django.logs.consumers.checkpoints import stored_names
+from dref_django.logs.consumers.states import states
+from dref_django.logs.events import Event
+from dref_django.logs.log import Log, known_log
+
+from . import rights
+from .audit import recorded
+from .frame import Frame
+
+LOGS: Final = 25
+EVENTS: Final = 50
+"""Per page."""
+LARGEST: Final = 64_000
+"""Bytes of an event that is still decoded."""
+SHOWN: Final = 2000
+"""Characters of its text."""
+
+
+def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
+    rights.demand(rights.may_see_refs(request))
+    prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
+    names = [name for name in catalog.names(prefix, frame.using) if name > after]
+    context = {
+        "title": _("Logs"),
+        "prefix": prefix,
+        "rows": [_row(frame, catalog.log_for(name, frame.using)) for name in names[:LOGS]],
+        "first": frame.url("logs", q=prefix) if after else "",
+        "following": frame.url("logs", q=prefix, after=names[LOGS - 1]) if len(names) > LOGS else "",
+    }
+    return frame.render("logs.html", context)
+
+
+def _row(frame: Frame, log: Log[Any]) -> dict[str, Any]:
+    row = {"name": log.name, "url": frame.url("log", name=log.name)}
+    try:
+        return {**row, "info": log.info(), "consumers": _consumers(frame, log)}
+    except InvalidValue as error:
+        return {**row, "problem": str(error)}
+
+
+def _consumers(frame: Frame, log: Log[Any]) -> list[dict[str, Any]]:
+    return [{"state": each, "url": frame.url("consumer", name=log.name, consumer=each.name)} for each in states(log)]
+
+
+def one(frame: Frame, request: HttpRequest) -> HttpResponse:
+    """Shows the events before the number `before`, the newest first. It reads only their pages."""
+    rights.demand(rights.may_see_refs(request))
+    log = log_in(frame, request)
+    if request.method == "POST":
+        rights.demand(rights.may(request, rights.DELETE))
+        return _clear(frame, request, log)
+    before = request.GET.get("before", "")
+    if before and not (before.isdecimal() and len(before) < 20):
+        raise Http404("`before` must be the number of an event")
+    info = log.info()
+    end = min(int(before) or 1, info.last.number + 1) if before else info.last.number + 1
+    start = max(end - EVENTS, 1)
+    events = log._run(reading.read(reading.Cursor[Any](log._bind(), first=start), end - start))
+    has_older = info.first is not None and info.first.number < start
+    context = {
+        "title": log.name,
+        "info": info,
+        "consumers": _consumers(frame, log),
+        "events": [shown(each) for each in reversed(events) if not each.gap and each.position.number < end],
+        "first": frame.url("log", name=log.name) if before else "",
+        "following": frame.url("log", name=log.name, before=start) if has_older else "",
+    }
+    return frame.render("log.html", context)
+
+
+def _clear(frame: Frame, request: HttpRequest, log: Log[Any]) -> HttpResponse:
+    if request.POST.get("action") != "clear":
+        raise Http404("there is no such action")
+    back = frame.url("log", name=log.name)
+    if "sure" not in request.POST:
+        question = _("Remove all events of the log %(name)s?") % {"name": log.name}
+        return asking(frame, request, question, _("Its readers get a gap, and its consumers stop there."), back)
+    with recorded(request, f"log {log.name}", "It was cleared."):
+        log.clear()
+    messages.success(request, _("The log %(name)s was cleared.") % {"name": log.name})
+    return HttpResponseRedirect(back)
+
+
+def log_in(frame: Frame, request: HttpRequest) -> Log[Any]:
+    """The log that the address names. Its consumers may have outlived it."""
+    try:
+        log = catalog.log_for(request.GET.get("name", ""), frame.using)
+    except InvalidName as error:
+        raise Http404(str(error)) from error
+    if not (known_log(log.name, log.using) or catalog.is_stored(log.name, log.using) or stored_names(log)):
+        raise Http404(f"the log {log.name!r} is neither declared nor stored")
+    return log
+
+
+def asking(frame: Frame, request: HttpRequest, question: str, consequence: str, back: str) -> HttpResponse:
+    """A page that sends the same form again, with `sure`."""
+    fields = [(name, request.POST[name]) for name in ("action", "position") if name in request.POST]
+    context = {"title": _("Are you sure?"), "question": question, "consequence": consequence}
+    return frame.render("log_question.html", {**context, "fields": fields, "back": back})
+
+
+def shown(event: Event[Any]) -> dict[str, Any]:
+    row = {"event": event, "position": str(event.position), "number": str(event.position.number)}
+    if event.size > LARGEST:
+        return row | {"is_cut": True}
+    try:
+        text = json.dumps(view_of(event.value), ensure_ascii=False).encode(errors="backslashreplace").decode()
+    except InvalidValue as error:
+        return row | {"problem": str(error)[:SHOWN]}
+    return row | {"text": text[:SHOWN], "is_cut": len(text) > SHOWN}

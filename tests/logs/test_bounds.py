@@ -6,7 +6,6 @@ from datetime import timedelta
 import pytest
 
 from dref_django import Log, backends
-from dref_django.backends.base import Backend
 from dref_django.core.commands import Delete, Expire, Write
 from dref_django.logs import catalog, writing
 from dref_django.logs.pages import PAGE_SIZE, log_of, open_name, page_name
@@ -29,9 +28,9 @@ def stored_bytes(log="orders"):
 
 
 @pytest.fixture
-def batches(monkeypatch):
+def batches(clock, monkeypatch):
     executed = []
-    monkeypatch.setattr(Backend, "observers", (executed.append,))
+    monkeypatch.setattr(backends.get_backend(), "observers", (executed.append,))
     return executed
 
 

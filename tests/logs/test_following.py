@@ -7,7 +7,6 @@ from itertools import islice
 import pytest
 
 from dref_django import Log, Unavailable
-from dref_django.backends.base import Backend
 from dref_django.core import event_loop
 from dref_django.logs.following import Follower
 from dref_django.streams.hub import get_hub
@@ -85,11 +84,10 @@ def test_it_ends_with_its_isolated_back_end():
     assert list(events) == []
 
 
-@pytest.mark.usefixtures("line")
-def test_one_that_keeps_up_sends_no_request(monkeypatch):
+def test_one_that_keeps_up_sends_no_request(line, monkeypatch):
     log, reads = filled(Log("orders"), [0]), []
     with log.follow(last=0, timeout=PATIENCE) as events:
-        monkeypatch.setattr(Backend, "observers", (lambda batch: event_loop.on_loop() or reads.append(batch),))
+        monkeypatch.setattr(line, "observers", (lambda batch: event_loop.on_loop() or reads.append(batch),))
         for value in [f"{number:900}" for number in range(30)]:
             log.append(value)
             reads.clear()

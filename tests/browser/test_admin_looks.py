@@ -5,7 +5,12 @@ from __future__ import annotations
 import struct
 from pathlib import Path
 
-from example_project.demo import Visitor
+import pytest
+
+from dref_django import Log
+from dref_django.logs.consumers import operations
+from dref_django.logs.consumers.testing import consume
+from example_project.demo import Demo, Visitor
 from example_project.people import SUPERUSER
 from tests.browser.chrome import Chrome
 from tests.browser.conftest import GetDemo
@@ -24,6 +29,9 @@ from tests.browser.staff import (
     proofread,
 )
 from tests.browser.test_accessibility import faults
+from tests.support.kinds import installed, make
+from tests.support.own_logs import own_logs  # noqa: F401
+from tests.support.patience import FOR_EVER
 
 HISTORY = (80, 60, 20, 50, 50, 90, 30, 100)
 WIDTH = 1200
@@ -47,14 +55,27 @@ def look(staff: Staff, name: str, pictures: Path, others: Path) -> None:
     assert staff.page.evaluate("document.documentElement.scrollWidth") <= 360, f"{name} scrolls sideways"
 
 
+def hold_up_a_consumer(demo: Demo, request: pytest.FixtureRequest) -> None:
+    """In the demo's store: one event is set aside, and the next one fails."""
+    with installed(make("redis", request, prefix="dref", options={"URL": demo._environments[0]["DREF_DEMO_URL"]})):
+        orders = Log("shop.orders", keep=1000)
+        orders.consumer("billing", backoff=FOR_EVER)(lambda event: event.value["customer"])
+        for number in range(4):
+            orders.append({"order": number, "amount": "49.90", "note": "Leave it with the neighbours. " * number})
+        consume(orders, raise_errors=False)
+        operations.skip(orders, "billing")
+        consume(orders, raise_errors=False)
+
+
 def test_pages_have_no_fault_and_fit_their_window(
-    get_demo: GetDemo, chrome: Chrome, pictures: Path, tmp_path: Path
+    get_demo: GetDemo, chrome: Chrome, pictures: Path, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
     demo = get_demo("redis")
     visitor = Visitor(demo.addresses[0])
     visitor.load()
     for path in ("click/", "maintenance/", "maintenance/", "articles/3/read/"):
         visitor.post(path)
+    hold_up_a_consumer(demo, request)
     with logged_in(chrome, demo, SUPERUSER) as staff, chrome.page() as another:
         another.open(demo.addresses[0])
         another.wait_for("document.querySelectorAll('#here li').length > 0")
@@ -66,6 +87,8 @@ def test_pages_have_no_fault_and_fit_their_window(
         pages |= {"flags": f"{REFS}flags/", "flag": change_page("demo.new-checkout")}
         pages |= {"presence": f"{REFS}presence/", "health": f"{REFS}health/"}
         pages["schedules"] = f"{REFS}schedules/"
+        pages |= {"logs": f"{REFS}logs/", "log": f"{REFS}logs/events/?name=shop.orders"}
+        pages["consumer"] = f"{REFS}logs/consumer/?name=shop.orders&consumer=billing"
         for name, page in pages.items():
             staff.visit(page)
             look(staff, name, pictures, tmp_path)

@@ -1,38 +1,54 @@
 """Names the limit of a view that was given no name: "shop.views.login:ip".
 
 All processes must come to the same name, and a deploy should keep it, so it holds no rate, line number or address in
-memory. Where different limits would get one name, the later ones are numbered in the order of their declaration.
+memory. Where different limits would get one name, the later ones are numbered in the order of their declaration. The
+order of requests differs between processes, so it never decides: what it alone could tell apart shares a name, and the
+log says so.
 """
 
 from __future__ import annotations
 
 import inspect
+import logging
 import threading
+from collections import Counter
 from collections.abc import Callable, Hashable
 from functools import partial
 from hashlib import blake2b
-from typing import Any, Final
+from types import FrameType
+from typing import Any, Final, TypeAlias
+from weakref import WeakKeyDictionary
+
+from django.http import HttpRequest
 
 from dref_django.core import lifecycle
 
 from .limit import LONGEST_NAME
 
-_numbers: Final[dict[str, dict[Hashable, int]]] = {}
+logger = logging.getLogger("dref_django")
+
+Numbers: TypeAlias = dict[str, dict[Hashable, int]]
+"""For each name, the number of each limit that asked for it."""
+
+_numbers: Final[Numbers] = {}
+_numbers_of_classes: Final[WeakKeyDictionary[type, Numbers]] = WeakKeyDictionary()
+_imports: Final[dict[object, tuple[object, Counter[str]]]] = {}
+"""For each module, the spec of its last import, and how often that import has asked for each name."""
+_warned: Final[set[str]] = set()
 _mutex = threading.Lock()
 
 
-def default_name(view: Callable[..., Any], by: str | Callable[..., Any], declaration: Hashable) -> str:
-    """`declaration`: what else tells two limits apart.
-
-    Code that decorates a view anew for each request, as `method_decorator` does, gets the same name each time.
-    """
-    path, traits = _described(view)
-    by_path, by_traits = (by, None) if isinstance(by, str) else _described(by)
-    name = f"{path}:{by_path.rpartition('.')[2]}"
-    with _mutex:
-        numbers = _numbers.setdefault(name, {})
-        number = numbers.setdefault((traits, by_traits, declaration), len(numbers) + 1)
-    name += f"#{number}" if number > 1 else ""
+def default_name(view: Callable[..., Any], by: str | Callable[..., Any], options: Hashable, caller: FrameType) -> str:
+    """`options` tells apart the limits of one method, which `method_decorator` applies anew for each request."""
+    name = f"{_path(view)}:{by if isinstance(by, str) else _path(by).rpartition('.')[2]}"
+    if (owner := _class_of_method(view)) is not None:
+        number = _number_in_class(name, owner, options)
+    elif (module := _running_module(caller)) is not None:
+        number = _number_in_module(name, module)
+    else:
+        number = 0
+        _warn(name, "is applied during a request")
+    name += "" if number == 1 else f"#{number}"
     if len(name) > LONGEST_NAME:
         name = f"{blake2b(name.encode(), digest_size=4).hexdigest()}~{name[9 - LONGEST_NAME :]}"
     return name
@@ -43,28 +59,74 @@ def innermost(view: Any) -> Any:
     return inspect.unwrap(view, stop=lambda each: isinstance(each, partial) or inspect.ismethod(each))
 
 
-def _described(view: Any) -> tuple[str, Hashable]:
-    """The dotted path of a callable, and what tells it from others with that path."""
+def _class_of_method(view: Any) -> type | None:
+    """The class whose method `method_decorator` has given us, else None."""
+    inner = innermost(view)
+    if isinstance(inner, partial) and hasattr(inner, "__wrapped__") and inspect.ismethod(inner.func):
+        return type(inner.func.__self__)
+    return None
+
+
+def _number_in_module(name: str, module: dict[str, Any]) -> int:
+    """Each decoration gets a number of its own. A module that is reloaded gets the same ones again."""
+    called, spec = module.get("__name__"), module.get("__spec__")
+    with _mutex:
+        if called not in _imports or _imports[called][0] is not spec:
+            _imports[called] = spec, Counter()
+        asked = _imports[called][1]
+        asked[name] += 1
+        numbers = _numbers.setdefault(name, {})
+        return numbers.setdefault((called, asked[name]), len(numbers) + 1)
+
+
+def _number_in_class(name: str, owner: type, options: Hashable) -> int:
+    with _mutex:
+        own = _numbers_of_classes.setdefault(owner, {})
+        has_namesake = name not in own and any(name in others for others in _numbers_of_classes.values())
+        numbers = own.setdefault(name, {})
+        number = numbers.setdefault(options, len(_numbers.get(name, ())) + len(numbers) + 1)
+    if has_namesake:
+        _warn(name, "is in a method_decorator of several classes with one name")
+    return number
+
+
+def _running_module(frame: FrameType | None) -> dict[str, Any] | None:
+    """The globals of the module whose top level has led to this frame; None if a request has, or a thread."""
+    while frame is not None and frame.f_code.co_name != "<module>":
+        named, star, _, values = inspect.getargvalues(frame)
+        rest = values.get(star or "")
+        arguments = (*map(values.get, named), *(rest if type(rest) is tuple else ()))
+        if any(issubclass(type(each), HttpRequest) for each in arguments):  # `isinstance` would load lazy objects
+            return None
+        frame = frame.f_back
+    return None if frame is None else frame.f_globals
+
+
+def _warn(name: str, why: str) -> None:
+    if name not in _warned:
+        _warned.add(name)
+        logger.warning(
+            "dref: the limit of %r %s, so it shares its counts with others like it. Give @limit a name.",
+            name,
+            why,
+            extra={"dref_event": "limit_unnamed"},
+        )
+
+
+def _path(view: Any) -> str:
     if isinstance(view, type):
-        return f"{view.__module__}.{view.__qualname__}", None
+        return f"{view.__module__}.{view.__qualname__}"
     if (made_by := getattr(view, "view_class", None) or getattr(view, "cls", None)) is not None:  # `as_view`
-        options = {**getattr(view, "view_initkwargs", {}), **(getattr(view, "actions", None) or {})}
-        return f"{made_by.__module__}.{made_by.__name__}", _plain(*options, *options.values())
+        return f"{made_by.__module__}.{made_by.__name__}"
     view = innermost(view)
     if isinstance(view, partial):
-        path, traits = _described(view.func)
-        return path, (traits, _plain(*view.args, *view.keywords, *view.keywords.values()))
+        return _path(view.func)
     if inspect.ismethod(view):
         owner = view.__self__ if isinstance(view.__self__, type) else type(view.__self__)
-        return f"{_described(owner)[0]}.{view.__name__}", None
+        return f"{_path(owner)}.{view.__name__}"
     if inspect.isfunction(view):
-        return f"{view.__module__}.{view.__qualname__}".replace(".<locals>", ""), view.__code__
-    return _described(type(view))
-
-
-def _plain(*values: object) -> Hashable:
-    """Other objects count only by their type: they may be made anew for each request."""
-    return tuple(value if isinstance(value, str | int | type) else type(value) for value in values)
+        return f"{view.__module__}.{view.__qualname__}".replace(".<locals>", "")
+    return _path(type(view))
 
 
 def _after_fork() -> None:

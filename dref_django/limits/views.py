@@ -5,9 +5,10 @@ from __future__ import annotations
 import inspect
 import math
 import sys
-from collections.abc import Awaitable, Callable, Hashable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial, wraps
 from http import HTTPMethod, HTTPStatus
+from types import FrameType
 from typing import Any, Final, Literal, TypeAlias, TypeVar, cast
 from urllib.parse import quote
 
@@ -21,7 +22,7 @@ from dref_django.backends import settings as conf
 from dref_django.core.arguments import as_list
 
 from .addresses import client_address
-from .keys import Key
+from .keys import Key, key_text
 from .limit import Limit, Verdict, checked_choice
 from .rates import Rate, windows_of
 from .settings import WhenUnavailable, configured
@@ -72,6 +73,8 @@ def limit(
     """
     if not callable(by) and by not in _KEYS:
         raise ValueError(f"by must be one of {', '.join(map(repr, _KEYS))} or a function of the request, not {by!r}")
+    if response is not None and not callable(response):
+        raise TypeError(f"response must be a function (request, verdict) that returns a response, not {response!r}")
     counted = _methods(methods)
     own = [rate for rate in rates if not isinstance(rate, Limit)]
     shared = next((rate for rate in rates if isinstance(rate, Limit)), None)
@@ -83,9 +86,10 @@ def limit(
         shared = Limit(name, *own, **options)
     label = shared.name if shared else by if isinstance(by, str) else "default"  # clients need not see a view's path
     guards: dict[str, _Guard] = {}
+    place = sys._getframe(1).f_code, sys._getframe(1).f_lasti
 
-    def guard_of(view: Callable[..., Any], place: Hashable) -> _Guard:
-        known_as = shared.name if shared else default_name(view, by, (place, windows, counted))
+    def guard_of(view: Callable[..., Any], caller: FrameType) -> _Guard:
+        known_as = shared.name if shared else default_name(view, by, (place, windows, counted), caller)
         if known_as not in guards:
             its = shared or Limit(known_as, *own, **options)
             guards[known_as] = _Guard(its, by, counted, response, label if headers else None)
@@ -99,8 +103,7 @@ def limit(
                 f"@limit(by={by!r}) would count before Django REST framework has authenticated the visitor. Put it "
                 "below @api_view or on a method such as post(), or use dref_django.limits.throttling."
             )
-        caller = sys._getframe(1)
-        guard = guard_of(view, (caller.f_code.co_filename, caller.f_lineno))
+        guard = guard_of(view, sys._getframe(1))
         if not isinstance(view, type):
             return cast("V", _guarded(view, guard))
         if not hasattr(view, "dispatch"):
@@ -119,7 +122,7 @@ class _Guard:
     ) -> None:
         self._limit = limit
         self._key: Callable[..., Any] = _KEYS[by] if isinstance(by, str) else by
-        self._may_query = by not in ("ip", "everybody")
+        self._in_thread = by not in ("ip", "everybody") and not _is_async(self._key)
         self._methods = methods
         self._response = response
         self._label = label
@@ -133,12 +136,17 @@ class _Guard:
     async def aserve(self, request: HttpRequest, view: Callable[[], Any]) -> Any:
         if self._methods is not None and request.method not in self._methods:
             return await view()
-        verdict = await self._limit.atake(await _acall(self._key, request) if self._may_query else self._key(request))
+        key = await sync_to_async(self._key_text)(request) if self._in_thread else self._key(request)
+        verdict = await self._limit.atake(await key if inspect.iscoroutine(key) else key)
         if verdict:
             return self._with_headers(await view(), verdict)
         respond = self._respond()
         refusal = _too_many(request, verdict) if respond is _too_many else await _acall(respond, request, verdict)
         return self._with_headers(refusal, verdict)
+
+    def _key_text(self, request: HttpRequest) -> str:
+        """Not only the function may query the database: a key may hold the lazy `request.user`."""
+        return key_text(_call(self._key, request))
 
     def _respond(self) -> Callable[..., Any]:
         return self._response or configured().response or _too_many

@@ -12,6 +12,8 @@ def own_limits(monkeypatch):
     """A limit that stayed declared would make the health checks of later tests probe their back ends."""
     monkeypatch.setattr("dref_django.limits.limit._declared", weakref.WeakValueDictionary())
     monkeypatch.setattr("dref_django.limits.view_names._numbers", {})
+    monkeypatch.setattr("dref_django.limits.view_names._numbers_of_classes", weakref.WeakKeyDictionary())
+    monkeypatch.setattr("dref_django.limits.view_names._warned", set())
     monkeypatch.setattr(addresses, "_in_a_row", 0)
 
 

@@ -1,5 +1,7 @@
 """`@limit` on every kind of view."""
 
+import importlib
+import sys
 from functools import partial
 from types import ModuleType
 
@@ -16,6 +18,7 @@ from django.views.generic import RedirectView
 
 from dref_django import Limit, limit
 from dref_django.limits.limit import declared_limits
+from tests.limits.conftest import logged
 
 pytestmark = pytest.mark.usefixtures("clock")
 
@@ -101,6 +104,7 @@ async def by_language(request):
         ("user_or_ip", [200, 429, 200, 200, 200]),
         ("everybody", [200, 429, 429, 429, 429]),
         (lambda request: request.user.username, [200, 429, 200, 200, 429]),
+        (lambda request: (request.user, "export"), [200, 429, 200, 200, 429]),
         (by_language, [200, 429, 429, 429, 429]),
     ],
 )
@@ -178,6 +182,59 @@ class TestDefaultNames:
         route(view)
         assert codes(0, 0) == [302, 429]
 
+    def test_views_of_one_factory_do_not_share_counts(self, route, caplog):
+        def function_for(word):
+            return limit("1/m")(lambda request: HttpResponse(word))
+
+        factories = [
+            function_for,
+            lambda word: limit("1/m")(class_of(False)).as_view(),
+            lambda word: class_of(False, limit("1/m")).as_view(),
+            lambda word: limit("1/m")(partial(plain, word=[word])),
+        ]
+        route(*(factory(word) for factory in factories for word in "ab"))
+        assert codes(*range(8)) == [200] * 8
+        assert codes(*range(8)) == [429] * 8
+        assert not logged(caplog, "limit_unnamed")
+
+    def test_a_urlconf_that_a_request_imports_keeps_its_counts_when_reloaded(self, settings, tmp_path, monkeypatch):
+        (tmp_path / "limited_urls.py").write_text(
+            f"from {__name__} import limit, path, plain\n"
+            "urlpatterns = [path(number, limit('1/m')(plain)) for number in '01']"
+        )
+        monkeypatch.syspath_prepend(tmp_path)
+        settings.ROOT_URLCONF = "limited_urls"
+        try:
+            assert codes(0, 1) == [200, 200]
+            settings.ROOT_URLCONF = importlib.reload(sys.modules["limited_urls"])
+            assert codes(0, 1) == [429, 429]
+        finally:
+            sys.modules.pop("limited_urls", None)
+
+    def test_what_a_request_brings_makes_no_new_limit(self, route, caplog):
+        route(lambda request: limit("1/m")(partial(plain, word=request.GET["word"]))(request))
+        assert codes("0?word=a", "0?word=b", "0?word=c") == [200, 429, 429]
+        (warning,) = logged(caplog, "limit_unnamed")
+        assert "Give @limit a name" in warning
+
+    def test_classes_that_only_requests_could_tell_apart_are_reported(self, route, caplog):
+        route(*(class_of(False, method_decorator(limit("1/m"))).as_view() for _ in range(2)))
+        assert codes(0, 1, 1) == [200, 429, 429]
+        (warning,) = logged(caplog, "limit_unnamed")
+        assert "Page.get:ip" in warning
+
+    def test_limits_of_one_method_that_differ_only_in_their_keys(self, route, caplog):
+        def field(name):
+            return lambda request: request.GET.get(name)
+
+        def anew_for_each_request(view):
+            return limit("1/m")(view)
+
+        guards = [limit("1/m", by=field("user")), limit("1/m", by=field("mail")), anew_for_each_request]
+        route(class_of(False, method_decorator(guards)).as_view())
+        assert codes(0) + codes("0?user=a&mail=b") == [200, 429]
+        assert not logged(caplog, "limit_unnamed")
+
     def test_long_ones_are_shortened(self, route):
         route(*(limit("1/m")(type(first + "x" * 200, (class_of(False),), {})).as_view() for first in "AB"))
         assert codes(0, 1, 0) == [200, 200, 429]
@@ -190,6 +247,7 @@ class TestDefaultNames:
         (limit, "1 to 8 rates"),
         (lambda: limit("5/m", by="IP address"), "by must be one of"),
         (lambda: limit("5/m", methods="PSOT"), "HTTP methods"),
+        (lambda: limit("5/m", response="shop.views.refused"), "response must be a function"),
         (lambda: limit("5/m", methods=[]), "HTTP methods"),
         (lambda: limit(Limit("x", "1/m"), unavailable="allow"), "Give them there"),
         (lambda: limit("5/m")(plain)(7), r"use Limit.take\(\)"),

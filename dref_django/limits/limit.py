@@ -21,7 +21,7 @@ from dref_django.exceptions import DRefError, InvalidName, LimitTimeout, WrongKi
 
 from .keys import Key, entry_name
 from .outages import outages_of
-from .rates import Rate, spelt, windows_of
+from .rates import Rate, is_rate, spelt, windows_of
 from .refusals import refusals_of
 from .settings import CHOICES, WhenUnavailable, configured
 
@@ -84,8 +84,10 @@ class Limit:
     ) -> None:
         if len(check_name(name)) > LONGEST_NAME:
             raise InvalidName(f"the name of a limit may have {LONGEST_NAME} characters, this one has {len(name)}")
+        if is_rate(name):
+            raise ValueError(f'{name!r} is a rate. The name comes first: Limit("login", "5/m")')
         if not rates:
-            raise ValueError(f'the limit {name!r} has no rate. The name comes first: Limit("login", "5/m")')
+            raise ValueError(f'the limit {name!r} has no rate. Give one after the name: Limit("login", "5/m")')
         self.name = name
         self.using = using
         self._unavailable = checked_choice(unavailable)

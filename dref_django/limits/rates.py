@@ -64,6 +64,12 @@ def spelt(window: Window) -> str:
     return f"{window.limit}/{'' if times == 1 else times}{unit}"
 
 
+def is_rate(text: str) -> bool:
+    """Whether a text begins with a rate that has a unit. "7/3" may well be a name."""
+    match = _RATE.fullmatch(_BETWEEN.split(text)[0].strip())
+    return match is not None and match["unit"] != "" and match["unit"].lower() in _UNITS
+
+
 @lru_cache(maxsize=256)  # a limit may be made for each request
 def _of_text(text: str) -> tuple[Window, ...]:
     parts = [bare(part) for part in _BETWEEN.split(bare(text))]

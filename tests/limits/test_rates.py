@@ -42,6 +42,9 @@ def test_what_is_unclear_is_refused_with_an_example(example):
     ("arguments", "options", "said"),
     [
         (["5/m"], {}, "The name comes first"),
+        (["5/m", "100/d"], {}, "The name comes first"),
+        (["5 per minute, 9/h", "100/d"], {}, "The name comes first"),
+        (["login"], {}, "has no rate"),
         (["x" * 101, "5/m"], {}, "100 characters"),
         (["x", *(f"1/{n}s" for n in range(1, 10))], {}, "1 to 8 rates"),
         (["x", f"{10**15}/s"], {}, "the count must be"),

@@ -15,7 +15,7 @@ from functools import lru_cache
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
-from django.utils.functional import classproperty
+from django.utils.functional import cached_property, classproperty
 from rest_framework import throttling
 from rest_framework.settings import api_settings
 
@@ -29,19 +29,36 @@ from .settings import Proxies, WhenUnavailable, configured
 __all__ = ["AnonRateThrottle", "ScopedRateThrottle", "SimpleRateThrottle", "UserRateThrottle"]
 
 
+class _KeyFormat(str):
+    """Leaves out the throttle's own scope, which is in the limit's name: an operator looks up the bare address or user.
+
+    Another scope stays, such as one for each view.
+    """
+
+    scope: str | None
+
+    def __mod__(self, values: Any) -> str:
+        return str(values["ident"]) if values.get("scope", self.scope) == self.scope else super().__mod__(values)
+
+
 class SimpleRateThrottle(throttling.SimpleRateThrottle):
     """Counts under the key that `get_cache_key` returns. `unavailable` and `using` are those of `Limit`."""
 
     unavailable: WhenUnavailable | None = None
     using: str = conf.DEFAULT_ALIAS
     verdict: Verdict | None = None
-    cache_format = "%(ident)s"  # the scope is in the limit's name; an operator looks up the bare address or user
     _longer: Sequence[Rate] = ()
 
     @classproperty
     def THROTTLE_RATES(cls) -> Any:  # noqa: N802, N805
         """Read at each request, so that `override_settings` works."""
         return api_settings.DEFAULT_THROTTLE_RATES
+
+    @cached_property
+    def cache_format(self) -> str:
+        key_format = _KeyFormat("%(scope)s:%(ident)s")
+        key_format.scope = self.scope
+        return key_format
 
     def allow_request(self, request: Any, view: Any) -> bool:
         if self.rate is None:

@@ -80,6 +80,15 @@ def test_subclasses_keep_their_meaning():
     assert codes(view_with(ByPlan), 1, 1, 2, 2, 2) == [200, 429, 200, 200, 429]
 
 
+def test_a_scope_that_a_subclass_puts_into_its_key_keeps_views_apart():
+    class PerView(UserRateThrottle):
+        def get_cache_key(self, request, view):
+            return self.cache_format % {"scope": view.topic, "ident": request.user.pk}
+
+    for topic in ("orders", "invoices"):
+        assert codes(view_with(PerView, topic=topic), 7, 7, 7) == [200, 200, 429]
+
+
 def test_operators_find_the_scopes_and_their_keys():
     found = {each.name: each for each in catalog.limits("default")}
     assert set(found) == {"drf.anon", "drf.user", "drf.uploads"}

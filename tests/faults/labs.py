@@ -81,9 +81,9 @@ class Lab(ABC):
 
     # --- processes and back ends --------------------------------------------------------------------------------
 
-    def worker(self, *, proxied: bool = False, **settings: Any) -> Worker:
+    def worker(self, *, proxied: bool = False, kind: type[Worker] = Worker, **settings: Any) -> Worker:
         """A new process that does what it is told; it ends with the test."""
-        self._workers.append(Worker(self._environment(proxied, settings)))
+        self._workers.append(kind(self._environment(proxied, settings)))
         return self._workers[-1]
 
     def run_python(self, source: str, *, proxied: bool = False, **settings: Any) -> str:

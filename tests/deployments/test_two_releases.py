@@ -41,8 +41,13 @@ def test_processes_of_two_releases_share_refs_and_locks(kind, earlier, tmp_path,
                 taken_back.ask("manage", "migrate")
                 taken_back.ask("join")
                 work_together(taken_back, new, total=6 * TIMES)
+                taken_back.ask("watch_all")
                 assert new.ask("log", 1, 2) == [1, 2]
                 assert [new.ask("take") for _ in range(3)] == [True, True, False]
+                for number in (1, 2):  # by notifications, then by the listing with which a new stream begins
+                    new.ask("order", number)
+                    assert set(taken_back.ask("names_until_order", number)) <= {"hits", "latest order"}
+                    taken_back.ask("watch_all")
                 work_together(taken_back, new, times=10, total=6 * TIMES + 20)
 
 

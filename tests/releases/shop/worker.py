@@ -96,6 +96,19 @@ class Orders:
         """From a limit of two."""
         return bool(dref_django.Limit("logins", "2/d", unavailable="raise").take("ada"))
 
+    def watch_all(self):
+        self.stream = dref_django.watch("*").__enter__()
+
+    def names_until_order(self, number):
+        """Of the changes that the stream has shown until this order."""
+        names = set()
+        with self.stream:
+            for change in self.stream:
+                names.add(change.name)
+                if change.name == self.latest.name and change.value == Order(number, "paid"):
+                    break
+        return sorted(names)
+
     def flag_answers(self, name, visitors):
         flag = dref_django.Flag(name)
         for ref in (flag, flag.rollout):

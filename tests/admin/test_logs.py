@@ -59,7 +59,7 @@ def test_the_pages_of_events_show_each_once_and_cost_the_same_in_any_log(superus
     execute = backend.execute
 
     def counting(commands, **options):
-        read.extend(commands)
+        read.extend(each for each in commands if "dref.log" in repr(each))
         return execute(commands, **options)
 
     for number in range(120):

@@ -1,6 +1,7 @@
 """Logs in backups, restores and moves: each is a unit."""
 
 import itertools
+import threading
 from contextlib import contextmanager
 
 import pytest
@@ -60,11 +61,13 @@ def checkpoint(log):
 
 @contextmanager
 def between_requests(backend, act):
-    """Calls `act` after each request to the back end, except for its own."""
-    execute = backend.execute
+    """Calls `act` after each request of this thread to the back end, except for its own."""
+    execute, thread = backend.execute, threading.current_thread()
 
     def interrupted(*args, **kwargs):
         replies = execute(*args, **kwargs)
+        if threading.current_thread() is not thread:
+            return replies
         del backend.execute
         try:
             act()

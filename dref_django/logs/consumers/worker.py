@@ -108,7 +108,7 @@ class Worker:
             self._hub = get_hub(binding.backend)
             self._hub.add(self._changes, name=binding.open)
         if binding.bounds is None or binding.bounds.ttl:  # a quiet log would expire, and that would be a gap
-            drive(binding.backend, writing.keep_alive(binding, create=False))
+            drive(binding.backend, writing.keep_alive(binding, create=binding.bounds is not None))
         close_old_connections()
         try:
             step = self._runner.step(token)

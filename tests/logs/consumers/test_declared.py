@@ -106,6 +106,12 @@ class TestInTests:
         bill.bad.clear()
         assert (consume(bill), bill.handled) == (1, [1, 2])
 
+    def test_a_log_with_a_ttl_has_no_gap_at_its_start(self, clock):
+        log = Log("orders", ttl=10)
+        bill = billing(log)
+        assert (consume(bill), state(log).stopped) == (0, "")
+        assert consume(filled(log, [1])) == 1
+
     def test_a_gap_is_raised(self, orders):
         consume(billing(filled(orders, [1])))
         orders.clear()

@@ -4,15 +4,22 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from dref_django import Log
+from dref_django.core import supervisor
 from dref_django.logs.consumers import operations
 from dref_django.logs.consumers.testing import consume
 from dref_django.monitoring import health, metrics
 from dref_django.monitoring.health import State
 from tests.logs.conftest import filled
 from tests.logs.consumers.conftest import billing, deploy, host, state, until
-from tests.management.conftest import dref
+from tests.management.conftest import _patient_doctor, dref  # noqa: F401
 from tests.support.kinds import installed, make
 from tests.support.probes import patient_probes  # noqa: F401
+
+
+@pytest.fixture(autouse=True)
+def _own_failures(monkeypatch):
+    """Background work of earlier tests may have failed within the last minute."""
+    monkeypatch.setattr(supervisor, "_failures", {})
 
 
 def shown():

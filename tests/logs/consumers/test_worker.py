@@ -86,15 +86,16 @@ class TestWorkers:
             assert operations.skip(orders, "billing")
             until(lambda: bill.handled == [2])
 
-    def test_a_quiet_log_with_a_ttl_does_not_end_in_a_gap(self, clock):
-        log = filled(Log("orders", ttl=10), [1])
+    @pytest.mark.parametrize("earlier", [[], [1]])
+    def test_a_quiet_log_with_a_ttl_does_not_end_in_a_gap(self, clock, earlier):
+        log = filled(Log("orders", ttl=10), earlier)
         bill = billing(log)
         assert dref("consume", "--drain").code == 0
-        for _ in range(5):
-            clock.advance(100)
+        for _ in range(10):
+            clock.advance(50)
             assert dref("consume", "--drain").code == 0
         log.append(2)
-        assert (dref("consume", "--drain").code, bill.handled) == (0, [1, 2])
+        assert (dref("consume", "--drain").code, bill.handled) == (0, [*earlier, 2])
 
 
 @pytest.mark.usefixtures("dref_isolated")
@@ -158,8 +159,6 @@ class TestCommand:
         assert (dref("consume", "--drain").code, values, len(loops)) == (0, [1, 2], 1)
 
     def test_an_async_handler_that_hangs_is_cancelled(self, orders, monkeypatch):
-        monkeypatch.setattr(worker, "CANCEL_WITHIN", FOR_EVER)
-
         @filled(orders, [1]).consumer("billing", time_limit=0.05, tries=1)
         async def bill(event):
             await asyncio.Event().wait()

@@ -23,6 +23,7 @@ from dref_django.core.jobs import text_of
 from dref_django.core.user_functions import checked_result
 from dref_django.locks.inspection import this_holder
 from dref_django.logs.events import Event, Position, origin
+from dref_django.logs.pages import key_of_start
 
 from . import aside, reports
 from .checkpoints import Checkpoint, Failure, Rule, Running, Stored, now_of
@@ -162,6 +163,8 @@ class Runner:
 
     def _pass_gap(self, checkpoint: Checkpoint) -> Step:
         position = self._ahead.popleft().position if self._ahead and self._ahead[0].gap else checkpoint.position
+        if position == origin(self._log.name) and self._log.info().bounds.ttl:
+            position = replace(position, key=key_of_start(self._log._bind().now()))  # shows if a whole log has expired
         self._ahead_of, lost = position, position.number - checkpoint.position.number
         if self._stored.write(checkpoint.moved(position)) and checkpoint.position.number and lost > 0:
             self._report(logging.WARNING, "changed", f"has missed {counted(lost)} more since the gap was accepted")

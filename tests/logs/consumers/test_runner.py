@@ -241,6 +241,16 @@ class TestGaps:
         operations.accept_gap(orders, "billing")
         assert (run(), bill.handled) == (Outcome.IDLE, [1, 2, 4, 5, 6])
 
+    def test_a_log_that_has_come_and_gone_is_a_gap(self, clock):
+        log = Log("orders", ttl=10)
+        billing(log)
+        assert run() is Outcome.IDLE
+        log.append(1)
+        clock.advance(1000)
+        assert run() is Outcome.STOPPED
+        operations.accept_gap(log, "billing")
+        assert run() is Outcome.IDLE
+
     def test_a_failing_event_that_is_trimmed_becomes_a_gap(self, clock):
         log = filled(Log("orders", ttl=10), [1])
         billing(log, bad=[1])

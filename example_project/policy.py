@@ -1,10 +1,10 @@
-"""Who may what: anybody may watch the refs of the demo and who is there, click, and switch the shop; nothing else."""
+"""Anybody may watch the demo's refs and who is there, follow its chat, click, and switch the shop; nothing else."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from dref_django.live.policy import COMPARE_AND_SET, INCREMENT, JOIN, PRESENCE, WATCH, Policy
+from dref_django.live.policy import COMPARE_AND_SET, FOLLOW, INCREMENT, JOIN, PRESENCE, WATCH, Policy
 
 PUBLIC = "demo."
 ROOM = "demo"
@@ -25,3 +25,6 @@ class DemoPolicy(Policy):
 
     def allows_prefix(self, user: Any, prefix: str, action: str) -> bool:
         return action == WATCH and prefix.startswith(PUBLIC)
+
+    def allows_log(self, user: Any, log_name: str, action: str) -> bool:
+        return action == FOLLOW and log_name == "demo.chat"

@@ -7,13 +7,13 @@ from decimal import Decimal
 from functools import cache
 from typing import Final
 
-from dref_django import Counter, DRef, Flag, Series, track
+from dref_django import Counter, DRef, Flag, Log, Series, track
 
 from .models import Order
 
 ACTIVITIES: Final = 6
 ARTICLES: Final = 100
-MESSAGES: Final = 30
+MESSAGES: Final = 30  # that a page begins with
 MESSAGE_SIZE: Final = 200  # characters
 NODE_TTL: Final = 4.0  # seconds after its last word a process counts as gone
 
@@ -96,7 +96,7 @@ new_checkout = Flag("demo.new-checkout")
 """On for some visitors only; the slider on the page says for how many percent."""
 moods = DRef("demo.moods", default=Moods())
 activity = DRef[list[str]]("demo.activity", default=list, type=list[str])
-chat = DRef[list[Message]]("demo.chat", default=list, type=list[Message])
+chat = Log("demo.chat", type=Message, keep=1000)
 pulse = DRef("demo.pulse", default=Pulse())
 report = DRef("demo.report", default=Report())
 scheduled = DRef("demo.scheduled", default=Scheduled())

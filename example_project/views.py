@@ -65,7 +65,7 @@ def dashboard(request: HttpRequest) -> HttpResponse:
         "here": room.list(),
         "truth": refs.truth.get(),
         "activities": refs.activity.get(),
-        "messages": refs.chat.get(),
+        "chat": refs.chat.read(last=refs.MESSAGES),
         "message_size": refs.MESSAGE_SIZE,
         "nodes": [(name, refs.node_of(name).get()) for name in PORTS or [NAME]],
         "visitor": visitor_of(request),
@@ -108,14 +108,8 @@ def vote(request: HttpRequest, mood: str) -> HttpResponse:
 @require_POST
 def say(request: HttpRequest) -> HttpResponse:
     text = " ".join(request.POST.get("text", "").split())[: refs.MESSAGE_SIZE]
-    if not text:
-        return _answer(request)
-    message = refs.Message(visitor_of(request), text, f"{timezone.now():%H:%M}")
-
-    def with_message(messages: list[refs.Message]) -> list[refs.Message]:
-        return [*messages, message][-refs.MESSAGES :]
-
-    refs.chat.update(with_message)
+    if text:
+        refs.chat.append(refs.Message(visitor_of(request), text, f"{timezone.now():%H:%M}"))
     return _answer(request)
 
 

@@ -5,6 +5,7 @@ and over a websocket or Server-Sent Events to dref.js.
 
     messages       wire, view, frames          docs/protocol.md describes the protocol
     delivery       fanout, outbox, derived
+    logs           log_feed (encoded once per process), follows (the places of one page)
     permissions    policy, origin, sessions, database, tickets, refusals
     one page       connection, watches, writes, rooms
     transports     consumers and routing (need the extra `channels`), sse, mixin (for a project's own consumers)

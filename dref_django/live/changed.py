@@ -5,6 +5,8 @@ Pages watch the name "dref.changed:<name>", like a ref with the value `{"version
 - `version` is the ref's;
 - `cause` is its newest version that is no echo, that is, was not written by a page's refresh (`refs/echoes.py`);
 - `pages` watch it in this process. The more there are, the more they spread their requests.
+
+For a log, <name> is the stored name of its open page, whose version rises with each event.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from dref_django.backends.base import Backend
+from dref_django.logs import pages
 from dref_django.refs import echoes
 from dref_django.streams.change import RawChange
 from dref_django.streams.hub import get_hub
@@ -24,6 +27,12 @@ PREFIX: Final = "dref.changed:"
 def changed_of(name: str) -> str | None:
     """Returns the ref's name in "dref.changed:<name>"; None for any other name."""
     return name[len(PREFIX) :] if name.startswith(PREFIX) and len(name) > len(PREFIX) else None
+
+
+def changed_log_of(name: str) -> str | None:
+    """Returns the log's name if this name tells of the changes of a log; None for any other name."""
+    log = pages.log_of(changed_of(name) or "")
+    return log if log and name == PREFIX + pages.open_name(log) else None
 
 
 class ChangeSource:
@@ -71,5 +80,5 @@ class ChangeSource:
     def _send(self, version: int, cause: int) -> None:
         if self._sent != (version, cause):
             self._sent = version, cause
-            pages = len(self._receiver.outboxes)
-            self._receiver.push(self._value.change_to({"version": version, "cause": cause, "pages": pages}))
+            count = len(self._receiver.outboxes)
+            self._receiver.push(self._value.change_to({"version": version, "cause": cause, "pages": count}))

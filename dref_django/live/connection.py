@@ -19,14 +19,15 @@ from dref_django.refs.ref import DRef
 
 from . import policy as policies
 from . import refusals, tickets, wire, writes
-from .changed import changed_of
+from .changed import changed_log_of, changed_of
 from .charts import series_of
 from .database import in_thread
 from .flags import VisitorFlags, flag_of
+from .follows import Follows
 from .limits import Limits
 from .outbox import Outbox, Send, TooManyReplies
 from .page_counts import tallies
-from .policy import COMPARE_AND_SET, INCREMENT, PRESENCE, SET, WATCH, EitherPolicy
+from .policy import COMPARE_AND_SET, FOLLOW, INCREMENT, PRESENCE, SET, WATCH, EitherPolicy
 from .rooms import Rooms, room_of
 from .watches import Watches
 
@@ -35,7 +36,7 @@ logger = logging.getLogger("dref_django")
 CLOSE_TIMEOUT: Final = 5.0
 """Seconds for the last answers and the closing handshake of a page that is disconnected."""
 NAMES_PER_MESSAGE: Final = 100
-"""Names that cost as much as one message of `RATE`. A prefix costs one: each may be a scan of the back end."""
+"""Names that cost as much as one message of `RATE`. A prefix or a log costs one: each may be a long read."""
 
 Close = Callable[[int], Awaitable[None]]
 
@@ -65,6 +66,7 @@ class Connection:
         self._send, self._close = send, close
         self._outbox = Outbox(send, limits, lambda: self._watches.stale, self._restart, self._log_refusal)
         self._watches: Watches = Watches(alias, self._outbox, limits.max_names, self._make_flags)
+        self._follows = Follows(alias, limits, policy, self._outbox, self._watches, self._reply, self.spawn)
         self._rooms = Rooms(alias, limits.presence_lease, policy)
         self._tokens = float(limits.burst)
         self._refilled = time.monotonic()
@@ -90,6 +92,7 @@ class Connection:
         """Ends all subscriptions and tasks. Safe to call twice."""
         self._closing = True
         self._tally.pages.discard(self)
+        self._follows.end()
         self._watches.end()
         self._rooms.leave_all()
         tasks = [task for task in self._tasks if task is not asyncio.current_task()]
@@ -100,8 +103,8 @@ class Connection:
 
     @property
     def subscriptions(self) -> int:
-        """Names and prefixes that the page watches."""
-        return len(self._watches)
+        """Names and prefixes that the page watches, and logs that it follows."""
+        return len(self._watches) + len(self._follows)
 
     @property
     def rooms(self) -> int:
@@ -152,6 +155,13 @@ class Connection:
                 prefixes = self._watches.prefixes & {*request.prefixes()}
                 self._watches.drop(names, prefixes)
                 self._reply(wire.answer("unwatched", request.id, names=sorted(names), prefixes=sorted(prefixes)))
+            case "follow":
+                async with self._rights:
+                    room = self._limits.max_subscriptions - self.subscriptions - self.rooms
+                    begun = await self._follows.begin(self._user, request.follows(), request.id, room)
+                    self._tokens -= begun
+            case "unfollow":
+                self._reply(wire.answer("unfollowed", request.id, logs=self._follows.drop(request.followed())))
             case "resync":
                 for key in request.watched():
                     self._watches.resync(key)
@@ -246,14 +256,17 @@ class Connection:
         """Returns the keys that the user may watch: refs, their changes, flag results, series and members of rooms."""
         names = {key: wire.split_key(key)[0] for key in keys}
         rooms = {key: room for key, name in names.items() if (room := room_of(name)) is not None}
+        logs = {key: log for key, name in names.items() if (log := changed_log_of(name)) is not None}
         refs = {
             key: flag_of(name) or changed_of(name) or series_of(name) or name
             for key, name in names.items()
-            if key not in rooms
+            if key not in rooms and key not in logs
         }
         seen = await policies.allowed(self._policy.allows, user, set(rooms.values()), PRESENCE)
         watchable = await policies.allowed(self._policy.allows, user, set(refs.values()), WATCH)
-        return {key for key in rooms if rooms[key] in seen} | {key for key in refs if refs[key] in watchable}
+        followable = await policies.allowed(self._policy.allows_log, user, set(logs.values()), FOLLOW)
+        answers = (rooms, seen), (refs, watchable), (logs, followable)
+        return {key for asked, may in answers for key, name in asked.items() if name in may}
 
     async def _join(self, rooms: Sequence[str], request_id: wire.RequestId = None) -> None:
         wanted = [room for room in rooms if room not in self._rooms]
@@ -288,7 +301,8 @@ class Connection:
 
     def _forbid(self, keys: list[str], prefixes: list[str], request: wire.RequestId = None) -> None:
         if keys or prefixes:
-            why = refusals.denial(self._policy, self._user)
+            are_logs = not prefixes and all(changed_log_of(wire.split_key(key)[0]) for key in keys)
+            why = (refusals.log_denial if are_logs else refusals.denial)(self._policy, self._user)
             self._refuse("forbidden", "you may not watch this", why, keys, prefixes, request)
 
     def _refuse(
@@ -311,6 +325,7 @@ class Connection:
             lost_prefixes = prefixes - await policies.allowed(self._policy.allows_prefix, user, prefixes, WATCH)
             watches.drop(lost & watches.keys, lost_prefixes & watches.prefixes)
             self._forbid(sorted(lost), sorted(lost_prefixes))
+            await self._follows.change_user(user)
             if is_another and not is_logout and watches.has_flags:
                 # After a new password the user is still there, in a session that only a new handshake brings.
                 return self._restart()
@@ -358,6 +373,7 @@ class Connection:
             self.spawn(self._close_with(close_code, wire.error(code, text)))
 
     async def _close_with(self, close_code: int, reason: str) -> None:
+        self._follows.end()
         self._watches.end()
         self._rooms.leave_all()
         with contextlib.suppress(Exception):

@@ -38,12 +38,15 @@ class Limits(NamedTuple):
     """Unacknowledged characters per client. Beyond that, only the newest value of each name is kept for it."""
     presence_lease: float = 10.0
     """Seconds for which the clients of a process that died are still shown in their rooms."""
+    max_logs: int = 50
+    """Logs that one client follows at a time. They count as subscriptions, too."""
 
 
 _LEAST: Final[dict[str, float]] = {
     "MAX_MESSAGE_SIZE": 256,
     "MAX_SUBSCRIPTIONS": 1,
     "MAX_PREFIXES": 0,
+    "MAX_LOGS": 0,
     "MAX_NAMES": 1,
     "RATE": 0.1,
     "BURST": 1,

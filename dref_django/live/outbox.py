@@ -1,5 +1,7 @@
 """The send queue of one page: at most one item per name, its newest value, however slow the page is.
 
+Events of logs are not queued: `follows.py` hands over one piece of each log, and waits until it is taken.
+
 A page acknowledges what it received by answering pings, each of which carries the number of characters sent before it.
 So the window bounds what is on the way, however much the server or a proxy would buffer.
 """
@@ -49,9 +51,12 @@ class Outbox:
         self._pending: dict[str, Entry] = {}
         self._own: dict[str, list[str]] = {}
         """By name, the newest value that was made for this page alone, and the error that has followed it."""
+        self._pieces: dict[asyncio.Future[None], str] = {}
+        """Messages about logs, each under the future that its sender waits for."""
         self._sent: dict[str, int] = {}
         """The serial of the frame that the page holds, by name; negative if another process made its text."""
         self._resume: dict[str, wire.Position] = {}
+        self._is_turn_of_logs = False
         self._characters = 0
         self._acknowledged = 0
         self._pinged = 0
@@ -79,6 +84,16 @@ class Outbox:
         """
         self._own[name] = [message] if is_value else [*self._own.get(name, ())[:1], message]
         self._work.set()
+
+    async def deliver(self, message: str) -> None:
+        """Returns when the message is on its way, which takes room in the window. If cancelled, it is not sent."""
+        taken = asyncio.get_running_loop().create_future()
+        self._pieces[taken] = message
+        self._work.set()
+        try:
+            await taken
+        finally:
+            self._pieces.pop(taken, None)
 
     def resume(self, name: str, position: wire.Position) -> None:
         """The page already holds this version: it need not be sent."""
@@ -159,9 +174,25 @@ class Outbox:
         if self._own and not self.is_full:
             self._replies.extend(self._own.pop(next(iter(self._own))))
             return self._replies.popleft()
-        while self._pending and not self.is_full:
+        if self.is_full:
+            return None
+        if not self._pieces:
+            return self._next_value()
+        self._is_turn_of_logs = not self._is_turn_of_logs  # neither a replay nor busy refs may keep the other waiting
+        return (None if self._is_turn_of_logs else self._next_value()) or self._next_piece() or self._next_value()
+
+    def _next_value(self) -> str | None:
+        while self._pending:
             name = next(iter(self._pending))
             if (message := self._message(self._pending.pop(name))) is not None:
+                return message
+        return None
+
+    def _next_piece(self) -> str | None:
+        while self._pieces:
+            message = self._pieces.pop(taken := next(iter(self._pieces)))
+            if not taken.cancelled():
+                taken.set_result(None)
                 return message
         return None
 

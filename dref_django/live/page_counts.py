@@ -19,7 +19,7 @@ class Counts(NamedTuple):
     sockets: int
     """Connected pages, over websockets or Server-Sent Events."""
     subscriptions: int
-    """Names and prefixes that they watch, counted for each page."""
+    """Names and prefixes that they watch and logs that they follow, counted for each page."""
     rooms: int
     """Rooms that they are in, counted for each page."""
     slow: int

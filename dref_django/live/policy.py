@@ -32,6 +32,8 @@ COMPARE_AND_SET: Final = "compare_and_set"
 PRESENCE: Final = "presence"
 """The action of seeing a room's members. For PRESENCE and JOIN, the policy receives the name of the room."""
 JOIN: Final = "join"
+FOLLOW: Final = "follow"
+"""The action that `allows_log` is asked about."""
 PERMISSIONS: Final = {WATCH: "dref_django.view_ref", PRESENCE: "dref_django.view_ref"}
 """The permission that each action needs by default; others, changes among them, are denied."""
 
@@ -64,6 +66,13 @@ class Policy:
         """
         return self._has_permission(user, action)
 
+    def allows_log(self, user: Any, log_name: str, action: str) -> bool:
+        """Whether the user may "follow" the log: read every event that it keeps or gains. By default nobody may.
+
+        This is separate from `allows`, so that a rule for refs does not open a log whose name it happens to match.
+        """
+        return False
+
     def rooms(self, user: Any) -> Iterable[str]:
         """The rooms that each page of the user joins while it is connected, if `allows` permits "join"."""
         return ()
@@ -89,6 +98,9 @@ class AsyncPolicy:
 
     async def allows_prefix(self, user: Any, prefix: str, action: str) -> bool:
         return await in_thread(_DEFAULT.allows_prefix, user, prefix, action)
+
+    async def allows_log(self, user: Any, log_name: str, action: str) -> bool:
+        return _DEFAULT.allows_log(user, log_name, action)
 
     async def rooms(self, user: Any) -> Iterable[str]:
         return _DEFAULT.rooms(user)
@@ -128,7 +140,7 @@ _RAISED: Final = "dref: the policy raised for %r; access is denied"
 
 
 async def allowed(ask: Ask, user: Any, names: Iterable[str], action: str) -> set[str]:
-    """Those of the names with which the user may do `action`. `ask` is a policy's `allows` or `allows_prefix`.
+    """Those of the names with which the user may do `action`. `ask` is one of a policy's `allows` methods.
 
     Internal records are always denied: histories contain user names, and share their prefix with public refs.
     """

@@ -39,8 +39,16 @@ class RefusalLog:
 
 def denial(policy: object, user: Any) -> str:
     """Says which policy has denied whom."""
-    who = f"the user {user.pk}" if getattr(user, "pk", None) is not None else "a visitor who is not signed in"
-    kind = type(policy)
+    who, kind = _who(user), type(policy)
     if kind.__module__.startswith("dref_django."):
         return f"the default policy denies {who}; it allows only staff with dref_django.view_ref. See DREF_POLICY"
     return f"the policy {kind.__module__}.{kind.__qualname__} denies {who}"
+
+
+def log_denial(policy: object, user: Any) -> str:
+    kind = type(policy)
+    return f"it is a log, and {kind.__module__}.{kind.__qualname__}.allows_log denies {_who(user)}. See DREF_POLICY"
+
+
+def _who(user: Any) -> str:
+    return f"the user {user.pk}" if getattr(user, "pk", None) is not None else "a visitor who is not signed in"

@@ -2,7 +2,7 @@
 
 path("dref/events/", dref_django.live.sse.events)
 
-GET /dref/events/?name=visits&prefix=shop.public.
+GET /dref/events/?name=visits&prefix=shop.public.&log=orders
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from django.utils.functional import lazy
 from dref_django.backends import settings as conf
 from dref_django.core.views import V, endpoint
 
-from . import limits, origin, policy
+from . import limits, origin, policy, wire
 from .connection import Connection
 from .event_stream import event_stream
 from .sessions import Session, login_of
@@ -30,6 +30,8 @@ logger = logging.getLogger("dref_django")
 
 MAX_ID: Final = 2048
 """Characters of an event's id. A page that holds more positions than fit is sent snapshots when it connects again."""
+LOGS: Final = "\x1flogs"
+"""In an event's id, the key of the positions in logs. It is no name, and these positions are never left out."""
 RETRY: Final = 1000
 """Milliseconds after which the browser connects again."""
 
@@ -50,7 +52,7 @@ def is_login_required() -> bool:
 
 @policy_endpoint
 async def events(request: HttpRequest, using: str = conf.DEFAULT_ALIAS) -> HttpResponseBase:
-    """Streams the messages of docs/protocol.md about what `name` and `prefix` in the query ask for.
+    """Streams the messages of docs/protocol.md about what `name`, `prefix`, `log` and `logs` in the query ask for.
 
     Needs an ASGI server. The rights are those of the websocket; `Last-Event-ID` resumes.
     """
@@ -74,6 +76,8 @@ class _Stream:
         self._texts: asyncio.Queue[str | None] = asyncio.Queue(1)
         self._positions: dict[str, list[Any]] | None = {}
         """The positions that the page holds. Stays None once they no longer fit into an event's id."""
+        self._places: dict[str, str] = {}
+        """The page's positions in logs, by key."""
 
     async def run(self) -> AsyncIterator[str]:
         login, user = await login_of(getattr(self._request, "session", None), getattr(self._request, "user", None))
@@ -90,9 +94,12 @@ class _Stream:
         try:
             yield f"retry: {RETRY}\n\n"
             await connection.open()
-            await connection.receive(self._watch())
+            held = _parsed(self._request.headers.get("Last-Event-ID") or self._request.GET.get("resume", ""))
+            await connection.receive(self._watch(held))
+            if logs := self._logs(held):
+                await connection.receive(json.dumps({"type": "follow", "logs": logs}))
             while (text := await self._texts.get()) is not None:
-                message = json.loads(text)
+                message = wire.without_events(text)
                 if message["type"] == "ping":
                     yield f"event: ping\ndata: {text}\n\n"
                     await connection.receive(json.dumps({"type": "pong", "ping": message["ping"]}))
@@ -102,28 +109,44 @@ class _Stream:
             session.leave(connection)
             await connection.end()
 
-    def _watch(self) -> str:
+    def _watch(self, held: object) -> str:
         query = self._request.GET
         message = {"type": "watch", "names": query.getlist("name"), "prefixes": query.getlist("prefix")}
-        held = self._request.headers.get("Last-Event-ID") or query.get("resume", "")
-        return json.dumps({**message, "tickets": _tickets(query.get("tickets", "{}")), "resume": _resumed(held)})
+        return json.dumps({**message, "tickets": _parsed(query.get("tickets", "{}")), "resume": _resumed(held)})
+
+    def _logs(self, held: object) -> Any:
+        """What the query asks to follow. A position in `held` is newer than one in the query."""
+        query = self._request.GET
+        logs = _parsed(query.get("logs", "{}"))
+        if not isinstance(logs, dict):
+            return logs
+        logs = {name: {} for name in query.getlist("log")} | logs
+        places = held.get(LOGS) if isinstance(held, dict) else None
+        for key, position in places.items() if isinstance(places, dict) else ():
+            if isinstance(logs.get(key), dict):
+                logs[key]["after"] = self._places[key] = position
+        return logs
 
     def _event(self, message: dict[str, Any], text: str) -> str:
         name, version = message.get("name"), message.get("version")
-        if name is None or version is None or self._positions is None:
+        if message["type"] == "events":
+            self._places[message["log"]] = message["position"]
+        elif name is None or version is None or self._positions is None:
             return f"data: {text}\n\n"
-        epoch = message.get("epoch", self._positions.get(name, [""])[0])
-        self._positions[name] = [epoch, version]
-        known = to_json(self._positions)
+        else:
+            self._positions[name] = [message.get("epoch", self._positions.get(name, [""])[0]), version]
+        places = {LOGS: self._places} if self._places else {}
+        known = to_json({**(self._positions or {}), **places})
         if len(known) > MAX_ID:
-            self._positions, known = None, ""  # an empty id makes the browser forget the one that it has
+            self._positions = None
+            known = to_json(places) if places else ""  # an empty id makes the browser forget the one that it has
         return f"id: {known}\ndata: {text}\n\n"
 
     async def _close(self, code: int) -> None:
         await self._texts.put(None)
 
 
-def _tickets(text: str) -> Any:
+def _parsed(text: str) -> Any:
     """What is not JSON is passed on, so that the connection answers that it is malformed."""
     try:
         return json.loads(text)
@@ -131,16 +154,13 @@ def _tickets(text: str) -> Any:
         return text
 
 
-def _resumed(last: str) -> dict[str, Any]:
-    """Parses the positions in a `Last-Event-ID` or in the query of dref.js. Ignores invalid input."""
-    try:
-        positions = json.loads(last) if len(last) <= MAX_ID else {}
-    except (ValueError, RecursionError):
-        return {}
+def _resumed(positions: object) -> dict[str, Any]:
+    """The positions of refs in a `Last-Event-ID` or in the query of dref.js. Ignores invalid input."""
     if not isinstance(positions, dict):
         return {}
-    return {
+    valid = {
         name: position
         for name, position in positions.items()
         if isinstance(position, list) and [type(part) for part in position] == [str, int]
     }
+    return valid if len(to_json(valid)) <= MAX_ID else {}

@@ -17,7 +17,9 @@ from typing import Any, Final, Union, get_args, get_origin
 from django.core import signing
 
 from dref_django.backends import settings as conf
-from dref_django.core.codecs import get_codec
+from dref_django.core.codecs import Schema, get_codec
+from dref_django.logs import log as logs
+from dref_django.logs.pages import open_name
 from dref_django.refs.base import undeclared
 from dref_django.refs.declared import known_ref
 from dref_django.refs.ref import DRef
@@ -30,16 +32,23 @@ _NAMES: Final[dict[Any, str]] = {NoneType: "types.NoneType", ...: "builtins.Elli
 
 def issue(ref: DRef[Any], prefix: str = "") -> str:
     """Returns the ticket for a ref, or for what is watched as `prefix` plus its name; "" if the name says it all."""
-    facts: dict[str, Any] = {}
-    if not prefix and not is_of_a_row(ref):
-        schema = ref._bind().schema
-        if ref._codec is not None:
-            facts["codec"] = _codec_spelling(ref._codec)
-        # Other values look the same without their type. A record gains the fields that were not stored.
-        if (schema.has_records or _is_stored_by_name(schema.type_)) and (spelling := _spelling(schema.type_)):
-            facts["type"] = spelling
+    facts = {} if prefix or is_of_a_row(ref) else _facts(ref._codec, ref._bind().schema)
     alias = "" if ref.using == conf.DEFAULT_ALIAS else ref.using
     return _signer(prefix + ref.name, alias).sign_object(facts) if facts or alias else ""
+
+
+def issue_for_log(log: logs.Log[Any]) -> str:
+    """It has the back end in it, since a script passes nothing else on."""
+    facts = _facts(log._codec, log._bind().schema) | ({} if log.using == conf.DEFAULT_ALIAS else {"using": log.using})
+    return _signer(open_name(log.name), "").sign_object(facts)
+
+
+def _facts(codec: object, schema: Schema) -> dict[str, Any]:
+    facts: dict[str, Any] = {} if codec is None else {"codec": _codec_spelling(codec)}
+    # Other values look the same without their type. A record gains the fields that were not stored.
+    if (schema.has_records or _is_stored_by_name(schema.type_)) and (spelling := _spelling(schema.type_)):
+        facts["type"] = spelling
+    return facts
 
 
 def is_of_a_row(ref: DRef[Any]) -> bool:
@@ -53,19 +62,39 @@ def redeem(tickets: Mapping[str, str], own_alias: str) -> tuple[dict[str, DRef[A
     for key, ticket in tickets.items():
         try:
             refs[key] = _described(key, ticket, own_alias)
-        except signing.BadSignature:
-            problems[key] = "its ticket was not signed with SECRET_KEY or one of SECRET_KEY_FALLBACKS"
         except Exception as error:  # an import may raise anything
-            problems[key] = f"this process cannot use its ticket: {error}"
+            problems[key] = problem_of(error)
     return refs, problems
+
+
+def redeem_for_log(name: str, ticket: str, own_alias: str) -> logs.Log[Any]:
+    """Returns the log that a ticket describes. May import, and so raise anything."""
+    facts = _signer(open_name(name), "").unsign_object(ticket)
+    alias = _checked_alias(facts.get("using", own_alias))
+    if (log := logs.known_log(name, alias)) is None:
+        log = logs.undeclared(name, alias)
+        log._type, log._codec = _type_of(facts["type"]) if "type" in facts else None, facts.get("codec")
+        log._bind()  # imports the codec
+    return log
+
+
+def problem_of(error: Exception) -> str:
+    """Why a ticket is of no use, for the server's log."""
+    if isinstance(error, signing.BadSignature):
+        return "its ticket was not signed with SECRET_KEY or one of SECRET_KEY_FALLBACKS"
+    return f"this process cannot use its ticket: {error}"
+
+
+def _checked_alias(alias: str) -> str:
+    if alias not in conf.aliases():
+        raise LookupError(f"there is no back end {alias!r}")
+    return alias
 
 
 def _described(key: str, ticket: str, own_alias: str) -> DRef[Any]:
     name, alias = wire.split_key(key)
     facts = _signer(name, alias).unsign_object(ticket)
-    alias = alias or own_alias
-    if alias not in conf.aliases():
-        raise LookupError(f"there is no back end {alias!r}")
+    alias = _checked_alias(alias or own_alias)
     if isinstance(known := known_ref(name, alias), DRef):
         return known
     if codec := facts.get("codec"):

@@ -67,7 +67,7 @@ class Watches:
                 self._outbox.resume(key, position)
         for key in keys | (self._resumed & resume.keys()):
             name, alias = wire.split_key(key)
-            fanout = self._fanout(alias)  # also for a flag: it tells when the back end is lost
+            fanout = self.fanout(alias)  # also for a flag: it tells when the back end is lost
             if flag_of(name) is None:
                 fanout.watch(self._outbox, name=name, described=refs.get(key))
                 continue
@@ -75,7 +75,7 @@ class Watches:
                 self._flags[alias] = self._make_flags(alias or self._alias, fanout.suffix)
             self._flags[alias].watch(name)
         for prefix in prefixes:
-            self._fanout("").watch(self._outbox, prefix=prefix)
+            self.fanout("").watch(self._outbox, prefix=prefix)
 
     def drop(self, keys: set[str], prefixes: set[str]) -> None:
         self.keys -= keys
@@ -110,7 +110,8 @@ class Watches:
         for flags in self._flags.values():
             flags.change_user(user)
 
-    def _fanout(self, alias: str) -> Fanout:
+    def fanout(self, alias: str) -> Fanout:
+        """That of the connection's own back end for "". From now on the page is stale while that back end is lost."""
         if alias not in self._fanouts:
             loop, suffix = asyncio.get_running_loop(), wire.ALIAS_SEPARATOR + alias
             self._fanouts[alias] = fanout_of(backends.get_backend(alias), loop, suffix) if alias else self.own

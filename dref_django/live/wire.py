@@ -6,7 +6,7 @@ Every message is one JSON object with a `type`. docs/protocol.md describes the p
 from __future__ import annotations
 
 import json
-from typing import Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from dref_django.core.commands import MAX_NAME_LENGTH, check_name
 from dref_django.core.names import GROUP_SEPARATOR
@@ -18,8 +18,8 @@ PROTOCOL: Final = 1
 SUBPROTOCOL: Final = "dref.v1"
 """What a client offers in `Sec-WebSocket-Protocol`; the next version has another name, and a server may speak both."""
 
-REVISION: Final = 2
-"""What version 1 has gained. From 2 on: tickets, and an answer about every name that is watched."""
+REVISION: Final = 3
+"""What version 1 has gained. From 2 on: tickets, and an answer about every name that is watched. From 3: logs."""
 
 ALIAS_SEPARATOR: Final = "\x1e"
 """A key is a name, or a name, this character and the alias of a back end. No name contains it."""
@@ -37,6 +37,15 @@ TOO_MANY_REQUESTS: Final = 4429
 Position: TypeAlias = tuple[str, int]
 """(epoch, version) of a value that a client holds."""
 RequestId: TypeAlias = int | str | None
+
+
+class Follow(NamedTuple):
+    """A log that a client asks for, not yet verified: the events `after` a position, or else the `last` so many."""
+
+    name: str
+    after: str | None
+    last: int
+    ticket: str
 
 
 class BadRequest(Exception):
@@ -80,6 +89,17 @@ class Request:
         if not isinstance(given, dict) or not all(isinstance(ticket, str) for ticket in given.values()):
             raise BadRequest("malformed", "tickets must be an object of name to ticket")
         return {_checked_key(key): ticket for key, ticket in given.items()}
+
+    def follows(self) -> dict[str, Follow]:
+        """Returns the field `logs` of "follow", by the keys that the client has chosen."""
+        given = self._message.get("logs", {})
+        if not isinstance(given, dict):
+            raise BadRequest("malformed", "logs must be an object of key to {name, after, last, ticket}")
+        return {key: _follow(key, wanted) for key, wanted in given.items()}
+
+    def followed(self) -> list[str]:
+        """Returns the field `logs` of "unfollow"."""
+        return self._strings("logs")
 
     def prefixes(self) -> list[str]:
         prefixes = self._strings("prefixes")
@@ -128,6 +148,15 @@ class Request:
                 case _:
                     raise BadRequest("malformed", f"resume has no [epoch, version] for {name[:40]!r}")
         return positions
+
+
+def _follow(key: str, wanted: object) -> Follow:
+    if isinstance(wanted, dict) and len(key) <= MAX_KEY:
+        match wanted.get("name", key), wanted.get("after"), wanted.get("last", 0), wanted.get("ticket", ""):
+            case str(name), str() | None as after, last, str(ticket) if type(last) is int and last >= 0:
+                return Follow(name, after, last, ticket)
+    text = f"the log {key[:40]!r} needs an object in which name, after and ticket are strings, and last is a count"
+    raise BadRequest("malformed", text)
 
 
 def split_key(key: str) -> tuple[str, str]:
@@ -184,6 +213,18 @@ def current(name: str, position: Position) -> str:
     return _message("current", name=name, epoch=position[0], version=position[1])
 
 
+def events(key: str, position: str, items: str, *, current: bool) -> str:
+    """`items` is the JSON of the events, with commas between them."""
+    return f"{_message('events', log=key, position=position, current=current)[:-1]}{_EVENTS}{items}]}}"
+
+
+def without_events(message: str) -> dict[str, Any]:
+    """Parses a message of the server, but not the events in it."""
+    head, separator, _ = message.partition(_EVENTS) if message.startswith('{"type":"events"') else (message, "", "")
+    fields: dict[str, Any] = json.loads(head + "}" if separator else head)
+    return fields
+
+
 def with_suffix(message: str, suffix: str) -> tuple[str, str, bool]:
     """For a snapshot or an error about one name: its key with the suffix, the message for that key, and whether it is
     a snapshot."""
@@ -193,6 +234,7 @@ def with_suffix(message: str, suffix: str) -> tuple[str, str, bool]:
     return key, to_json(fields | ({"name": key} if is_value else {"names": [key]})), is_value
 
 
+_EVENTS: Final = ',"events":['
 _DELETED: Final[tuple[dict[str, bool], ...]] = ({}, {"deleted": True})
 
 

@@ -6,5 +6,5 @@ progress    dref_progress
 if_flag     if_flag
 blocks      dref_block
 charts      dref_chart; series_charts has its part for series
-page        dref_status, dref_script
+page        dref_status, dref_script, dref_ticket
 """

@@ -20,6 +20,9 @@ from django.utils.safestring import SafeString
 from dref_django.core.clock import clock
 from dref_django.core.requests import Served, served
 from dref_django.live import changed
+from dref_django.logs.log import Log
+from dref_django.logs.pages import log_of, open_name
+from dref_django.refs.base import undeclared
 from dref_django.refs.in_templates import value_of
 from dref_django.refs.ref import DRef
 
@@ -32,7 +35,7 @@ _IN_COMMENT: Final = {ord("<"): r"\u003c", ord(">"): r"\u003e"}
 
 
 def dref_block(parser: Parser, token: Token) -> BlockNode:
-    """Renders its content again, by a request to the page's own view, when one of the refs has changed.
+    """Renders its content again, by a request to the page's own view, when one of the refs or logs has changed.
 
     `key` tells the blocks of a loop apart, where the loop is not over rows. `url` is the path that renders the block;
     the default is that of the current request.
@@ -62,7 +65,7 @@ class BlockNode(template.Node):
         self.nodelist = content
 
     def render(self, context: Context) -> SafeString:
-        refs = [as_ref(each.resolve(context)) for each in self._refs]
+        refs = [_watched(each.resolve(context)) for each in self._refs]
         if not all(ref.name for ref in refs):
             raise template.TemplateSyntaxError(
                 "dref_block got an empty name. Is its variable missing from the context?"
@@ -84,6 +87,11 @@ class BlockNode(template.Node):
         }
         text = json.dumps(state, separators=(",", ":")).translate(_IN_COMMENT)
         return SafeString(f"<!--dref-block {text}-->{self.nodelist.render(context)}<!--/dref-block-->")
+
+
+def _watched(given: object) -> DRef[Any]:
+    """To a block, a log is its open page, whose version rises with each event."""
+    return undeclared(DRef[Any](using=given.using), open_name(given.name)) if isinstance(given, Log) else as_ref(given)
 
 
 def _prepare(request: Any, *, is_refresh: bool) -> None:
@@ -119,7 +127,8 @@ def _version_before(ref: DRef[Any], serving: Served | None) -> int | None:
 
     The current version would not do. The view may have read its rows before a commit that has raised it since.
     """
-    value_of(ref)  # fills the near cache
+    if log_of(ref.name) is None:  # the page of a log is no value
+        value_of(ref)  # fills the near cache
     near = ref._bind().hub.copy_of(ref.name)
     if near is None or serving is None:
         return None

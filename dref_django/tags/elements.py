@@ -18,6 +18,7 @@ from dref_django.backends import settings as conf
 from dref_django.exceptions import DRefError
 from dref_django.live import render, tickets
 from dref_django.live.view import to_json, view_of
+from dref_django.logs import catalog as logs
 from dref_django.refs.declared import known_ref
 from dref_django.refs.in_templates import refs_as_they_are
 from dref_django.refs.ref import DRef, ref_for
@@ -52,6 +53,8 @@ def as_ref(ref: object, using: str = conf.DEFAULT_ALIAS) -> DRef[Any]:
             warn_once("a tag got an empty name, so it shows no value. Is its variable missing from the context?")
         elif (alias := declaring_alias(ref)) and known_ref(ref, using) is None:
             warn_once(f"a tag takes {ref!r} for a ref, but it is a series: only dref_chart shows it, using={alias!r}")
+        elif logs.declaring_alias(ref) and known_ref(ref, using) is None:
+            warn_once(f"a tag takes {ref!r} for a ref, but it is a log: pass the Log itself to dref_block")
         return ref_for(ref, using)
     text = f"a tag of dref takes a ref or its name, not {ref!r}. (Filters and other tags receive the value of a ref.)"
     raise template.TemplateSyntaxError(text)

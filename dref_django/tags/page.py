@@ -1,16 +1,17 @@
-"""The tags that concern the whole page: `dref_status` and `dref_script`."""
+"""The tags that concern the whole page and its scripts: `dref_status`, `dref_script` and `dref_ticket`."""
 
 from __future__ import annotations
 
 from typing import Any, Final
 
-from django.template import Context
+from django.template import Context, TemplateSyntaxError
 from django.templatetags.static import static
 from django.urls import get_script_prefix
 from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString
 
-from dref_django.live import limits
+from dref_django.live import limits, tickets
+from dref_django.logs.log import Log
 
 from .blocks import BlockNode
 from .elements import attributes_of
@@ -19,7 +20,7 @@ STATES: Final = ("idle", "connecting", "connected", "reconnecting", "stale")
 
 # The files dref-<name>.js. The page names their addresses, because a storage that puts hashes into file names does not
 # rewrite imports: a browser would take an old module from its cache.
-MODULES: Final = ("connection", "elements", "format", "marks")
+MODULES: Final = ("connection", "elements", "format", "logs", "marks")
 MODULES_ON_DEMAND: Final = ("block", "chart", "events", "series", "morph")
 
 
@@ -31,6 +32,13 @@ def dref_status(text: str = "", **options: Any) -> SafeString:
     """
     words = {state: str(options.pop(state)) for state in STATES if state in options}
     return format_html("<dref-status{}>{}</dref-status>", attributes_of({"role": "status"} | words, options), text)
+
+
+def dref_ticket(log: Log[Any]) -> str:
+    """The `ticket` for `follow()` in a script: the log's back end, codec and type, signed. It gives no right."""
+    if not isinstance(log, Log):
+        raise TemplateSyntaxError(f"dref_ticket takes a Log, not {log!r}. Is its variable missing from the context?")
+    return tickets.issue_for_log(log)
 
 
 def dref_script(context: Context, nonce: str = "") -> SafeString:

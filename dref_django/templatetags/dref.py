@@ -8,6 +8,7 @@
 {% dref_chart "visits" window="60s" %}        its last minute
 {% dref_progress "export" max=100 %}          a bar
 {% dref_block orders_changed %}...{% enddref_block %}                rendered again when the ref changes
+{% dref_ticket orders %}                      what follow() needs for a log of another back end
 {% dref_status %}                             whether what the page shows is current
 {% dref_script %}                             once, in the head or at the end of the body
 """
@@ -22,7 +23,7 @@ from dref_django.tags.blocks import dref_block
 from dref_django.tags.charts import dref_chart
 from dref_django.tags.elements import OPTIONS, RefArgument
 from dref_django.tags.if_flag import if_flag
-from dref_django.tags.page import STATES, dref_script, dref_status
+from dref_django.tags.page import STATES, dref_script, dref_status, dref_ticket
 from dref_django.tags.progress import dref_progress
 from dref_django.tags.values import dref, dref_flag, dref_value
 
@@ -62,5 +63,6 @@ _takes_refs("dref_chart")
 register.tag(if_flag)
 register.tag(dref_block)
 
+register.simple_tag(dref_ticket)
 register.simple_tag(dref_status)
 register.simple_tag(dref_script, takes_context=True)

@@ -6,6 +6,7 @@ import {
   display,
   DRefElement,
   DRefError,
+  follow,
   increment,
   join,
   leave,
@@ -13,6 +14,7 @@ import {
   status,
   watch,
   type Change,
+  type LogEvent,
   type Refusal,
   type Status,
   type View,
@@ -35,6 +37,19 @@ watch("visits", (value) => {
 });
 // @ts-expect-error the callback is not optional
 watch("visits");
+
+const unfollow: () => void = follow<{ total: number }>(
+  "orders",
+  (order, { position, when, gap, error }: LogEvent) => {
+    console.log(order?.total, position.length, when.getTime(), gap, error);
+    // @ts-expect-error an event may come without a value
+    console.log(order.total);
+  },
+  { after: document.body.dataset.after, last: 30, remember: true },
+);
+unfollow();
+// @ts-expect-error a position is a text
+follow("orders", () => {}, { after: 7 });
 
 async function change(): Promise<void> {
   const sum: number | string | undefined = await increment("visits");

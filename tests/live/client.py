@@ -10,7 +10,7 @@ from typing import Any, Self
 from channels.testing import WebsocketCommunicator
 
 from dref_django.live.consumers import DRefConsumer
-from dref_django.live.policy import WATCH, Policy
+from dref_django.live.policy import FOLLOW, WATCH, Policy
 from dref_django.live.wire import SUBPROTOCOL
 from tests.support.patience import PATIENCE
 
@@ -32,13 +32,16 @@ class Person:
 
 
 class OnlyTest(Policy):
-    """Everybody may watch what is named `test.`..., except `test.secret...`."""
+    """Everybody may watch and follow what is named `test.`..., except `test.secret...`."""
 
     def allows(self, user: Any, ref_name: str, action: str) -> bool:
         return action == WATCH and ref_name.startswith("test.") and not ref_name.startswith("test.secret")
 
     def allows_prefix(self, user: Any, prefix: str, action: str) -> bool:
         return action == WATCH and prefix == "test.open."
+
+    def allows_log(self, user: Any, log_name: str, action: str) -> bool:
+        return action == FOLLOW and self.allows(user, log_name, WATCH)
 
 
 class OpenPrefixes(OnlyTest):

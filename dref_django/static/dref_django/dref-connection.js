@@ -12,8 +12,8 @@ const NAME = /^[^\p{Cc}\p{Cs}]{1,200}(\x1f[^\p{Cc}\p{Cs}]{1,200})?$/u;
 
 /** Connects when something is wanted, and again when the connection breaks. `page` is the state of dref.js. */
 export function open(page) {
-  const { items, watchers, tickets, refused, rooms, calls } = page;
-  const { ALIAS, settings, status, setStatus, matches, hold, settle, load } = page;
+  const { items, watchers, cursors, tickets, refused, rooms, calls } = page;
+  const { ALIAS, LOG, logs, settings, status, setStatus, matches, hold, settle, load } = page;
   const asked = new Set(); // what this connection watches
   let unanswered = null; // of what it has asked for first; the page is "connected" when nothing is left
   let revision = 1; // of the server's protocol
@@ -39,15 +39,18 @@ export function open(page) {
     const fresh = [...watchers.keys()].filter((name) => !asked.has(name));
     fresh.forEach(asked.add, asked);
     for (const name of fresh) {
-      // A server that knows no tickets would read its own back end.
-      if (revision < 2 && name.includes(ALIAS)) refuse({ code: "unsupported", message: "the server is older", names: [name] });
-      if (!isValid(name)) refuse({ code: "invalid-name", message: `no ref can be named "${name}"`, names: [name] });
+      const about = isLog(name) ? { logs: [onWire(name)] } : { names: [name] };
+      if (revision < revisionFor(name)) refuse({ code: "unsupported", message: "the server is older", ...about });
+      if (!isValid(name)) refuse({ code: "invalid-name", message: `no ref can be named "${name}"`, ...about });
     }
-    const canAsk = (name) => isValid(name) && (revision >= 2 || !name.includes(ALIAS));
+    const canAsk = (name) => isValid(name) && revision >= revisionFor(name);
     const added = fresh.filter(canAsk);
     if (unanswered) added.forEach(unanswered.add, unanswered);
-    for (const batch of batches(gone.filter(canAsk))) send({ type: "unwatch", ...split(batch) });
-    for (const batch of batches(added)) send({ type: "watch", ...request(batch) });
+    const ended = gone.filter(canAsk);
+    for (const batch of batches(ended.filter(isRef))) send({ type: "unwatch", ...split(batch) });
+    for (const batch of batches(ended.filter(isLog))) send({ type: "unfollow", logs: batch.map(onWire) });
+    for (const batch of batches(added.filter(isRef))) send({ type: "watch", ...request(batch) });
+    for (const batch of batches(added.filter(isLog))) send({ type: "follow", logs: places(batch) });
     // What we hold under a prefix may have been deleted since.
     const held = [...items.keys()].filter((name) => !asked.has(name) && added.some((watched) => matches(watched, name)));
     for (const batch of batches(held)) send({ type: "watch", resume: positions(batch) });
@@ -61,7 +64,17 @@ export function open(page) {
   }
 
   /** One invalid name would have the server ignore its whole message. */
-  const isValid = (key) => key.endsWith("*") || NAME.test(key.split(ALIAS)[0]);
+  const isValid = (key) => isLog(key) || key.endsWith("*") || NAME.test(key.split(ALIAS)[0]);
+
+  const isLog = (key) => key.startsWith(LOG);
+  const isRef = (key) => !isLog(key);
+  const onWire = (key) => key.slice(LOG.length);
+
+  /** A server that knows no tickets would read its own back end. One that knows no logs says nothing in a stream. */
+  const revisionFor = (key) => (isLog(key) ? 3 : key.includes(ALIAS) ? 2 : 1);
+
+  /** From where these logs are to be sent. */
+  const places = (keys) => Object.fromEntries(keys.map((key) => [onWire(key), logs.request(cursors.get(key))]));
 
   /** A name of another back end is asked for by its ticket alone. */
   function request(batch) {
@@ -88,7 +101,9 @@ export function open(page) {
   }
 
   function refuse(error) {
-    const names = [...(error.names ?? []), ...starred(error.prefixes)].filter(isWatched);
+    const followed = (error.logs ?? []).map((key) => LOG + key).filter((key) => cursors.has(key));
+    if (error.logs) error.logs = followed.map((key) => cursors.get(key).name);
+    const names = [...(error.names ?? []), ...starred(error.prefixes), ...followed].filter(isWatched);
     for (const name of names) refused.set(name, error.code);
     setStatus();
     answered(names);
@@ -124,6 +139,7 @@ export function open(page) {
     let size = 0;
     for (const name of names) {
       size += 2 * JSON.stringify(name).length + 80 + (tickets.has(name) ? name.length + tickets.get(name).length : 0);
+      if (cursors.has(name)) size += JSON.stringify(places([name])).length;
       if (size > BATCH && batch.length) {
         yield batch;
         batch = [];
@@ -188,7 +204,11 @@ export function open(page) {
     return url;
   }
 
-  const wanted = () => ({ ...request([...watchers.keys()].filter(isValid)), resume: positions([...items.keys()]) });
+  const wanted = () => ({
+    ...request([...watchers.keys()].filter(isRef).filter(isValid)),
+    resume: positions([...items.keys()]),
+    logs: places([...cursors.keys()]),
+  });
 
   /** Gives up a silent connection. */
   function listen(seconds = silence) {
@@ -236,7 +256,7 @@ export function open(page) {
         for (const name of refused.keys()) if (!watchers.has(name)) refused.delete(name); // under a prefix: told again
         // An older server may leave a name without an answer.
         if (isFirst) unanswered = revision < 2 ? null : new Set();
-        else if (revision < 2) for (const name of asked) if (name.includes(ALIAS)) asked.delete(name);
+        else for (const name of asked) if (revision < revisionFor(name)) asked.delete(name);
         setStatus(unanswered ? status.state : "connected", false);
         rejoin();
         return ask();
@@ -255,6 +275,8 @@ export function open(page) {
         if (fits && text.length === message.size) return take(message, text, item.epoch);
         return send({ type: "resync", names: [message.name] });
       }
+      case "events":
+        return takeEvents(LOG + message.log, message);
       case "ping":
         send({ type: "pong", ping: message.ping });
         if (message.stale) unanswered = null; // without its back end the server has no answers
@@ -289,6 +311,14 @@ export function open(page) {
     }
     hold({ name, text, value, epoch, version, deleted });
     accept([name]);
+  }
+
+  function takeEvents(key, message) {
+    if (cursors.has(key)) logs.receive(cursors.get(key), message);
+    if (message.current || !cursors.has(key)) return accept([key]);
+    refused.set(key, "behind");
+    setStatus();
+    answered([key]);
   }
 
   /** Connects at once, or expects an answer soon. */

@@ -4,7 +4,7 @@ const LONGEST = 2048; // characters of what a page says it holds, and of tickets
 
 /**
  * Behaves like a WebSocket. What is watched stands in the address of the stream, so another watch opens another stream.
- * `wanted()` returns the names, prefixes and tickets to watch, and the positions that the page holds.
+ * `wanted()` returns the names, prefixes and tickets to watch, the positions that the page holds, and the logs to follow.
  */
 export class Events {
   constructor(url, wanted) {
@@ -13,10 +13,12 @@ export class Events {
   }
 
   open(doubted = []) {
-    const { names, prefixes, tickets = {}, resume } = this.wanted();
+    const { names, prefixes, tickets = {}, resume, logs } = this.wanted();
     for (const name of doubted) delete resume[name];
     this.watched = new Set([...names, ...Object.keys(tickets), ...prefixes.map((prefix) => `${prefix}*`)]);
+    this.followed = Object.keys(logs);
     const address = new URL(this.url, location.href);
+    if (this.followed.length) address.searchParams.set("logs", JSON.stringify(logs));
     for (const name of names) address.searchParams.append("name", name);
     for (const prefix of prefixes) address.searchParams.append("prefix", prefix);
     const signed = Object.entries(tickets);
@@ -36,7 +38,7 @@ export class Events {
   }
 
   send(text) {
-    const { type, id, names = [], prefixes = [], tickets = {} } = JSON.parse(text);
+    const { type, id, names = [], prefixes = [], tickets = {}, logs } = JSON.parse(text);
     const asked = [...names, ...Object.keys(tickets), ...prefixes.map((prefix) => `${prefix}*`)];
     if (type === "pong") return;
     if (type === "resync") return this.open(names);
@@ -45,6 +47,8 @@ export class Events {
     // The stream goes on sending these, but the page forgets them: to watch one again takes a new stream.
     if (type === "unwatch") return asked.forEach(this.watched.delete, this.watched);
     if (type === "watch") return asked.every((name) => this.watched.has(name)) ? undefined : this.open();
+    if (type === "follow") return Object.keys(logs).every((key) => this.followed.includes(key)) ? undefined : this.open();
+    if (type === "unfollow") return logs.some((key) => this.followed.includes(key)) ? this.open() : undefined;
     const message = "changes and rooms need a websocket, and this page could not get one";
     this.onmessage({ data: JSON.stringify({ type: "error", id, code: "unavailable", message }) });
   }

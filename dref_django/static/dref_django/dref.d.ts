@@ -12,9 +12,34 @@ export interface Change {
   deleted: boolean;
 }
 
+/** What `follow` tells beside the value. */
+export interface LogEvent {
+  /** Of the log. */
+  name: string;
+  /** Give it to `follow` as `after` to go on from here. */
+  position: string;
+  /** When it was appended; for a gap, when that was noticed. */
+  when: Date;
+  /** This is no event, and has no value: it stands for events that the log no longer has. */
+  gap: boolean;
+  /** Why this event has no value: it does not fit the log's type, or has no JSON view. */
+  error?: string;
+}
+
+export interface FollowOptions {
+  /** Begin after this position: that of an event, or the text of a `Position` from the view. */
+  after?: string | null;
+  /** Without `after`, begin with so many of the newest events; `Infinity` for all. By default with none. */
+  last?: number;
+  /** Keep the position for this tab, and go on from it after a reload. A text tells several places in one log apart. */
+  remember?: boolean | string;
+  /** What `{% dref_ticket log %}` has written: for a log of another back end, or one that the server does not declare. */
+  ticket?: string;
+}
+
 export interface Status {
   state: "idle" | "connecting" | "connected" | "reconnecting";
-  /** Values may be old: the server has lost its back end, or has refused something that the page watches. */
+  /** Values may be old: the server has lost its back end, or has refused something, or a followed log is behind. */
   stale: boolean;
   /** From when on values are current, or from when on they may be old: milliseconds as of `Date.now()`. */
   since: number;
@@ -35,6 +60,7 @@ export interface Refusal {
   names?: string[];
   prefixes?: string[];
   rooms?: string[];
+  logs?: string[];
 }
 
 /** Where the connection stands. Each change is a `dref:status` event on `document`. */
@@ -48,6 +74,16 @@ export function configure(options: { url?: string }): void;
  * the page or the network is slow. A name that ends in "*" is a prefix. Returns a function that ends it.
  */
 export function watch<T extends View = View>(name: string, callback: (value: T, change: Change) => void): () => void;
+
+/**
+ * Calls back with each event of the log, once and in order, also across lost connections. The value is undefined for an
+ * event with an `error`, and for a gap. Returns a function that ends it. Throws `TypeError` for a wrong argument.
+ */
+export function follow<T extends View = View>(
+  name: string,
+  callback: (value: T | undefined, event: LogEvent) => void,
+  options?: FollowOptions,
+): () => void;
 
 /**
  * Why a call below was refused or could not be answered: `code` is the protocol's word for it, "forbidden", "conflict",

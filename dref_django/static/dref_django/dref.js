@@ -5,6 +5,7 @@
  *   dref-marks.js        marks on the elements whose values are not current
  *   dref-elements.js     <dref-value> and the other elements
  *   dref-format.js       values as text
+ *   dref-logs.js         the page's place in the logs that it follows
  *   dref-events.js, dref-chart.js ...   only on pages that need them
  * They import nothing of ours, since only the page knows the addresses of today's files. They are given `core`.
  * No top-level await: a script that imports this one would then run after DOMContentLoaded.
@@ -13,12 +14,15 @@
 const WAIT = 10; // seconds for which a change waits for a connection
 const RELOAD = 30; // seconds between tries to load a module, at most
 const ALIAS = "\x1e";
+const LOG = ALIAS + ALIAS;
 
 const settings = { drefUrl: "/dref/ws/", ...document.querySelector("script[data-dref-url]")?.dataset };
 
-// A name in these is a key: for a ref of another back end, its name, ALIAS and the alias.
+// A name in these is a key: for a ref of another back end, its name, ALIAS and the alias. Each call of `follow` has
+// a key of its own: LOG and a number.
 const items = new Map(); // by name what we hold: { name, text, value, epoch, version, deleted }
 const watchers = new Map(); // by name or "prefix*" the set of callbacks
+const cursors = new Map(); // by key what follows a log; see dref-logs.js
 const rooms = new Set(); // that the page is in or joins
 const calls = new Map(); // by id what waits for its answer: { text, room, sent, timer, resolve, reject }
 let lastId = 0;
@@ -113,6 +117,30 @@ function subscribe(name, callback) {
     schedule();
   };
 }
+
+/**
+ * Calls back with each event of the log, once and in order: those after the position `after`, else the `last` ones that
+ * there are, and then every new one. Returns a function that ends it.
+ */
+function followLog(name, callback, { after, last, remember, ticket } = {}) {
+  if (typeof name !== "string" || typeof callback !== "function") throw new TypeError("follow takes a name and a function");
+  if (typeof (after ?? "") !== "string") throw new TypeError("after must be a position: the text that an event has");
+  if (!(Number.isInteger(last ?? 0) || last === Infinity) || last < 0) throw new TypeError("last must be a count of events");
+  const key = LOG + ++lastId;
+  const cursor = { name, callback, after, last, remember, ticket };
+  const stop = subscribe(key, () => {});
+  cursors.set(key, cursor);
+  refused.set(key, "behind");
+  setStatus();
+  return () => {
+    cursor.isStopped = true;
+    stop();
+    cursors.delete(key);
+    if (refused.delete(key)) setStatus();
+  };
+}
+
+export { followLog as follow };
 
 /** `watch` for an element, which is marked while the value is not current. `carried` is what its tag has written. */
 function follow(element, carried, callback) {
@@ -297,11 +325,13 @@ export class DRefElement extends HTMLElement {
 /** What the other modules are given. */
 const core = { status, watch, follow, carriedBy, markStale, whyStale, load, display, language, guard, DRefElement };
 
-Promise.all(["format", "marks", "elements", "connection"].map(load)).then(([format, { start }, elements, { open }]) => {
-  const wanted = { items, watchers, tickets, refused, rooms, calls };
+const MODULES = ["format", "marks", "elements", "logs", "connection"];
+
+Promise.all(MODULES.map(load)).then(([format, { start }, elements, logs, { open }]) => {
+  const wanted = { items, watchers, cursors, tickets, refused, rooms, calls };
   formats = format;
   marks = start(() => [...followed.keys(), ...doubted.keys()], whyStale);
-  connection = open({ ...wanted, ALIAS, settings, status, setStatus, matches, hold, settle, load });
+  connection = open({ ...wanted, ALIAS, LOG, logs, settings, status, setStatus, matches, hold, settle, load });
   elements.define(core, format.OPTIONS);
   schedule();
 });

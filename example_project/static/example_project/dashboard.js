@@ -1,6 +1,6 @@
 /* The parts of the dashboard that are more than an element of dref.js: forms, bars, lists, the map of processes. */
 
-import { compareAndSet, DRefError, increment, join, leave, status, watch } from "../dref_django/dref.js";
+import { compareAndSet, DRefError, follow, increment, join, leave, status, watch } from "../dref_django/dref.js";
 
 const find = (id) => document.getElementById(id);
 
@@ -78,14 +78,21 @@ watch("demo.activity", (lines) => {
   find("activity").replaceChildren(...(lines.length ? lines : ["nothing yet"]).map((line) => make("li", line)));
 });
 
-watch("demo.chat", (messages) => {
-  const log = find("log");
+const log = find("log");
+log.scrollTop = log.scrollHeight;
+
+function showMessage(message, { gap }) {
   const atEnd = log.scrollTop + log.clientHeight >= log.scrollHeight - 8;
-  const lines = messages.map(({ by, text, at }) => make("li", "", make("b", by), " ", make("time", at), make("span", text)));
-  find("chat").replaceChildren(...(lines.length ? lines : [make("li", "Nobody has said anything yet.")]));
-  if (atEnd || !log.dataset.live) log.scrollTop = log.scrollHeight;
-  log.dataset.live = "true";
-});
+  const line = message
+    ? make("li", "", make("b", message.by), " ", make("time", message.at), make("span", message.text))
+    : make("li", gap ? "Some messages are gone." : "A message cannot be shown.");
+  find("silence")?.remove();
+  find("chat").append(line);
+  if (atEnd) log.scrollTop = log.scrollHeight;
+}
+
+// After the last message that the server has rendered; if there was none, all that have come since.
+follow("demo.chat", showMessage, { after: find("chat").lastElementChild?.dataset.position, last: Infinity });
 
 watch("dref.presence:demo", ({ members }) => {
   find("here").replaceChildren(...Object.keys(members).map((name) => make("li", name)));

@@ -189,7 +189,8 @@ async def test_stored_pages_of_a_log_cannot_be_watched(settings):
         await client.expect("snapshot", name="plain")
         await Log(NAME).aappend("another")
         await Counter("plain").aset(2)
-        assert await client.value("plain") == 2
+        await client.until("plain", 2)
+        assert client.texts.keys() == {"plain"}
 
 
 async def test_page_loses_a_log_with_the_right_to_it():
@@ -264,13 +265,15 @@ async def test_event_is_encoded_once_for_all_pages_and_the_last_one_ends_the_wat
     async with Page() as first, Page() as second:
         await follow(first, last=3)
         await follow(second, last=2)
+        assert (await items_until(first, 2), await items_until(second, 2)) == ([0, 1, 2], [1, 2])
         await log.aappend(3)
-        assert (await items_until(first, 3))[-3:] == (await items_until(second, 3))[-3:]
+        assert await items_until(first, 3) == await items_until(second, 3) == [3]
         await first.say("unfollow", logs=[NAME, "unknown"])
         await first.expect("unfollowed", logs=[NAME])
         await log.aappend(4)
         await items_until(second, 4)
-        assert first.messages.empty()
+        await first.say("unfollow")
+        await first.expect("unfollowed", logs=[])
     assert sorted(encoded) == [0, 1, 2, 3, 4]
     await asyncio.to_thread(wait_until, lambda: open_name(NAME) not in hub.entries, "the hub to drop it", TIMEOUT)
 
@@ -312,7 +315,10 @@ async def test_stream_resumes_from_its_last_id_however_many_refs_it_has():
     query = urlencode({"prefix": "test.open.", "logs": json.dumps({NAME: {"after": positions[0]}})})
 
     async def values(stream):
-        messages = [await stream.hear() for _ in range(103)]
+        messages = []
+        while len(messages) < 103:  # two answers, the refs, and the log
+            if (message := await stream.hear())["type"] != "ping":
+                messages.append(message)
         return [event["value"] for message in messages for event in message.get("events", ())]
 
     async with listening(query) as stream:

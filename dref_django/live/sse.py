@@ -117,10 +117,10 @@ class _Stream:
     def _logs(self, held: object) -> Any:
         """What the query asks to follow. A position in `held` is newer than one in the query."""
         query = self._request.GET
-        logs = _parsed(query.get("logs", "{}"))
-        if not isinstance(logs, dict):
-            return logs
-        logs = {name: {} for name in query.getlist("log")} | logs
+        given = _parsed(query.get("logs", "{}"))
+        if not isinstance(given, dict):
+            return given
+        logs: dict[str, Any] = {name: {} for name in query.getlist("log")} | given
         places = held.get(LOGS) if isinstance(held, dict) else None
         for key, position in places.items() if isinstance(places, dict) else ():
             if isinstance(logs.get(key), dict):

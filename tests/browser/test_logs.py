@@ -161,7 +161,24 @@ def test_page_leaves_an_older_server_until_it_finds_one_with_logs(script):
     assert script.run(STATE) == "connected"
 
 
+def test_page_from_the_back_forward_cache_goes_on_after_what_its_tab_was_given(script):
+    def asked_after_a_drop(sockets):
+        script.drop()
+        script.sockets(sockets)
+        greet(script)
+        return [place["after"] for place in script.sent()[0]["logs"].values()]
+
+    script.run("void dref.follow('orders', () => {}, { remember: true })")
+    greet(script)
+    for key in "12":
+        script.hear("events", log=key, position="own", current=True, events=[])
+    script.run("sessionStorage.setItem(sessionStorage.key(0), 'of another')")
+    assert asked_after_a_drop(2) == ["own", "own"]  # another call on this page must not make it skip events
+    script.run("void dispatchEvent(new Event('pagehide'))")
+    assert asked_after_a_drop(3) == ["own", "of another"]
+
+
 def test_wrong_arguments_are_refused(script):
-    for options in ({"after": 7}, {"last": -1}, {"last": "5"}):
+    for options in ({"after": 7}, {"last": -1}, {"last": "5"}, {"lats": 5}, 5, "a position", {"ticket": {}}):
         call = f"dref.follow('orders', () => {{}}, {json.dumps(options)})"
         assert script.run(f"(() => {{ try {{ {call} }} catch (error) {{ return error.name }} }})()") == "TypeError"

@@ -4,10 +4,15 @@
  * answered, it also has `position`. Every later connection asks for what comes after that, so no event comes twice.
  */
 
+// While this page waits in the back/forward cache, other pages of its tab may be given events.
+let absences = 0;
+addEventListener("pagehide", () => absences++);
+
 /** What the server is asked for. */
 export function request(cursor) {
   const { name, last, ticket } = cursor;
-  cursor.position ??= remembered(cursor) || cursor.after || undefined;
+  if (cursor.absences !== absences) cursor.position = remembered(cursor) || cursor.position || cursor.after;
+  cursor.absences = absences;
   const from = cursor.position ? { after: cursor.position } : { last: Math.min(last ?? 0, Number.MAX_SAFE_INTEGER) };
   return { name, ...from, ...(ticket && { ticket }) };
 }

@@ -122,8 +122,12 @@ function subscribe(name, callback) {
  * Calls back with each event of the log, once and in order: those after the position `after`, else the `last` ones that
  * there are, and then every new one. Returns a function that ends it.
  */
-function followLog(name, callback, { after, last, remember, ticket } = {}) {
+function followLog(name, callback, options = {}) {
   if (typeof name !== "string" || typeof callback !== "function") throw new TypeError("follow takes a name and a function");
+  const { after, last, remember, ticket, ...unknown } = options;
+  const wrong = typeof options === "object" ? Object.keys(unknown)[0] : String(options);
+  if (wrong !== undefined) throw new TypeError(`follow takes the options { after, last, remember, ticket }, not ${wrong}`);
+  if (typeof (ticket ?? "") !== "string") throw new TypeError("ticket must be the text of the tag dref_ticket");
   if (typeof (after ?? "") !== "string") throw new TypeError("after must be a position: the text that an event has");
   if (!(Number.isInteger(last ?? 0) || last === Infinity) || last < 0) throw new TypeError("last must be a count of events");
   const key = LOG + ++lastId;

@@ -33,12 +33,14 @@ class DrefDjangoConfig(AppConfig):
         from .compat import serializers, templates
         from .core import bridges, requests
         from .core.arguments import is_on
+        from .logs import discovery
 
         bridges.install()
         templates.install()
         if "dref_django.fields" in sys.modules:
             serializers.install()
-        autodiscover_modules("refs", "schedules", "logs")  # as the admin finds admin.py: declared, not connected
+        autodiscover_modules("refs", "schedules")  # as the admin finds admin.py: declared, not connected
+        discovery.import_declaring()
         request_started.connect(_start_registered, dispatch_uid="dref_django.start_registered")
         request_started.connect(requests.begin, dispatch_uid="dref_django.requests")
         request_finished.connect(requests.end, dispatch_uid="dref_django.requests")

@@ -12,6 +12,7 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.memory import MemoryBackend
+from dref_django.logs import discovery
 from dref_django.logs.consumers.declared import Consumer, consumers
 from dref_django.logs.consumers.worker import STOP_WITHIN, Workers
 
@@ -38,6 +39,11 @@ class Consume(BaseCommand):
         )
 
     def handle(self, *args: Any, **options: Any) -> None:
+        for spec in discovery.not_imported() if options["verbosity"] else ():
+            self.stderr.write(
+                f"Note: {spec.name} names no Log or consumer, so it was not imported. If it declares some through "
+                "other modules, import it in the ready() of its app."
+            )
         chosen = _chosen(options["names"])
         workers = Workers(chosen, drain=options["drain"], stop_within=options["grace"])
         in_use = [backends.get_backend(each.log.using) for each in chosen]

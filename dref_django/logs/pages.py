@@ -11,14 +11,14 @@ import struct
 from typing import Final, NamedTuple, TypeAlias
 
 from dref_django.core.commands import OP_ID_SIZE, Data
-from dref_django.core.names import GROUP_SEPARATOR, RESERVED
+from dref_django.core.names import GROUP_SEPARATOR, LOGS
 from dref_django.exceptions import InvalidValue
 
 from .bounds import MARGIN, Bounds, Terms
 
-PREFIX: Final = RESERVED + "log:"
+PREFIX: Final = LOGS + ":"
 """With the name of a log, the group of its entries."""
-REGISTER: Final = RESERVED + "logs" + GROUP_SEPARATOR
+REGISTER: Final = LOGS + "s" + GROUP_SEPARATOR
 """With the name of a log, an entry that says that the log exists. Listing these does not walk over pages."""
 FORMAT: Final = 1
 PAGE_SIZE: Final = 8192

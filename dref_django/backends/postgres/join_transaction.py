@@ -21,7 +21,9 @@ from django.db.transaction import TransactionManagementError
 
 from dref_django.backends.base import Params
 from dref_django.core.commands import LEASE_COMMANDS, Command, Find, Read, Reply, Scan, Take, named
+from dref_django.core.names import GROUP_SEPARATOR, LOGS
 from dref_django.core.store import Event
+from dref_django.core.transaction_hooks import newest_first
 from dref_django.exceptions import Conflict, DRefError, Unavailable
 
 from .connections import MISSING, PATIENCE, Unusable, missing_for
@@ -55,6 +57,21 @@ class _Announcement:
         self._announce(self._events)
 
 
+def _only_the_test_holds(holder: BaseDatabaseWrapper, commands: Sequence[Command]) -> bool:
+    """Whether the commands use a log whose joined append would be committed by now, but for a `TestCase` around it.
+
+    Such a log stays in the test's transaction. Outside it, readers and consumers would never get the event.
+    """
+    still_open = set(map(id, newest_first(holder)))
+    ended = (
+        hook for _, hook, *_ in holder.run_on_commit if isinstance(hook, _Announcement) and id(hook) not in still_open
+    )
+    groups = {name.partition(GROUP_SEPARATOR)[0] for hook in ended for name in hook.names}
+    logs = tuple(group + GROUP_SEPARATOR for group in groups if group.startswith(LOGS + ":"))
+    names = (each.prefix if isinstance(each, Scan) else getattr(each, "name", "") for each in commands)
+    return any(name.startswith(logs) for name in names)
+
+
 class Joining:
     """The joined transactions of one back end."""
 
@@ -83,6 +100,8 @@ class Joining:
         held = frozenset[str]().union(*(each.names for each in callbacks if isinstance(each, _Announcement)))
         if not held and not is_within:
             self.holders.pop(threading.get_ident(), None)
+        if threading.get_ident() in self.holders and _only_the_test_holds(holder, commands):
+            return True
         for command in commands:
             if not isinstance(command, (*READS, *LEASE_COMMANDS)) and command.name in held:
                 raise OwnLock(

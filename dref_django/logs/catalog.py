@@ -1,16 +1,21 @@
-"""Finds logs by their names, for the admin, the shell and pages."""
+"""Finds logs by their names, for the admin, the shell, pages and health."""
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from dref_django import backends
 from dref_django.backends import settings as conf
-from dref_django.backends.recipes import pages
-from dref_django.core.commands import Read, Scan
+from dref_django.backends.recipes import new_idempotency_key, pages
+from dref_django.core.commands import Append, Read, Scan
+from dref_django.core.names import grouped
+from dref_django.exceptions import DRefError, Unsupported
 
 from .log import Log, declared_logs, known_log, undeclared
-from .pages import REGISTER, open_name
+from .pages import PAGE_SIZE, REGISTER, open_name
+
+PROBE: Final = grouped("probe", "dref.health")
+"""Never has a value, so an Append to it changes nothing."""
 
 
 def log_for(name: str, using: str = conf.DEFAULT_ALIAS) -> Log[Any]:
@@ -36,3 +41,16 @@ def stored_names(prefix: str = "", using: str = conf.DEFAULT_ALIAS) -> list[str]
 def names(prefix: str = "", using: str = conf.DEFAULT_ALIAS) -> list[str]:
     """Of all logs that are declared or stored, sorted."""
     return sorted({*stored_names(prefix, using), *(name for name in declared_logs(using) if name.startswith(prefix))})
+
+
+def why_unsupported(backend: backends.Backend, timeout: float) -> tuple[str, ...]:
+    """Why the logs that this process declares can take no event on this back end."""
+    if declared_logs(backend.params.alias):
+        probe = Append(PROBE, b"probe", PAGE_SIZE, new_idempotency_key())
+        try:
+            backend.execute([probe], timeout=min(timeout, backend.params.timeout))
+        except Unsupported as error:
+            return (f"logs take no events: {error}",)
+        except DRefError:  # others report a back end that does not answer
+            return ()
+    return ()

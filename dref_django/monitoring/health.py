@@ -38,6 +38,7 @@ from dref_django.core.views import endpoint
 from dref_django.exceptions import DRefError
 from dref_django.fields.mirror_flusher import reported_trouble
 from dref_django.limits.catalog import why_failing
+from dref_django.logs.catalog import why_unsupported
 from dref_django.logs.consumers.states import counted, declared_states
 from dref_django.schedules import records
 from dref_django.streams.hub import FeedStatus, get_hub
@@ -109,6 +110,7 @@ def why_degraded(backend: Backend, timeout: float = TIMEOUT) -> tuple[str, ...]:
         *why_partly_restored(backend, timeout),
         *reported_trouble(backend, timeout),
         *why_failing(backend, timeout),
+        *why_unsupported(backend, timeout),
     )
 
 

@@ -8,6 +8,7 @@ checkpoint, nor undo what an operator has done. While events are pending, one wr
 from __future__ import annotations
 
 import logging
+import threading
 from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
@@ -58,6 +59,10 @@ class Step(NamedTuple):
 
 class _Overtaken(Exception):
     """Another holder or an operator has changed the checkpoint, so the handler's transaction must roll back."""
+
+
+class _HookFailed(Exception):
+    """A commit hook of the handler has raised the `__cause__`. The event is handled, and the checkpoint stored."""
 
 
 class Runner:
@@ -219,6 +224,12 @@ class Runner:
         except _Overtaken:
             self._stored.doubt()
             return Step(Outcome.MOVED)
+        except _HookFailed as failed:
+            text = (
+                f"has handled event {running.position.number}, but an on_commit() hook has failed, and is not repeated"
+            )
+            self._report(logging.ERROR, "failed", text, running.position, failed.__cause__)
+            return Step(Outcome.HANDLED, error=failed.__cause__)
         except BaseException as error:
             self._stored.doubt()
             self._report_failure(running, checkpoint.after_failure(running, "", running.since), text_of(error), error)
@@ -234,13 +245,21 @@ class Runner:
         database = bare(params.options.get("DATABASE_ALIAS", DEFAULT_DB_ALIAS))
         # Only in tests is there another back end, or a transaction around this one, which never commits.
         joins = backend.supports_join and not connections[database].in_atomic_block
-        with transaction.atomic(using=database):
-            checked_result("consumer", self._call(event))
-            connections[database].validate_no_broken_transaction()  # else it would roll back without an error
-            if joins:
-                with backend.joined():
-                    if self._stored.change(succeeded) is None:
-                        raise _Overtaken
+        committed = threading.Event()
+        try:
+            with transaction.atomic(using=database):
+                if joins:
+                    transaction.on_commit(committed.set, using=database)
+                checked_result("consumer", self._call(event))
+                connections[database].validate_no_broken_transaction()  # else it would roll back without an error
+                if joins:
+                    with backend.joined():
+                        if self._stored.change(succeeded) is None:
+                            raise _Overtaken
+        except Exception as error:
+            if committed.is_set():
+                raise _HookFailed from error
+            raise
 
     def _new_try(self, event: Event[Any], place: Position | None = None) -> Running:
         return Running(event.position, now_of(self._log), this_holder()["host"], place)

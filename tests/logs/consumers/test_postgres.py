@@ -13,7 +13,7 @@ from dref_django.logs.consumers.declared import consumers
 from dref_django.logs.consumers.testing import consume
 from tests.backends.postgres.conftest import Database
 from tests.logs.conftest import filled
-from tests.logs.consumers.conftest import host, state, until
+from tests.logs.consumers.conftest import host, reported, state, until
 from tests.management.conftest import dref
 from tests.support.children import Child
 from tests.support.kinds import installed, make
@@ -79,7 +79,7 @@ def test_every_kind_of_rollback_is_tried_again_and_writes_once(invoices, orders)
     assert (invoices.values(), state(orders).failures, state(orders).aside) == ([*range(7)], 5, 0)
 
 
-def test_a_hook_that_fails_after_the_commit_does_not_repeat_the_event(invoices, orders):
+def test_a_hook_that_fails_after_the_commit_does_not_repeat_the_event(invoices, orders, caplog):
     @filled(orders, [1, 2]).consumer("billing", atomic=True, tries=1)
     def bill(event):
         invoices.add(event.value)
@@ -87,6 +87,7 @@ def test_a_hook_that_fails_after_the_commit_does_not_repeat_the_event(invoices, 
 
     assert dref("consume", "--drain").code == 0
     assert (invoices.values(), state(orders).aside) == ([1, 2], 0)
+    assert ["hook has failed, and is not repeated" in each for each in reported(caplog, "failed")] == [True, True]
 
 
 def test_a_deposed_holder_rolls_back(invoices, orders):

@@ -16,6 +16,7 @@ from dref_django.limits.keys import entry_name
 from dref_django.monitoring import health, metrics
 from tests.limits.conftest import logged, passes
 from tests.support.kinds import installed, make
+from tests.support.own_logs import own_logs  # noqa: F401
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 from tests.support.proxy import TcpProxy

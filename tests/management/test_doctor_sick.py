@@ -11,10 +11,11 @@ import psycopg
 import pytest
 from django.db import connections
 
-from dref_django import migrations, schedule
+from dref_django import schedule
 from dref_django.backends import Params
 from dref_django.backends.raft.backend import RaftBackend
 from dref_django.management.dref import probes
+from dref_django.migrations._scripts import EVERYTHING
 from dref_django.schedules import records
 from example_project.servers.pgbouncer import PgBouncer
 from tests.backends.raft.clusters import Cluster
@@ -187,7 +188,7 @@ def client_of(cluster: Cluster) -> RaftBackend:
 
 def make_tables(url: str, database: str) -> None:
     with psycopg.connect(url, dbname=database) as admin:
-        admin.execute(Path(migrations.__path__[0], "postgres_0001.sql").read_bytes())
+        admin.execute(EVERYTHING.encode())
 
 
 def port_of(url: str) -> int:

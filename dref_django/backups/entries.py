@@ -18,6 +18,7 @@ from dref_django.exceptions import DRefError, InvalidValue
 from dref_django.limits import keys as limits
 from dref_django.locks import election, partitions, presence_publisher
 from dref_django.logs import copying
+from dref_django.logs.consumers import register
 from dref_django.logs.pages import REGISTER, Page, log_of, open_name
 from dref_django.logs.replacing import is_record_of_move
 from dref_django.refs.base import BaseRef
@@ -44,8 +45,8 @@ RECEIPT_SUFFIX: Final = GROUP_SEPARATOR + MARKERS + COPIED_SUFFIX
 """Ends the names of the entries of `receipts.py`, and makes them reserved."""
 _INTERVENTIONS: Final = grouped(states.GROUP, states.GROUP)
 _WAKEUPS: Final = (_INTERVENTIONS, grouped(wakeups.RECENT, states.GROUP))
-_LEFT_BEHIND: Final = (*_LOCAL, _OWNERS, limits.PREFIX, REGISTER)
-"""Redis does not list the counts of limits, so no back end takes them along. A copy of a log registers itself."""
+_LEFT_BEHIND: Final = (*_LOCAL, _OWNERS, limits.PREFIX, REGISTER, register.PREFIX)
+"""Redis does not list the counts of limits, so no back end takes them along. Logs and consumers register themselves."""
 
 
 class Refused(DRefError):

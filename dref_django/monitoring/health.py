@@ -39,7 +39,7 @@ from dref_django.exceptions import DRefError
 from dref_django.fields.mirror_flusher import reported_trouble
 from dref_django.limits.catalog import why_failing
 from dref_django.logs.catalog import why_unsupported
-from dref_django.logs.consumers.states import counted, declared_states
+from dref_django.logs.consumers.states import counted, declared_states, why_stranded
 from dref_django.schedules import records
 from dref_django.streams.hub import FeedStatus, get_hub
 
@@ -162,9 +162,9 @@ def why_late(backend: Backend) -> tuple[str, ...]:
 
 
 def consumer_trouble(backend: Backend) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Returns why this process's declared consumers do not handle events in time, and which have set events aside."""
+    """Returns why this process's declared consumers do not handle events in time, and which events need an operator."""
     try:
-        found = declared_states(backend.params.alias)
+        found, stranded = declared_states(backend.params.alias), why_stranded(backend.params.alias)
     except DRefError as error:
         return (f"it is not known whether consumers keep up: {error}",), ()
     reasons = [problem for each in found for problem in each.problems]
@@ -173,7 +173,7 @@ def consumer_trouble(backend: Backend) -> tuple[tuple[str, ...], tuple[str, ...]
     if not isinstance(backend, MemoryBackend) and (idle := [each.label for each in found if each.holder is None]):
         reasons.append(f"no host runs `manage.py dref consume` for {_listed(idle)}")
     set_aside = (f"consumer {each.label!r} has set {counted(each.aside)} aside" for each in found if each.aside)
-    return tuple(reasons), tuple(set_aside)
+    return tuple(reasons), (*set_aside, *stranded[:NAMED])
 
 
 def _listed(names: list[str]) -> str:

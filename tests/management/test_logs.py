@@ -150,7 +150,7 @@ def test_a_failing_event_is_shown_set_aside_retried_and_discarded(orders):
     listed = dref("consumers", "orders:", "--json")
     assert (listed.code, listed.records[0]["lag"], listed.records[0]["failure"]["position"]) == (exits.NO, 3, first)
     assert "cannot bill 1" in listed.err
-    assert "FAILING" in dref("consumers").out
+    assert "FAILING, not running" in dref("consumers").out
     assert dref("consumers", "--skip", "orders:billing", "--event", second).code == exits.NO
     for _ in range(2):
         assert dref("consumers", "--skip", "orders:billing").code == 0

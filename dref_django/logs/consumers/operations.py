@@ -16,7 +16,7 @@ from dref_django.exceptions import InvalidValue
 from dref_django.logs.events import Position, origin, position_in
 from dref_django.logs.log import Log
 
-from . import aside
+from . import aside, register
 from .aside import SetAside
 from .checkpoints import Checkpoint, Failure, Stored, now_of, stored_names, undeclared_names
 from .declared import Start, consumers_of, election_of
@@ -116,6 +116,8 @@ def forget(log: Log[Any], name: str, *, actor: str = "") -> bool:
         return False
     if own is not None:
         aside.delete(log, own)
+    if not stored_names(log):
+        register.remove(log)
     return _report(stored, "was forgotten", actor)
 
 

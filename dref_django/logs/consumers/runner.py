@@ -26,7 +26,7 @@ from dref_django.locks.inspection import this_holder
 from dref_django.logs.events import Event, Position, origin
 from dref_django.logs.pages import key_of_start
 
-from . import aside, reports
+from . import aside, register, reports
 from .checkpoints import Checkpoint, Failure, Rule, Running, Stored, now_of
 from .declared import Consumer
 from .states import counted, why_at_gap, why_undecided
@@ -138,6 +138,7 @@ class Runner:
         elif died is not None:
             self._report_failure(died, new, f"{INTERRUPTED}, on {died.host}")
         self._token, self.why_stopped = token, ""
+        register.add(self._log)
         return None
 
     def _first_checkpoint(self) -> Checkpoint:

@@ -8,8 +8,9 @@ from typing import Any
 from dref_django.exceptions import InvalidValue
 from dref_django.locks.election import Leader
 from dref_django.logs.events import Position
-from dref_django.logs.log import Log
+from dref_django.logs.log import Log, declared_logs, undeclared
 
+from . import register
 from .checkpoints import Checkpoint, Failure, Running, Stored, now_of, undeclared_names
 from .declared import GRACE, Consumer, consumers, consumers_of, election_of, label_of
 
@@ -82,6 +83,20 @@ def declared_states(using: str) -> list[ConsumerState]:
     declared = consumers(using)
     ends = {name: log.info().last for name, log in {each.log.name: each.log for each in declared}.items()}
     return [_state(each.log, each.name, each, ends[each.log.name]) for each in declared]
+
+
+def why_stranded(using: str) -> list[str]:
+    """Names the consumers of undeclared logs whose events nobody handles: the log was renamed, or its name mistyped."""
+    if not (known := declared_logs(using)):
+        return []
+    strangers = (undeclared(name, using) for name in register.names(using) if name not in known)
+    return [
+        f"consumer {each.label!r} has left {counted(each.lag)} unhandled, and is not declared. If its log was renamed, "
+        f"declare the old one until they are handled; `manage.py dref consumers --forget {each.label}` gives them up"
+        for log in strangers
+        for each in states(log)
+        if each.is_late and each.holder is None
+    ]
 
 
 def state_of(consumer: Consumer) -> ConsumerState:

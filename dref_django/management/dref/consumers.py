@@ -141,6 +141,7 @@ def _row(state: ConsumerState) -> tuple[Any, ...]:
         "FAILING": state.failure,
         "STUCK": state.is_stuck,
         "LATE": state.is_late,
+        "not running": state.declared and state.holder is None,
         "not declared": not state.declared,
     }
     holder = "nobody" if state.holder is None else f"{state.holder.host} pid {state.holder.pid}"

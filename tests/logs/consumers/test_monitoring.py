@@ -5,8 +5,9 @@ from prometheus_client import CollectorRegistry
 
 from dref_django import Log
 from dref_django.core import supervisor
-from dref_django.logs.consumers import operations
+from dref_django.logs.consumers import operations, register
 from dref_django.logs.consumers.testing import consume
+from dref_django.logs.log import undeclared
 from dref_django.monitoring import health, metrics
 from dref_django.monitoring.health import State
 from tests.logs.conftest import filled
@@ -71,6 +72,21 @@ class TestHealth:
         deploy()
         billing(orders)
         assert (shown()[0], "formerly='invoices'" in shown()[1]) == (State.LATE, True)
+
+    def test_events_that_a_renamed_log_has_left_behind_need_an_operator(self, clock):
+        former = undeclared("purchases")
+        consume(billing(filled(former, [1])))
+        former.append(2)
+        deploy()
+        consume(billing(Log("orders")))
+        assert shown() == (State.READY, "")  # the release before may still be at work
+        clock.advance(61)
+        state, reason = shown()
+        assert state == State.DEGRADED
+        assert reason.startswith("consumer 'purchases:billing' has left 1 event unhandled, and is not declared.")
+        operations.forget(former, "billing")
+        assert shown() == (State.READY, "")
+        assert register.names("default") == ["orders"]
 
     def test_many_problems_are_counted(self, orders, clock):
         for number in range(7):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from pathlib import Path
 from typing import Any
 
 import psycopg
@@ -12,10 +11,10 @@ import pytest
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
-from dref_django import migrations
 from dref_django.backends.base import Params
 from dref_django.backends.postgres import PostgresBackend
 from dref_django.core.commands import Add, Read
+from dref_django.migrations._scripts import EVERYTHING
 from tests.backends.postgres.conftest import OP, Database, MakeBackend
 from tests.support.listening import Listening, until
 from tests.support.patience import PATIENCE
@@ -88,7 +87,7 @@ def test_check_finds_missing_tables_and_a_server_that_is_not_there(
 def test_check_finds_a_server_that_does_not_flush_or_has_no_room(monkeypatch: pytest.MonkeyPatch) -> None:
     with PostgresServer(fsync=False, max_connections=20) as server:
         with psycopg.connect(server.url) as admin:
-            admin.execute(Path(migrations.__path__[0], "postgres_0001.sql").read_bytes())
+            admin.execute(EVERYTHING)
             admin.execute("CREATE ROLE weak LOGIN")
             admin.execute("GRANT SELECT ON dref_meta, dref_entry, dref_lease TO weak")
         alias = {**connections.settings["pg"], "PORT": str(server.port), "NAME": "postgres"}

@@ -151,6 +151,13 @@ def any_backend(request: pytest.FixtureRequest) -> Iterator[Backend]:
         yield backend
 
 
+@pytest.fixture(params=[*KINDS, "cluster"])
+def every_backend(request):
+    """As `any_backend`, and also on a Redis Cluster."""
+    with installed(make(request.param, request)) as backend:
+        yield backend
+
+
 @pytest.fixture(params=SERVED)
 def served_backend(request: pytest.FixtureRequest) -> Iterator[Backend]:
     """`any_backend`, of those kinds only that several processes share."""

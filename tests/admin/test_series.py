@@ -8,7 +8,7 @@ from dref_django import backends
 from dref_django.core.commands import Write
 from dref_django.series.head import head_name
 from tests.admin.conftest import ROOT
-from tests.series.conftest import added, clock, every_backend, series  # noqa: F401
+from tests.series.conftest import added, clock, series  # noqa: F401
 
 LIST, CHART = f"{ROOT}series/", f"{ROOT}series/chart/"
 

@@ -4,7 +4,6 @@ import pytest
 
 from dref_django.limits import addresses
 from dref_django.testing import ManualClock, isolate
-from tests.support.kinds import KINDS, installed, make
 
 
 @pytest.fixture(autouse=True)
@@ -23,12 +22,6 @@ def clock():
     clock = ManualClock()
     with isolate(clock=clock):
         yield clock
-
-
-@pytest.fixture(params=[*KINDS, "cluster"])
-def every_backend(request):
-    with installed(make(request.param, request)) as backend:
-        yield backend
 
 
 def passes(limit, times, key=None):

@@ -8,7 +8,7 @@ from dref_django.live.wire import ALIAS_SEPARATOR
 from dref_django.tags.series_charts import series_chart
 from dref_django.testing import isolate
 from tests.live.client import Client
-from tests.series.conftest import NOON, clock_at, every_backend, series  # noqa: F401
+from tests.series.conftest import NOON, clock_at, series
 from tests.templatetags.test_charts import lines
 
 pytestmark = pytest.mark.asyncio

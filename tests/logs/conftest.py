@@ -5,7 +5,6 @@ from dref_django.backends.recipes import pages
 from dref_django.core.commands import Scan
 from dref_django.logs.pages import entry_name
 from dref_django.testing import ManualClock, isolate
-from tests.support.kinds import KINDS, installed, make
 
 GAP = "<gap>"
 
@@ -31,9 +30,3 @@ def clock():
     clock = ManualClock()
     with isolate(clock=clock):
         yield clock
-
-
-@pytest.fixture(params=[*KINDS, "cluster"])
-def every_backend(request):
-    with installed(make(request.param, request)) as backend:
-        yield backend

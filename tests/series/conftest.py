@@ -5,7 +5,6 @@ from django.utils import timezone
 
 from dref_django import Series
 from dref_django.testing import ManualClock, isolate
-from tests.support.kinds import KINDS, installed, make
 from tests.support.patience import FOR_EVER
 
 NOON = datetime(2099, 3, 4, 12, tzinfo=UTC)
@@ -41,9 +40,3 @@ def clock():
     clock = clock_at()
     with isolate(clock=clock), timezone.override(UTC):
         yield clock
-
-
-@pytest.fixture(params=[*KINDS, "cluster"])
-def every_backend(request):
-    with installed(make(request.param, request)) as backend:
-        yield backend

@@ -12,7 +12,7 @@ from django.utils import timezone, translation
 from dref_django import Counter, backends
 from dref_django.backends.retry import NotSent
 from dref_django.tags.elements import warn_once
-from tests.series.conftest import NOON, added, clock, every_backend, series  # noqa: F401
+from tests.series.conftest import NOON, added, clock, series  # noqa: F401
 from tests.support.kinds import installed, make
 from tests.support.patience import PATIENCE
 

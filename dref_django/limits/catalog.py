@@ -9,9 +9,9 @@ from django.conf import settings
 from django.urls import get_resolver
 
 from dref_django.backends.base import Backend
+from dref_django.backends.support import lack_of
 from dref_django.core.commands import Take, Window
 from dref_django.core.names import grouped
-from dref_django.exceptions import DRefError, Unsupported
 
 from .addresses import parsed
 from .keys import PREFIX, key_text
@@ -44,14 +44,9 @@ def typed_key(limit: Limit, text: str) -> str:
 
 def why_unsupported(backend: Backend, timeout: float) -> str:
     """Why the limits that this process declares can never count on this back end; "" if they can."""
-    if any(each.using == backend.params.alias for each in declared_limits()):
-        try:
-            backend.execute([PROBE], timeout=min(timeout, backend.params.timeout))
-        except Unsupported as error:
-            return f"limits cannot count: {error}"
-        except DRefError:  # others report a back end that does not answer
-            return ""
-    return ""
+    is_used = any(each.using == backend.params.alias for each in declared_limits())
+    error = lack_of(backend, PROBE, timeout) if is_used else None
+    return "" if error is None else f"limits cannot count: {error}"
 
 
 def why_failing(backend: Backend, timeout: float) -> tuple[str, ...]:

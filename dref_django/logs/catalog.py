@@ -7,9 +7,9 @@ from typing import Any, Final
 from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.recipes import new_idempotency_key, pages
+from dref_django.backends.support import lack_of
 from dref_django.core.commands import Append, Read, Scan
 from dref_django.core.names import grouped
-from dref_django.exceptions import DRefError, Unsupported
 
 from .log import Log, declared_logs, known_log, undeclared
 from .pages import PAGE_SIZE, REGISTER, open_name
@@ -45,12 +45,7 @@ def names(prefix: str = "", using: str = conf.DEFAULT_ALIAS) -> list[str]:
 
 def why_unsupported(backend: backends.Backend, timeout: float) -> tuple[str, ...]:
     """Why the logs that this process declares can take no event on this back end."""
-    if declared_logs(backend.params.alias):
-        probe = Append(PROBE, b"probe", PAGE_SIZE, new_idempotency_key())
-        try:
-            backend.execute([probe], timeout=min(timeout, backend.params.timeout))
-        except Unsupported as error:
-            return (f"logs take no events: {error}",)
-        except DRefError:  # others report a back end that does not answer
-            return ()
-    return ()
+    if not declared_logs(backend.params.alias):
+        return ()
+    error = lack_of(backend, Append(PROBE, b"probe", PAGE_SIZE, new_idempotency_key()), timeout)
+    return () if error is None else (f"logs take no events: {error}",)

@@ -1,4 +1,4 @@
-# The example project: one process that serves pages and hosts one node of the cluster; see compose.yaml and docs/raft.md.
+# The example project: one process that serves pages and hosts one node of the cluster; see compose.yaml and docs/operations/raft.md.
 FROM python:3.13-slim
 
 WORKDIR /build

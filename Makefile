@@ -10,7 +10,7 @@
 #   make browser                the tests that click in a real chromium; wants chromium and npm on the machine
 #                               (DREF_SCREENSHOTS=docs/images writes the README's pictures)
 #   make compose                the recipe of compose.yaml on a real container engine; wants docker with compose
-#   make compatibility          back ends and fields on each row of the table in docs/versions.md, oldest to newest;
+#   make compatibility          back ends and fields on each row of the table in docs/reference/versions.md, oldest to newest;
 #                               COMPATIBILITY_ARGS=--newest tests the last row only; wants micromamba
 #   make soak                   Raft clusters under simulated faults, the cores and whole nodes, then locks in real
 #                               processes on each back end, ten minutes each; SOAK_ARGS="--seconds 3600"; wants faketime
@@ -148,7 +148,7 @@ dist: $(STAMP) servers
 
 bench: $(STAMP) servers
 	$(BIN)/python -m pip install --quiet --editable '.[dev,bench]' --constraint $(CONSTRAINTS)
-	$(BIN)/python -m benchmarks --write docs/benchmarks.md $(BENCH_ARGS)
+	$(BIN)/python -m benchmarks --write docs/internals/benchmarks.md $(BENCH_ARGS)
 
 clean:
 	rm -rf $(VENV) .servers $(NODE_MODULES) build dist .hypothesis .mypy_cache .pytest_cache .ruff_cache *.egg-info

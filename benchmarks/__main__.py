@@ -2,7 +2,7 @@
 
 python -m benchmarks                               # all
 python -m benchmarks increments locks              # some
-python -m benchmarks --write docs/benchmarks.md    # all, into that page
+python -m benchmarks --write docs/internals/benchmarks.md    # all, into that page
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ from tests.live.serving import CLOCK, allow_many_files, resident
 GROUP = "fanout"
 DREF = {"dref": "as Python comes", "dref-gc": "collecting seldom"}
 SELDOM = (50_000, 20, 100)
-"""Thresholds of the garbage collector that docs/live.md recommends for thousands of sockets."""
+"""Thresholds of the garbage collector that docs/guide/live.md recommends for thousands of sockets."""
 LAYERS = {
     "channels": "channels_redis.core.RedisChannelLayer",
     "channels-pubsub": "channels_redis.pubsub.RedisPubSubChannelLayer",

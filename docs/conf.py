@@ -43,9 +43,9 @@ FROM_ABOVE = {"changelog": "CHANGELOG.md", "contributing": "CONTRIBUTING.md", "s
 """Pages that show a file from the top of the repository."""
 PAGES = {"README.md": "index.rst"} | {file: f"{page}.md" for page, file in FROM_ABOVE.items()}
 
-NO_ERRORS = ("failed to reach any of the inventories", "toctree glob pattern")
-"""Without a network, links into other documentation are plain names. Pages that index.rst names by a pattern may come
-later. Sphinx gives neither warning a type by which `suppress_warnings` could name it."""
+NO_NETWORK = "failed to reach any of the inventories"
+"""Without a network, links into other documentation are plain names. Sphinx gives this warning no type by which
+`suppress_warnings` could name it."""
 
 
 def read_page(app: Sphinx, page: str, content: list[str]) -> None:
@@ -54,17 +54,16 @@ def read_page(app: Sphinx, page: str, content: list[str]) -> None:
     if page in FROM_ABOVE:
         text = (ROOT / FROM_ABOVE[page]).read_text().replace("](docs/", "](")
     for file, target in PAGES.items():
-        text = re.sub(rf"\]\((?:\.\./)?{re.escape(file)}", f"]({target}", text)
-    content[0] = text.replace('"images/', '"_static/')
+        text = re.sub(rf"\]\((?:\.\./)*{re.escape(file)}", f"](/{target}", text)
+    content[0] = text.replace('"../images/', '"../_static/')
 
 
 def is_error(record: logging.LogRecord) -> bool:
-    if str(record.msg).startswith(NO_ERRORS):
+    if str(record.msg).startswith(NO_NETWORK):
         record.levelno, record.levelname = logging.INFO, "INFO"
     return True
 
 
 def setup(app: Sphinx) -> None:
-    for module in ("sphinx.ext.intersphinx", "sphinx.directives.other"):
-        logging.getLogger(f"sphinx.{module}").addFilter(is_error)
+    logging.getLogger("sphinx.sphinx.ext.intersphinx").addFilter(is_error)
     app.connect("source-read", read_page)

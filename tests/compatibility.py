@@ -1,4 +1,4 @@
-"""Runs tests on each row of the table in docs/versions.md, in an environment of its own: ``make compatibility``.
+"""Runs tests on each row of the table in docs/reference/versions.md, in its own environment: ``make compatibility``.
 
 Python and the servers come from conda-forge, through micromamba. A row that cannot be installed counts as failed.
 """
@@ -41,7 +41,7 @@ class Row:
 
 def table() -> list[Row]:
     """From the oldest versions to the newest."""
-    lines = (ROOT / "docs/versions.md").read_text().splitlines()
+    lines = (ROOT / "docs/reference/versions.md").read_text().splitlines()
     return [Row(*(cell.strip() for cell in line.strip("|").split("|"))) for line in lines if line.startswith("| 3.")]
 
 

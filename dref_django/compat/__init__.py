@@ -1,4 +1,4 @@
-"""Keeps programs of earlier releases running. docs/old_names.md lists what is here.
+"""Keeps programs of earlier releases running. docs/reference/old_names.md lists what is here.
 
 - `modules.py`, `members.py`, `arguments.py`: old import paths, methods and arguments, forwarded to today's;
 - `hot_counter.py`: `Counter(stripes=)`;  `stripes.py`: adds stored stripes into their counter;

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 @checks.register("dref")
 def check_fields(app_configs: Sequence[AppConfig] | None = None, **_: Any) -> list[checks.CheckMessage]:
-    """Django's own checks of a field, and dref.E080 to dref.E086, which docs/settings.md lists."""
+    """Django's own checks of a field, and dref.E080 to dref.E086, which docs/reference/settings.md lists."""
     chosen = [model for model in apps.get_models() if app_configs is None or model._meta.app_config in app_configs]
     fields = declared_fields(tuple(apps.get_models()))
     messages: list[checks.CheckMessage] = []
@@ -114,7 +114,9 @@ def _options(field: DRefField[Any]) -> Iterator[checks.CheckMessage]:
 def _copied(field: DRefField[Any]) -> Iterator[checks.CheckMessage]:
     if field.copied_from is not None:
         text = f"{field} is a copy of a field of {field.copied_from._meta.label}, but refs belong to one row."
-        hint = "Leave fields without a column out of the copy. docs/packages.md shows it for django-simple-history."
+        hint = (
+            "Leave fields without a column out of the copy. docs/guide/packages.md shows it for django-simple-history."
+        )
         yield _error(86, text, hint, field.owner)
 
 

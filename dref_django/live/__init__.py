@@ -3,7 +3,7 @@
 A change goes from the hub through `fanout` (encoded once per process) into the `outbox` of each page that watches it,
 and over a websocket or Server-Sent Events to dref.js.
 
-    messages       wire, view, frames          docs/protocol.md describes the protocol
+    messages       wire, view, frames          docs/internals/protocol.md describes the protocol
     delivery       fanout, outbox, derived
     logs           log_feed (encoded once per process), follows (the places of one page)
     permissions    policy, origin, sessions, database, tickets, refusals

@@ -83,7 +83,7 @@ class Chart(NamedTuple):
         return f"{PREFIX}{self.series.name}?{query}"
 
     def value(self) -> Flow[dict[str, Any]]:
-        """As docs/protocol.md describes it. What changes most often comes last, which keeps splices short."""
+        """As docs/internals/protocol.md describes it. What changes most often comes last, which keeps splices short."""
         if self.query.step and self.query.window > MOST_POINTS * self.query.step:
             raise ValueError(f"a chart may have {MOST_POINTS:,} points: give it a longer step, or none")
         found = yield from self.series._read(self.query._replace(largest=MOST_BUCKETS))

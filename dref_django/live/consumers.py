@@ -23,7 +23,7 @@ logger = logging.getLogger("dref_django")
 
 
 class DRefConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
-    """Serves the protocol of docs/protocol.md to one websocket. Put it behind `AuthMiddlewareStack`.
+    """Serves the protocol of docs/internals/protocol.md to one websocket. Put it behind `AuthMiddlewareStack`.
 
     `DRefConsumer.as_asgi(using="fast")` serves the refs of another alias.
     """

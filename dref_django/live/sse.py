@@ -52,8 +52,9 @@ def is_login_required() -> bool:
 
 @policy_endpoint
 async def events(request: HttpRequest, using: str = conf.DEFAULT_ALIAS) -> HttpResponseBase:
-    """Streams the messages of docs/protocol.md about what `name`, `prefix`, `log` and `logs` in the query ask for.
+    """Streams messages about what `name`, `prefix`, `log` and `logs` in the query ask for.
 
+    docs/internals/protocol.md describes them.
     Needs an ASGI server. The rights are those of the websocket; `Last-Event-ID` resumes.
     """
     if not isinstance(request, ASGIRequest):

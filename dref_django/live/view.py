@@ -1,4 +1,4 @@
-"""Turns a value into the JSON that pages show; docs/protocol.md has the table.
+"""Turns a value into the JSON that pages show; docs/internals/protocol.md has the table.
 
 The text is ASCII, so that a byte, a character and a JavaScript code unit are the same, also in a splice.
 """

@@ -1,6 +1,6 @@
 """Parses and builds the messages of the live protocol, version 1.
 
-Every message is one JSON object with a `type`. docs/protocol.md describes the protocol.
+Every message is one JSON object with a `type`. docs/internals/protocol.md describes the protocol.
 """
 
 from __future__ import annotations

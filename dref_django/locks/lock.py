@@ -1,7 +1,7 @@
 """Provides named locks for the whole cluster.
 
 `lease.py` acquires a lock's lease, `renewal.py` renews it, `scope.py` tracks `with` blocks, `kept.py` keeps locks
-for transactions, and `decorator.py` guards functions. docs/locks.md explains how a lock can be lost.
+for transactions, and `decorator.py` guards functions. docs/guide/locks.md explains how a lock can be lost.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The stored form of a log: pages of events. See docs/format.md.
+"""The stored form of a log: pages of events. See docs/internals/format.md.
 
 Events are appended to the entry `open`. When that is full, one batch files it unchanged as `page:<first number>`, lists
 it in the index (`index.py`), and begins the next. `open` ends with all else that there is to know about the log, so a

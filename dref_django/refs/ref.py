@@ -63,9 +63,9 @@ class DRef(BaseRef[T]):
     - `group`: refs of one group lie in one slot of a Redis Cluster, so that they can be changed in one atomic step;
       the group is part of the ref's identity.
     - `history`: how many changes to remember, see `history()`. Then each change takes one more round trip.
-    - `label`, `help_text`, `validators`: as for a form field, where people edit the value; see docs/editing.md.
+    - `label`, `help_text`, `validators`: as for a form field, where people edit the value; see docs/guide/editing.md.
 
-    Reads are linearizable (see docs/guarantees.md for what each back end means by that). Every method
+    Reads are linearizable (see docs/reference/guarantees.md for what each back end means by that). Every method
     raises `Unavailable` when the back end cannot be reached within its TIMEOUT (nothing was changed), and the changing
     ones `OutcomeUnknown` when it cannot be proven whether the change was applied.
     """

@@ -1,6 +1,6 @@
 """Applies the rules of a rollout to a visitor.
 
-`docs/format.md` specifies the algorithm, so that programs in other languages get the same result.
+`docs/internals/format.md` specifies the algorithm, so that programs in other languages get the same result.
 """
 
 from __future__ import annotations

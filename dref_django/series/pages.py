@@ -1,4 +1,4 @@
-"""The stored form of buckets: pages of 60, under names that follow from the time. See docs/format.md."""
+"""The stored form of buckets: pages of 60, under names that follow from the time. See docs/internals/format.md."""
 
 from __future__ import annotations
 

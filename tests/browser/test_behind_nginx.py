@@ -1,4 +1,4 @@
-"""A page behind the nginx of docs/deployment.md, with its scripts on another origin."""
+"""A page behind the nginx of docs/operations/deployment.md, with its scripts on another origin."""
 
 import pytest
 from django.test import override_settings

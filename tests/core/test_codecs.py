@@ -169,7 +169,7 @@ def test_a_dict_keeps_its_order_in_the_bytes() -> None:
 
 
 def documented_ext(code: int, payload: bytes) -> Any:
-    """The table of docs/format.md, as a reader in another language would write it."""
+    """The table of docs/internals/format.md, as a reader in another language would write it."""
     match code:
         case 1:
             return ("int", int.from_bytes(payload, "big", signed=True))

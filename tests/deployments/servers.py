@@ -61,7 +61,7 @@ class Site(Process):
     """The site under one of `COMMANDS`."""
 
     def __init__(self, command: str, backend: Mapping[str, Any], environment: Mapping[str, str]) -> None:
-        # The node has threads while uWSGI forks, so docs/deployment.md asks for its hooks.
+        # The node has threads while uWSGI forks, so docs/operations/deployment.md asks for its hooks.
         hooks = " --py-call-uwsgi-fork-hooks" if command == "uwsgi" and backend["BACKEND"] == "raft" else ""
         super().__init__(COMMANDS[command] + hooks, backend, environment)
         self.workers = 1 if command == "daphne" else 2

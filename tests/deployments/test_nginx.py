@@ -1,4 +1,4 @@
-"""The nginx configuration of docs/deployment.md, on a real nginx."""
+"""The nginx configuration of docs/operations/deployment.md, on a real nginx."""
 
 import json
 from contextlib import closing

@@ -170,7 +170,7 @@ def test_debug_toolbar_shows_a_page_with_refs(book: Book, client: Client) -> Non
 
 
 def test_docs_name_the_versions_that_are_tested() -> None:
-    page = (ROOT / "docs/packages.md").read_text()
+    page = (ROOT / "docs/guide/packages.md").read_text()
     rows = re.findall(r"^\| ([\w -]+?) \| ([\d.]+) \|", page, re.MULTILINE)
     names = {"Django REST framework": "djangorestframework"}
     assert len(rows) == 11

@@ -1,4 +1,4 @@
-"""The examples of docs/limits.md run."""
+"""The examples of docs/guide/limits.md run."""
 
 import pytest
 
@@ -7,4 +7,4 @@ from tests.support.examples import run_examples
 
 @pytest.mark.usefixtures("clock")
 def test_every_example_of_the_page_runs():
-    assert run_examples("docs/limits.md") == 5
+    assert run_examples("docs/guide/limits.md") == 5

@@ -360,7 +360,7 @@ class TestBackEndAway:
 
 
 def test_page_of_the_docs_runs() -> None:
-    path = Path(__file__).parents[2] / "docs" / "presence.md"
+    path = Path(__file__).parents[2] / "docs/guide/presence.md"
     program = path.read_text().partition("```python\n")[2].partition("```")[0]
     with isolate():
         exec(compile(program, os.fspath(path), "exec"), {})  # noqa: S102

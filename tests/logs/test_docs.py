@@ -1,4 +1,4 @@
-"""The examples of docs/logs.md run."""
+"""The examples of docs/guide/logs.md run."""
 
 import pytest
 
@@ -8,4 +8,4 @@ from tests.support.examples import run_examples
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.usefixtures("clock")
 def test_every_example_of_the_page_runs():
-    assert run_examples("docs/logs.md") == 3
+    assert run_examples("docs/guide/logs.md") == 3

@@ -134,7 +134,9 @@ def of(runs: list[Run]) -> Run:
 def test_crontab_line_of_the_docs_runs_a_quick_job_once_though_hosts_start_one_after_the_other(
     on_redis: Backend, start: Start
 ) -> None:
-    (line,) = [line for line in (ROOT / "docs/commandline.md").read_text().splitlines() if line.startswith("*/5 ")]
+    (line,) = [
+        line for line in (ROOT / "docs/reference/commandline.md").read_text().splitlines() if line.startswith("*/5 ")
+    ]
     options = line.partition("dref run ")[2].partition(" -- ")[0].split()
     ends = [start(on_redis, *options, "--", "echo", "reported").ends() for _ in range(3)]
     assert [(code, out) for code, out, _ in ends] == [(0, "reported\n"), (75, ""), (75, "")]

@@ -1,4 +1,4 @@
-"""The examples of docs/deployment.md: the backup can be restored, and the manifest says what the back end reads."""
+"""In docs/operations/deployment.md the backup can be restored, and the manifest says what the back end reads."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.management.conftest import dref
 from tests.support.examples import ROOT
 from tests.support.patience import PATIENCE
 
-PAGE = (ROOT / "docs/deployment.md").read_text()
+PAGE = (ROOT / "docs/operations/deployment.md").read_text()
 
 
 def example(language: str, containing: str) -> str:
@@ -25,7 +25,7 @@ def example(language: str, containing: str) -> str:
 @pytest.mark.parametrize(
     ("backup", "restore"),
     [
-        re.findall(r"manage.py dref ((?:backup|restore) .*)", (ROOT / "docs/backups.md").read_text()),
+        re.findall(r"manage.py dref ((?:backup|restore) .*)", (ROOT / "docs/operations/backups.md").read_text()),
         ("copy --from default --to backup --once", "copy --from backup --to default --once --overwrite"),
     ],
     ids=["a file", "the second cluster of older scripts"],

@@ -1,4 +1,4 @@
-"""The examples of docs/editing.md run on the memory back end."""
+"""The examples of docs/guide/editing.md run on the memory back end."""
 
 from __future__ import annotations
 
@@ -9,4 +9,4 @@ from tests.support.examples import run_examples
 
 @pytest.mark.usefixtures("dref_isolated")
 def test_every_example_of_the_page_on_editing_runs() -> None:
-    assert run_examples("docs/editing.md") == 1
+    assert run_examples("docs/guide/editing.md") == 1

@@ -127,7 +127,7 @@ class TestPackaging:
         readme = (ROOT / "README.md").read_text()
         shown = with_absolute_links(readme, "https://code.example/team/dref", "v1.0")
         paths = re.findall(r"https://code\.example/team/dref/(?:blob|raw)/v1\.0/([^)#\"]+)", shown)
-        assert {"docs/locks.md", "docs/images/dashboard-light.png"} <= set(paths)
+        assert {"docs/guide/locks.md", "docs/images/dashboard-light.png"} <= set(paths)
         assert not [path for path in paths if not (ROOT / path).exists()]
         assert "](docs/" not in shown + with_absolute_links(readme, "", "v1.0")
 

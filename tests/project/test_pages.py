@@ -15,7 +15,7 @@ from django.core.management import load_command_class
 
 from tests.support.examples import ROOT
 
-PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
+PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 PYTHON = re.compile(r"^( *)```python\n(.*?)^\1```", re.DOTALL | re.MULTILINE)
 TESTS = re.compile(r"\btests/[\w/]+(?:\.py)?")
 TEST_PROGRAM = re.compile(r"python -m (tests[.\w]+)")

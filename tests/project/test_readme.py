@@ -25,7 +25,7 @@ def memory() -> Iterator[None]:
 
 @pytest.mark.django_db
 @pytest.mark.usefixtures("memory")
-@pytest.mark.parametrize(("page", "least"), [("README.md", 1), ("docs/refs.md", 7)])
+@pytest.mark.parametrize(("page", "least"), [("README.md", 1), ("docs/guide/refs.md", 7)])
 def test_every_example_runs(page: str, least: int) -> None:
     assert run_examples(page) >= least
 
@@ -34,7 +34,7 @@ def test_every_example_runs(page: str, least: int) -> None:
 @pytest.mark.usefixtures("memory")
 def test_commands_of_the_installation_page_run(capsys) -> None:
     for command in re.findall(
-        r"^\$ python manage\.py (dref .+)", (ROOT / "docs/installation.md").read_text(), re.MULTILINE
+        r"^\$ python manage\.py (dref .+)", (ROOT / "docs/guide/installation.md").read_text(), re.MULTILINE
     ):
         call_command(*shlex.split(command))
     printed = capsys.readouterr()
@@ -44,7 +44,7 @@ def test_commands_of_the_installation_page_run(capsys) -> None:
 def test_every_public_name_is_in_the_reference() -> None:
     import dref_django
 
-    reference = (ROOT / "docs/api.rst").read_text()
+    reference = (ROOT / "docs/reference/api.rst").read_text()
     named = set(re.findall(r"^\.\. auto(?:class|exception|function):: (\w+)$", reference, re.MULTILINE))
     assert set(dref_django.__all__) <= named
 
@@ -53,7 +53,7 @@ def test_every_setting_check_and_public_name_is_in_the_docs() -> None:
     import dref_django
     from dref_django.backends.settings import _KEYS
 
-    docs = "\n".join(path.read_text() for path in [ROOT / "README.md", *(ROOT / "docs").glob("*.md")])
+    docs = "\n".join(path.read_text() for path in [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
     code = "\n".join(path.read_text() for path in (ROOT / "dref_django").rglob("*.py"))
     ids = set(re.findall(r"\bdref\.[EWI]\d{3}\b", code))
     missing = [name for name in {*dref_django.__all__, *_KEYS, *ids} if not re.search(rf"\b{re.escape(name)}\b", docs)]

@@ -20,7 +20,9 @@ def backend(request: pytest.FixtureRequest) -> Iterator[Backend]:
 
 def definition(function: str) -> str:
     """The paragraph of the page that defines the function, with the imports before it."""
-    (block,) = [code for _, code in BLOCK.findall((ROOT / "docs/locks.md").read_text()) if f"def {function}(" in code]
+    (block,) = [
+        code for _, code in BLOCK.findall((ROOT / "docs/guide/locks.md").read_text()) if f"def {function}(" in code
+    ]
     paragraphs = block.split("\n\n")
     (number,) = [number for number, text in enumerate(paragraphs) if f"def {function}(" in text]
     return "\n\n".join(paragraphs[: number + 1])

@@ -1,4 +1,4 @@
-"""A reader follows docs/tutorial.md to the letter: every file, every command, two processes, one poll."""
+"""A reader follows docs/guide/tutorial.md to the letter: every file, every command, two processes, one poll."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ class Reader:
         self.environment |= {"PYTHONPATH": str(ROOT), "DJANGO_SUPERUSER_PASSWORD": PASSWORD}
         self.environment["HOME"] = str(directory)  # DATA_DIR is there
         self.servers: list[RunServer] = []
-        _, *sections = (ROOT / "docs/tutorial.md").read_text().split("\n## ")
+        _, *sections = (ROOT / "docs/guide/tutorial.md").read_text().split("\n## ")
         self._sections = iter(sections)
 
     def follow_section(self) -> None:

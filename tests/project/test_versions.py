@@ -1,4 +1,4 @@
-"""pyproject.toml promises what the table in docs/versions.md tests."""
+"""pyproject.toml promises what the table in docs/reference/versions.md tests."""
 
 from __future__ import annotations
 

@@ -201,7 +201,7 @@ def file_facts(tree, docs):
         ("element-or-event", r"\bdref[-:][a-z]+", scripts),
     ):
         yield from (f"{kind} {word}" for word in re.findall(pattern, text) if word in words)
-    yield from (f"check {id_}" for id_ in re.findall(r"dref\.[EWI]\d+", text_of(tree, "docs/*.md")))
+    yield from (f"check {id_}" for id_ in re.findall(r"dref\.[EWI]\d+", text_of(tree, "docs/**/*.md")))
     yield from (f"setting DREF_LIVE {name.upper()}" for name in inspect.signature(type(limits.configured())).parameters)
     extras = tomllib.loads((tree / "pyproject.toml").read_text())["project"]["optional-dependencies"]
     for extra in extras.keys() - {"bench", "dev", "dist", "docs", "ecosystem"}:
@@ -212,7 +212,7 @@ def file_facts(tree, docs):
 
 def main(tree, out, *records):
     warnings.simplefilter("ignore", DeprecationWarning)
-    docs = text_of(tree, "README.md", "docs/*.md", "docs/*.rst")
+    docs = text_of(tree, "README.md", "docs/**/*.md", "docs/**/*.rst")
     recorded = "\n".join(record.read_text() for record in records)
     with tempfile.TemporaryDirectory() as folder:
         set_up(tree, Path(folder))

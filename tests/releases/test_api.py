@@ -15,7 +15,7 @@ CONTRADICTIONS = {
         ("call dref_django.fields.DRefField.form_class()", "name dref_django.fields.DRefField.form_class"),
     ]
 }
-"""Where the next release said otherwise. docs/old_names.md explains each."""
+"""Where the next release said otherwise. docs/reference/old_names.md explains each."""
 
 
 def parsed(call):

@@ -14,11 +14,13 @@ from tests.support.servers import HasUrl
 
 def test_every_example_runs() -> None:
     with isolate():
-        assert run_examples("docs/rollouts.md") > 2
+        assert run_examples("docs/guide/rollouts.md") > 2
 
 
 def test_sql_chooses_the_same_users(postgres_server: HasUrl) -> None:
-    query = re.findall(r"```sql\n(SELECT id FROM auth_user.*?)```", (ROOT / "docs/format.md").read_text(), re.DOTALL)[0]
+    query = re.findall(
+        r"```sql\n(SELECT id FROM auth_user.*?)```", (ROOT / "docs/internals/format.md").read_text(), re.DOTALL
+    )[0]
     with psycopg.connect(postgres_server.url) as connection:
         connection.execute("CREATE TEMPORARY TABLE auth_user AS SELECT generate_series(1, 2000) AS id")
         chosen = {row[0] for row in connection.execute(query).fetchall()}

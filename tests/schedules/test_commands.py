@@ -160,5 +160,5 @@ class TestChecks:
 
 
 def test_examples_of_the_page_run() -> None:
-    assert run_examples("docs/schedules.md") == 4
+    assert run_examples("docs/guide/schedules.md") == 4
     assert not check_schedules()

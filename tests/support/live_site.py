@@ -76,9 +76,9 @@ def uvicorn_in_a_thread(config, listener):
 
 @contextmanager
 def documented_nginx(site):
-    """The nginx of docs/deployment.md before the site: the site's host on `port`, the static one on `second_port`."""
+    """The nginx of docs/operations/deployment.md: the site's host on `port`, the static one on `second_port`."""
     nginx = Nginx()
-    main, static = re.findall(r"```nginx\n(.*?)```", (ROOT / "docs/deployment.md").read_text(), re.DOTALL)
+    main, static = re.findall(r"```nginx\n(.*?)```", (ROOT / "docs/operations/deployment.md").read_text(), re.DOTALL)
     text = main.replace("listen 80;", "listen 127.0.0.1:{port};")
     text += static.replace("listen 80;", "listen 127.0.0.1:{second_port};")
     nginx.site = text.replace("127.0.0.1:8000", f"127.0.0.1:{site.port}").replace("/srv/shop", str(nginx.dir))

@@ -56,7 +56,8 @@ class PostgresBackend(Backend):
     """Values and leases in the project's PostgreSQL database, on connections of its own.
 
     A change neither waits for nor rolls back with the caller's transaction, unless `join_transaction()` asks for it.
-    `docs/settings.md` explains the OPTIONS, `docs/postgres.md` the connections, `docs/format.md` what is stored.
+    `docs/reference/settings.md` explains the OPTIONS, `docs/operations/postgres.md` the connections,
+    `docs/internals/format.md` what is stored.
     """
 
     ordered_notices = False

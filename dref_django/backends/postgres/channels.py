@@ -1,4 +1,4 @@
-"""Defines the NOTIFY payloads and channel names (see `docs/format.md`). No I/O here.
+"""Defines the NOTIFY payloads and channel names (see `docs/internals/format.md`). No I/O here.
 
 Names are spread over 16 channels per key prefix, so that a listener receives few unwanted notifications, and watching
 everything needs only 16 channels. Each process also has its own channel for wake-ups and for its listener's pings.

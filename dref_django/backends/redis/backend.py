@@ -65,7 +65,7 @@ class _TimeLimit:
 
 
 class RedisBackend(Backend):
-    """`options.py` reads the options; `docs/format.md` describes what is stored."""
+    """`options.py` reads the options; `docs/internals/format.md` describes what is stored."""
 
     def __init__(self, params: Params) -> None:
         super().__init__(params)

@@ -1,4 +1,4 @@
-"""How names become Redis keys and channels. `docs/format.md` lists them, for programs in other languages, too.
+"""How names become Redis keys and channels. `docs/internals/format.md` lists them, also for other languages.
 
 An entry is `{prefix:name}`, its lease `{prefix:name}!`, a name inside a group `{prefix:group}:name`. The braces are the
 hash tag of Redis Cluster: the text between them decides the slot.

@@ -46,7 +46,7 @@ from .scripts import ENTRIES, LEASES, TAKE, Call, Encodable, Encoder, RowRead, S
 from .topology import Topology
 
 LAYOUT: Final = 1
-"""The version of what the scripts store (docs/format.md)."""
+"""The version of what the scripts store (docs/internals/format.md)."""
 READABLE_FROM: Final = 1
 """The oldest layout version whose programs can still read and write data in this layout."""
 WAIT_SHARE: Final = 0.8

@@ -1,7 +1,7 @@
 """Encodes values as bytes and decodes them: codecs for plain values, schemas for typed ones. No Django, no I/O.
 
 A *codec* turns plain values into bytes (`MsgpackCodec`, the default; `JsonCodec`; `PickleCodec`). A `Schema` is what a
-ref uses: its type, its codec and its size limit, compiled once. `docs/format.md` describes the bytes.
+ref uses: its type, its codec and its size limit, compiled once. `docs/internals/format.md` describes the bytes.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """The default codec: plain msgpack, with a documented ext type for each Python type that msgpack does not have.
 
-The bytes carry no header and can be read and written by any msgpack library; `docs/format.md` lists the ext types.
+The bytes carry no header and can be read and written by any msgpack library;
+`docs/internals/format.md` lists the ext types.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ _READING: Final[dict[str, Any]] = {"strict_map_key": False, "timestamp": 3}  # m
 
 
 class MsgpackCodec:
-    """The types that `docs/format.md` lists. A value comes back with its type, and always gives the same bytes.
+    """The types that `docs/internals/format.md` lists. A value keeps its type, and always gives the same bytes.
 
     `encode` raises `InvalidValue` with the path of anything else, subclasses of these included; `decode` raises it for
     bytes that are not msgpack or hold an unknown ext type.

@@ -1,4 +1,4 @@
-"""Writes and reads scalars that JSON or msgpack lack as text, in the forms that `docs/format.md` shows."""
+"""Writes and reads scalars that JSON or msgpack lack as text, in the forms that `docs/internals/format.md` shows."""
 
 from __future__ import annotations
 

@@ -29,8 +29,8 @@ class Schema:
     """Encodes and decodes the values of the ref `name`. Made once, when the ref is declared; thread-safe.
 
     `type_` is the ref's type, None for any value that the codec stores; `max_size` is the setting MAX_VALUE_SIZE, in
-    bytes. Raises `InvalidValue`, with the ref and the annotation, for a type that cannot be stored; `docs/format.md`
-    lists those that can.
+    bytes. Raises `InvalidValue`, with the ref and the annotation, for a type that cannot be stored;
+    `docs/internals/format.md` lists those that can.
     """
 
     __slots__ = ("_plan", "codec", "max_size", "name", "type_")

@@ -1,4 +1,4 @@
-"""What is stored of a consumer, and how it is replaced: always by compare-and-set. See docs/format.md.
+"""What is stored of a consumer, and how it is replaced: always by compare-and-set. See docs/internals/format.md.
 
 A consumer with former names has a copy under each name, and one batch replaces them all. Hosts that know only one of
 the names write only that copy, so the copy with the highest `serial` counts.

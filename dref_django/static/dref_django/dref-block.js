@@ -1,4 +1,4 @@
-/* dref-block.js: renders the blocks of {% dref_block %} again when their refs change. Apache-2.0. See docs/blocks.md.
+/* dref-block.js: renders the blocks of {% dref_block %} again when their refs change. Apache-2.0. See docs/guide/blocks.md.
  *
  * A block lies between the comments <!--dref-block {...}--> and <!--/dref-block-->. The first one holds all its state,
  * so a block may come and go with any library that replaces HTML:

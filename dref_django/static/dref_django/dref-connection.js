@@ -1,4 +1,4 @@
-/* dref-connection.js: the page's connection to the server; see docs/protocol.md. dref.js loads it. Apache-2.0. */
+/* dref-connection.js: the page's connection to the server; see docs/internals/protocol.md. dref.js loads it. Apache-2.0. */
 
 const SUBPROTOCOL = "dref.v1";
 const STEPS = [0.2, 0.5, 1, 2, 5, 10, 20, 30]; // seconds before each try; each is shortened by up to a half

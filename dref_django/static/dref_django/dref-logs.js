@@ -1,4 +1,4 @@
-/* dref-logs.js: keeps a page's place in the logs that it follows. dref.js loads it. Apache-2.0. See docs/browser.md.
+/* dref-logs.js: keeps a page's place in the logs that it follows. dref.js loads it. Apache-2.0. See docs/guide/browser.md.
  *
  * A cursor is one call of `follow`: { name, callback, after, last, remember, ticket, isStopped }. Once the server has
  * answered, it also has `position`. Every later connection asks for what comes after that, so no event comes twice.

@@ -1,4 +1,4 @@
-/** Types of dref.js. A value is the JSON view of the ref's value; see docs/protocol.md. */
+/** Types of dref.js. A value is the JSON view of the ref's value; see docs/internals/protocol.md. */
 
 export type View = null | boolean | number | string | View[] | { [key: string]: View };
 

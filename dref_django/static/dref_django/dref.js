@@ -1,4 +1,4 @@
-/* dref.js: keeps refs on a page current. Apache-2.0. See docs/live.md.
+/* dref.js: keeps refs on a page current. Apache-2.0. See docs/guide/live.md.
  *
  * This file has what scripts import, and holds what the page watches. It loads the modules beside it:
  *   dref-connection.js   the websocket and its messages

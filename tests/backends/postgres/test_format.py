@@ -1,4 +1,4 @@
-"""docs/format.md is all that a program in another language needs: plain psycopg and msgpack read and write by it."""
+"""docs/internals/format.md is all that another language needs: plain psycopg and msgpack read and write by it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.listening import Listening, until
 from tests.support.patience import PATIENCE
 
 ROOT = Path(__file__).resolve().parents[3]
-SECTION = (ROOT / "docs" / "format.md").read_text(encoding="utf-8").partition("\n## PostgreSQL\n")[2]
+SECTION = (ROOT / "docs/internals/format.md").read_text(encoding="utf-8").partition("\n## PostgreSQL\n")[2]
 READ_LIVE, WRITES, IS_HELD = re.findall(r"```sql\n(.*?)```", SECTION, re.DOTALL)
 
 

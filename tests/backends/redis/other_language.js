@@ -1,4 +1,4 @@
-// Runs the recipe of docs/format.md: node other_language.js PORT LUA JS PROGRAM. Prints what the program returns.
+// Runs the recipe of docs/internals/format.md: node other_language.js PORT LUA JS PROGRAM. Prints what the program returns.
 const [port, SCRIPT, recipe, program] = process.argv.slice(2);
 const socket = require("node:net").connect(Number(port), "127.0.0.1").setEncoding("latin1");
 const waiting = [];

@@ -1,4 +1,4 @@
-"""docs/format.md, section Redis, with nothing but a plain client and plain msgpack."""
+"""docs/internals/format.md, section Redis, with nothing but a plain client and plain msgpack."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from dref_django.core.commands import Acquire, Add, Delete, Notice, Patch, Read,
 from tests.support.listening import Listening, until
 from tests.support.servers import HasUrl
 
-DOCUMENT = Path(__file__).parents[3] / "docs" / "format.md"
+DOCUMENT = Path(__file__).parents[3] / "docs/internals/format.md"
 VALUE = {"beta": True, "rollout": 25}
 
 
@@ -109,7 +109,7 @@ def test_indexes_hold_the_names_in_order_and_forget_what_is_gone(backend: RedisB
 
 
 def test_every_option_is_documented() -> None:
-    text = DOCUMENT.with_name("settings.md").read_text()
+    text = (DOCUMENT.parents[1] / "reference/settings.md").read_text()
     assert [option for option in KNOWN if f"`{option}`" not in text] == []
 
 

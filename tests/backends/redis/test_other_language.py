@@ -1,4 +1,4 @@
-"""The recipe for other languages in docs/format.md, run from Node as it is printed."""
+"""The recipe for other languages in docs/internals/format.md, run from Node as it is printed."""
 
 import re
 import shutil
@@ -23,7 +23,7 @@ NAME = "visits {100%} ü"
 @pytest.fixture
 def node(backend, redis_server):
     """Runs a program after the recipe, and returns its result as text."""
-    page = (ROOT / "docs/format.md").read_text()
+    page = (ROOT / "docs/internals/format.md").read_text()
     lua, js = (re.search(f"```{language}\n(.*?)```", page, re.DOTALL)[1] for language in ("lua", "js"))
     js = js.replace("dref", backend.params.key_prefix) + f"const name = {NAME!r};"
     command = [NODE, Path(__file__).with_name("other_language.js"), str(urlsplit(redis_server.url).port), lua, js]

@@ -71,7 +71,7 @@ class RaftSite(Site):
 
 
 class WallClock:
-    """What the servers take for the time. Set forward, it may give a lock two holders, as docs/locks.md says."""
+    """What the servers take for the time. Set forward, it may give a lock two holders, as docs/guide/locks.md says."""
 
     def __init__(self, directory: Path) -> None:
         directory.chmod(0o755)  # PostgreSQL runs as another user

@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from .streams.change import Change
     from .tracking.statements import track
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 
 _old_modules.install()
 

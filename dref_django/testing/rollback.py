@@ -8,12 +8,14 @@ on Django's test database. There the logs are set back after each test, or consu
 from __future__ import annotations
 
 import functools
+import os
 import sys
 import unittest
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
+from django.conf import ENVIRONMENT_VARIABLE, settings
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.base.creation import TEST_DATABASE_PREFIX
 from django.test import SimpleTestCase
@@ -33,7 +35,8 @@ _is_installed = False
 @contextmanager
 def rolled_back() -> Iterator[None]:
     """Undoes the block's changes to memory back ends, and to the logs in a test database, when it ends."""
-    if not conf.is_replaced_in_tests():
+    has_settings = settings.configured or os.environ.get(ENVIRONMENT_VARIABLE)
+    if not has_settings or not conf.is_replaced_in_tests():
         yield
         return
     before = {alias: backend for alias, backend in backends.in_use() if isinstance(backend, MemoryBackend)}

@@ -9,6 +9,7 @@ Operations are counted in one place, `Backend.execute`. Gauges are computed at e
 
 from __future__ import annotations
 
+import os
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -35,6 +36,7 @@ from dref_django.streams.hub import FeedStatus, get_hub
 
 from .health import ping
 from .logs import consumer_metrics, is_event
+from .workers import Workers
 
 LATENCIES: Final = (0.0001, 0.0003, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0)
 WAITS: Final = (0.001, 0.01, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 1800.0)
@@ -71,6 +73,8 @@ class Metrics:
         self._limits: set[str] = set()
         self._waiting: dict[str, float] = {}
         self._holding: dict[str, float] = {}
+        directory = os.environ.get("PROMETHEUS_MULTIPROC_DIR")
+        self.workers = Workers(directory, registry, self._of_process) if directory else None
         registry.register(self)
 
     def close(self) -> None:
@@ -78,10 +82,14 @@ class Metrics:
         own = (self.operations, self.latency, self.waits, self.holds, self.lost, self.broken, self)
         for collector in (*own, self.limit_calls, self.events):
             self.registry.unregister(collector)
+        if self.workers is not None:
+            self.workers.stop()
 
     # --- operations ---------------------------------------------------------------------------------------------
 
     def observe(self, batch: Executed) -> None:
+        if self.workers is not None:
+            self.workers.start()
         now, alias = time.monotonic(), batch.backend.params.alias
         self.latency.labels(alias, observing.operation(batch.commands)).observe(batch.seconds)
         failures = [] if batch.error is None else [_failure(batch.error)] * len(batch.commands)
@@ -127,6 +135,11 @@ class Metrics:
     # --- computed at each scrape --------------------------------------------------------------------------------
 
     def collect(self) -> Iterator[Metric]:
+        yield from self._of_process()
+        yield from _schedules()
+        yield from consumer_metrics()
+
+    def _of_process(self) -> Iterator[Metric]:
         ready = GaugeMetricFamily("dref_listener_ready", "1 when the watched values are up to date.", labels=["alias"])
         names = GaugeMetricFamily("dref_watched_names", "Names that this process keeps a copy of.", labels=["alias"])
         held = GaugeMetricFamily("dref_locks_held", "Leases that this process renews.", labels=["alias"])
@@ -149,8 +162,6 @@ class Metrics:
         yield from (ready, names, held, gaps, reconnects, *own.values())
         yield from _live([alias for alias, _ in backends.in_use()])
         yield _mirror()
-        yield from _schedules()
-        yield from consumer_metrics()
 
     def describe(self) -> Iterator[Metric]:
         """Describes no metrics, so that registering does not call `collect`, which uses the back ends."""
@@ -255,7 +266,7 @@ def scrape(request: HttpRequest) -> HttpResponse:
 
     For that reason it stays behind `LoginRequiredMiddleware`; `scrape_with_token` does not.
     """
-    registry = REGISTRY if _enabled is None else _enabled.registry
+    registry: Any = REGISTRY if _enabled is None else _enabled.workers or _enabled.registry
     return HttpResponse(generate_latest(registry), content_type=CONTENT_TYPE_LATEST)
 
 

@@ -56,7 +56,8 @@ def _row(each: Health) -> dict[str, Any]:
         row["members"] = _members(backend) if each.backend == RAFT else []
     except DRefError as error:
         row["trouble"] = str(error)
-    row["findings"] = [(LEVELS[found.level], found) for found in backend.check()]
+    others = (found for found in backend.check() if found.msg not in each.warnings)
+    row["findings"] = [(LEVELS[found.level], found) for found in others]
     return row
 
 

@@ -321,7 +321,7 @@ def test_interrupted_restore_is_reported_until_it_is_repeated(trouble, saved, ne
     assert "interrupted" in dref("backup", saved).err
     done("restore", saved)
     assert stored(backend) == NUMBERS
-    assert not health.why_degraded(backend)
+    assert not health.check(timeout=PATIENCE).reasons
 
 
 def test_second_restore_stops_the_first(saved, new_store, midway):

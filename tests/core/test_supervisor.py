@@ -85,14 +85,14 @@ def test_listener_that_fails_listens_again_and_health_says_so(monkeypatch):
         await run(feed)
 
     monkeypatch.setattr(ScriptedFeed, "run", fail_once)
-    with installed(ScriptedBackend()) as backend:
+    with installed(ScriptedBackend()):
         visits = Counter("visits")
         with visits.changes() as changes:
             assert next(changes).value == 0
             visits.increment()
             assert next(changes).value == 1
         wait_until(lambda: health.check().state is health.State.DEGRADED, "the listener to catch up", PATIENCE)
-        assert health.why_degraded(backend) == (
+        assert health.check().reasons == (
             "listening for changes failed once and is started again: KeyError: 'a defect'",
         )
         request = RequestFactory().get("/")

@@ -33,6 +33,7 @@ from .comparison import Loss, compare, database_in_use
 
 logger = logging.getLogger("dref_django")
 
+WORK: Final = "comparing the store's id"
 CHECKS: Final = 4
 """Checks per heartbeat, at most, that use starts."""
 DATABASE_RETRY: Final = 3
@@ -51,7 +52,7 @@ class _Busy(Exception):
 class Guard:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._supervisor = Supervisor("comparing the store's id", backend.params.alias, expected=(DatabaseError,))
+        self._supervisor = Supervisor(WORK, backend.params.alias, expected=(DatabaseError,))
         self._seen: marks.Identity | None = None
         self._loss: Loss | None = None
         self._logged = 0  # the id of the last store that was reported

@@ -5,8 +5,6 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import asdict
-from itertools import chain
 from typing import Any, Final
 
 from django.core import checks
@@ -19,9 +17,8 @@ from dref_django.backends.identity import comparison
 from dref_django.backends.identity.guard import guarded
 from dref_django.backends.raft.backend import RaftBackend
 from dref_django.backends.raft.cluster import diagnosis, inspection
-from dref_django.backups import unfinished
 from dref_django.exceptions import DRefError, InvalidValue
-from dref_django.monitoring import health
+from dref_django.monitoring import health, probes
 from dref_django.refs import catalog
 from dref_django.refs.declared import declared_names
 
@@ -31,10 +28,7 @@ from .printing import write_json
 from .probes import FAILED, examine
 
 MISFIT: Final = "dref.W075"
-LATE: Final = "dref.W076"
-BEHIND: Final = "dref.W077"
-NOT_COMPARED: Final = "dref.W112"
-PARTLY_RESTORED: Final = "dref.W135"
+IN_JSON: Final = ("alias", "backend", "state", "reasons", "latency", "warnings")
 WORDS: Final = {checks.INFO: "note", checks.WARNING: "warning", checks.ERROR: "error"}
 
 
@@ -48,7 +42,7 @@ class Status(BaseCommand):
         found = _states()
         for each, facts in found:
             if options["json"]:
-                write_json(self.stdout, asdict(each) | {"facts": facts})
+                write_json(self.stdout, {name: getattr(each, name) for name in IN_JSON} | {"facts": facts})
                 continue
             latency = "" if each.latency is None else f", a read takes {each.latency * 1000:.1f} ms"
             self.stdout.write(f"{each.alias} ({each.backend}): {each.state}{latency}")
@@ -148,12 +142,9 @@ def _findings() -> Iterator[checks.CheckMessage]:
                 if why_not:
                     yield from _missing_store(alias, why_not)
                     continue
-                yield from _lost_store(alias)
+                yield from _probed(alias, found)
                 yield from examine(alias)
-                yield from _unfinished_restore(alias)
                 yield from _misfits(alias)
-                yield from _late(alias)
-                yield from _behind(alias)
     except (ImproperlyConfigured, DRefError) as error:
         yield checks.Error(str(error), id=FAILED)
 
@@ -166,18 +157,12 @@ def _missing_store(alias: str, why: str) -> Iterator[checks.CheckMessage]:
         )
 
 
-def _lost_store(alias: str) -> Iterator[checks.CheckMessage]:
-    try:
-        if loss := comparison.find_loss(backends.get_backend(alias)):
-            yield checks.Warning(loss.message, hint=loss.hint, id=comparison.CHECK_ID)
-    except DRefError as error:
-        yield checks.Warning(f"It is not known whether {alias!r} still has the same store. {error}", id=NOT_COMPARED)
-
-
-def _unfinished_restore(alias: str) -> Iterator[checks.CheckMessage]:
+def _probed(alias: str, shown: list[checks.CheckMessage]) -> Iterator[checks.CheckMessage]:
+    """What health reports, unless a system check has said the same. `examine` tries the listener itself."""
     backend = backends.get_backend(alias)
-    for reason in health.why_partly_restored(backend, backend.params.timeout):
-        yield checks.Warning(f"In {alias!r} {reason}.", hint=unfinished.HINT, id=PARTLY_RESTORED)
+    for probe, reason in probes.run(backend, backend.params.timeout):
+        if probe.state is not probes.State.STALE and not any(reason in str(message.msg) for message in shown):
+            yield checks.Warning(f"{alias}: {reason}", hint=probe.hint or None, id=probe.check_id)
 
 
 def _misfits(alias: str) -> Iterator[checks.CheckMessage]:
@@ -193,15 +178,3 @@ def _misfits(alias: str) -> Iterator[checks.CheckMessage]:
                 "CODEC was changed, change it back."
             )
             yield checks.Warning(f"A stored value does not fit the declared type. {error}", hint=hint, id=MISFIT)
-
-
-def _late(alias: str) -> Iterator[checks.CheckMessage]:
-    for reason in health.why_late(backends.get_backend(alias)):
-        hint = "`manage.py dref schedules` shows each. Run `manage.py dref schedule` on every host."
-        yield checks.Warning(f"Schedules are not started in time: {reason}.", hint=hint, id=LATE)
-
-
-def _behind(alias: str) -> Iterator[checks.CheckMessage]:
-    for reason in chain(*health.consumer_trouble(backends.get_backend(alias))):
-        hint = "`manage.py dref consumers` shows each, and skips, retries or discards events."
-        yield checks.Warning(f"Events are not handled in time: {reason}.", hint=hint, id=BEHIND)

@@ -14,7 +14,7 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.exceptions import Unavailable
-from dref_django.monitoring.health import why_late
+from dref_django.monitoring.probes import why_late
 from dref_django.schedules import leftovers, records
 from dref_django.schedules.declared import schedules
 from dref_django.schedules.rules import Run

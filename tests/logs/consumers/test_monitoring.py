@@ -8,7 +8,7 @@ from dref_django.core import supervisor
 from dref_django.logs.consumers import operations, register
 from dref_django.logs.consumers.testing import consume
 from dref_django.logs.log import undeclared
-from dref_django.monitoring import health, metrics
+from dref_django.monitoring import health, metrics, probes
 from dref_django.monitoring.health import State
 from tests.logs.conftest import filled
 from tests.logs.consumers.conftest import billing, deploy, host, state, until
@@ -93,7 +93,7 @@ class TestHealth:
             billing(orders, name=f"c{number}")
         orders.append(1)
         clock.advance(61)
-        assert health.check().reasons[health.NAMED :] == ("and 2 more problems of consumers",)
+        assert health.check().reasons[probes.NAMED :] == ("and 2 more problems of consumers",)
 
     def test_nobody_consuming_is_late(self, orders, request):
         billing(orders)
@@ -101,7 +101,7 @@ class TestHealth:
             assert shown() == (State.LATE, "no host runs `manage.py dref consume` for orders:billing")
             with host():
                 until(lambda: state(orders).holder is not None)
-                assert health.consumer_trouble(backend) == ((), ())
+                assert {each.state for each in probes.run(backend, backend.params.timeout)} <= {State.STALE}
 
 
 class TestMetrics:

@@ -1,0 +1,164 @@
+"""The table of what can be wrong with a back end that answers.
+
+Health, `dref status`, `dref doctor`, the admin and the metrics all report what `run` finds. A new kind of trouble
+needs a function and a row in `PROBES`, and nothing else.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+from dref_django.backends import Backend
+from dref_django.backends.identity import comparison, guard
+from dref_django.backends.memory import MemoryBackend
+from dref_django.backups import unfinished
+from dref_django.core.supervisor import failures
+from dref_django.exceptions import DRefError
+from dref_django.fields.mirror_flusher import reported_trouble
+from dref_django.limits.catalog import why_failing
+from dref_django.logs.catalog import why_unsupported
+from dref_django.logs.consumers.states import counted, declared_states, why_stranded
+from dref_django.schedules import records
+from dref_django.streams.hub import FeedStatus, get_hub
+
+NAMED: Final = 5
+"""A reason lists this many schedules or consumers by name and only counts the rest."""
+
+
+class State(StrEnum):
+    """From the best to the worst."""
+
+    READY = "READY"
+    DEGRADED = "DEGRADED"
+    LATE = "LATE"
+    STALE = "STALE"
+    DOWN = "DOWN"
+
+
+class Probe(NamedTuple):
+    name: str
+    """Its label in the metrics."""
+    state: State
+    """The state of a back end for which it finds something. READY makes it a warning."""
+    check_id: str
+    find: Callable[[Backend, float], Iterable[str]]
+    """Gets the back end and a timeout in seconds, and returns what is wrong. Runs at every health check."""
+    hint: str = ""
+    """What to do, unless the reasons say it."""
+
+
+class Finding(NamedTuple):
+    probe: Probe
+    reason: str
+
+    @property
+    def state(self) -> State:
+        return self.probe.state
+
+
+def run(backend: Backend, timeout: float) -> Iterator[Finding]:
+    """Runs all probes. One that gets no answer reports that."""
+    for probe in PROBES:
+        try:
+            reasons = list(probe.find(backend, min(timeout, backend.params.timeout)))
+        except DRefError as error:
+            reasons = [f"the probe {probe.name!r} got no answer: {error}"]
+        yield from (Finding(probe, reason) for reason in reasons)
+
+
+def _why_stale(backend: Backend, timeout: float) -> Iterator[str]:
+    hub = get_hub(backend)
+    if hub.listens and hub.status is not FeedStatus.READY:
+        yield f"the listener is disconnected: {hub.trouble}" if hub.trouble else "watched values are being read again"
+
+
+def _why_lost(backend: Backend, timeout: float) -> Iterator[str]:
+    if backend.guard is not None and (loss := backend.guard.loss(timeout)):
+        yield str(loss)
+
+
+def _why_not_compared(backend: Backend, timeout: float) -> list[str]:
+    return [each for each in failures(backend.params.alias) if each.startswith(guard.WORK)]
+
+
+def _why_restarted(backend: Backend, timeout: float) -> list[str]:
+    return [each for each in failures(backend.params.alias) if not each.startswith(guard.WORK)]
+
+
+def _why_partly_restored(backend: Backend, timeout: float) -> Iterator[str]:
+    if unfinished.unfinished_restore(backend, timeout) is not None:
+        yield unfinished.PROBLEM
+
+
+def _server_warnings(backend: Backend, timeout: float) -> tuple[str, ...]:
+    return backend.warnings(timeout)
+
+
+def why_late(backend: Backend, timeout: float | None = None) -> tuple[str, ...]:
+    """Returns the reasons why this process's declared schedules are not started on time. Ignores paused schedules."""
+    alias, is_shared = backend.params.alias, not isinstance(backend, MemoryBackend)
+    try:
+        active = [each for each in records.statuses(alias) if not each.state.paused_by]
+        nobody_runs = is_shared and bool(active) and not records.schedulers(alias)
+    except (DRefError, ImportError, ValueError) as error:  # the last two: `manage.py check` reports the schedule
+        return (f"it is not known whether schedules are started: {error}",)
+    late = [each.schedule.name for each in active if each.is_late]
+    unknown = [each.schedule.name for each in active if is_shared and not each.state.timetable]
+    reasons = [f"{_listed(late)} should have been started"] if late else []
+    stuck = [f"{each.schedule.name} on {each.stuck.host}" for each in active if each.stuck is not None]
+    if stuck:
+        reasons.append(f"the run of {_listed(stuck)} is stuck")
+    if not_enqueued := [each.schedule.name for each in active if each.is_not_enqueued]:
+        reasons.append(f"the task of {_listed(not_enqueued)} could not be enqueued")
+    if nobody_runs:
+        reasons.append("no host runs `manage.py dref schedule` or start_schedules()")
+    elif unknown:
+        reasons.append(
+            f"no running scheduler knows {_listed(unknown)}: they have an older release, or do not import it"
+        )
+    return tuple(reasons)
+
+
+def _why_behind(backend: Backend, timeout: float) -> list[str]:
+    """Returns why this process's declared consumers do not handle events in time."""
+    found = declared_states(backend.params.alias)
+    reasons = [problem for each in found for problem in each.problems]
+    if len(reasons) > NAMED:
+        reasons[NAMED:] = [f"and {len(reasons) - NAMED} more problems of consumers"]
+    if not isinstance(backend, MemoryBackend) and (idle := [each.label for each in found if each.holder is None]):
+        reasons.append(f"no host runs `manage.py dref consume` for {_listed(idle)}")
+    return reasons
+
+
+def _why_unhandled(backend: Backend, timeout: float) -> Iterator[str]:
+    """Yields which events no consumer will handle without an operator."""
+    for each in declared_states(backend.params.alias):
+        if each.aside:
+            yield f"consumer {each.label!r} has set {counted(each.aside)} aside"
+    yield from why_stranded(backend.params.alias)[:NAMED]
+
+
+def _listed(names: list[str]) -> str:
+    others = len(names) - NAMED
+    return ", ".join(names[:NAMED]) + (f" and {others} more" if others > 0 else "")
+
+
+_SCHEDULES: Final = "`manage.py dref schedules` shows each. Run `manage.py dref schedule` on every host."
+_CONSUMERS: Final = "`manage.py dref consumers` shows each, and skips, retries or discards events."
+
+PROBES: Final = (
+    Probe("listener", State.STALE, "dref.E072", _why_stale),
+    Probe("schedules", State.LATE, "dref.W076", why_late, _SCHEDULES),
+    Probe("consumers", State.LATE, "dref.W077", _why_behind, _CONSUMERS),
+    Probe("store", State.DEGRADED, comparison.CHECK_ID, _why_lost),
+    Probe("store_comparison", State.DEGRADED, "dref.W112", _why_not_compared),
+    Probe("background", State.DEGRADED, "dref.W131", _why_restarted, "The log has the traceback."),
+    Probe("restore", State.DEGRADED, "dref.W135", _why_partly_restored, unfinished.HINT),
+    Probe("mirror", State.DEGRADED, "dref.W132", reported_trouble),
+    Probe("limits", State.DEGRADED, "dref.W143", why_failing),
+    Probe("logs", State.DEGRADED, "dref.W133", why_unsupported),
+    Probe("unhandled_events", State.DEGRADED, "dref.W077", _why_unhandled, _CONSUMERS),
+    Probe("server", State.READY, "dref.W134", _server_warnings),
+)

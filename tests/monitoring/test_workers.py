@@ -38,7 +38,7 @@ def scrape():
 
 def work():
     Counter("visits").increment()
-    tallies("default").dropped["rate"] += 1
+    tallies["default"].dropped["rate"] += 1
     with lock(f"report.{os.getpid()}"):
         multiprocessing.Event().wait(FOR_EVER)
 

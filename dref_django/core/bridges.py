@@ -1,8 +1,8 @@
 """Follows a caller through `sync_to_async` and `async_to_sync`.
 
 A lock must know which threads work for its block, who waits for whom, and whether async code runs inside a database
-transaction. asgiref has no hook for that, so both calls are wrapped. Outside of blocks and transactions they do what
-they did.
+transaction. asgiref has no hook for that, so both calls are wrapped: `async_to_sync` by `install()`, `sync_to_async`
+from the first block on. Outside of blocks and transactions they do what they did.
 """
 
 from __future__ import annotations
@@ -19,9 +19,11 @@ from functools import cache, partial, wraps
 from typing import Any, Final, TypeAlias
 
 from asgiref.sync import AsyncToSync, SyncToAsync
+from django.conf import settings
 from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.backends.signals import connection_created
 
-from .transaction_hooks import open_transactions
+from .transaction_hooks import before_every_commit, open_transactions
 
 Place: TypeAlias = "tuple[threading.Thread, asyncio.Task[Any] | None]"
 
@@ -99,7 +101,9 @@ class Block:
         self.calls: set[ThreadCall] = set()
 
     def open(self) -> None:
+        _follow_blocks()
         _blocks.set((*map(weakref.ref, blocks()), weakref.ref(self)))
+        _guard_commits()
 
     def close(self, error: BaseException | None) -> None:
         """Leaves in `calls` what is still part of the block's work.
@@ -115,7 +119,14 @@ class Block:
 
     def covers(self, chain: Sequence[Place]) -> bool:
         """Whether the code with this `call_chain` is the block's body, or was called by it."""
-        return self.place in chain and (self.is_open or any(call.place in chain for call in list(self.calls)))
+        return self.place in chain and self.has_work_in(chain)
+
+    def has_work_in(self, chain: Sequence[Place]) -> bool:
+        """Whether code that was started in the block, and has this `call_chain`, still works for it."""
+        return self.is_open or any(call.place in chain for call in list(self.calls))
+
+    def check_commit(self) -> None:
+        """Raises if the database transactions of the block's work must not commit any more."""
 
 
 _blocks: Final[ContextVar[tuple[weakref.ref[Block], ...]]] = ContextVar("dref_blocks", default=())
@@ -125,6 +136,18 @@ _blocks: Final[ContextVar[tuple[weakref.ref[Block], ...]]] = ContextVar("dref_bl
 def blocks() -> list[Block]:
     """The blocks that the current code was started in and that still have work, the outermost first."""
     return [block for each in _blocks.get() if (block := each()) is not None and (block.is_open or block.calls)]
+
+
+def _guard_commits(**_: object) -> None:
+    """Called where work for a block begins in a thread, and when a thread connects to a database."""
+    if _blocks.get() and settings.configured:
+        before_every_commit(_check_commit)
+
+
+def _check_commit() -> None:
+    for block in blocks():
+        if block.has_work_in(call_chain()):
+            block.check_commit()
 
 
 def after(calls: Sequence[ThreadCall], callback: Callable[[], None]) -> None:
@@ -167,7 +190,7 @@ _lent: Final[ContextVar[Transactions | None]] = ContextVar("dref_transactions", 
 
 def own_transactions() -> Transactions | None:
     """The transactions that blocking code runs in."""
-    connections = open_transactions()
+    connections = open_transactions() if settings.configured else []
     return Transactions(connections) if connections else None
 
 
@@ -184,10 +207,16 @@ def lent_transactions() -> Transactions | None:
 
 @cache
 def install() -> None:
-    to_async: Any = SyncToAsync
+    """Cannot wait for the first lock: by then a call inside `atomic()` may be under way, unnoticed."""
     to_sync: Any = AsyncToSync
-    to_async.__call__ = _following_into_thread(to_async.__call__)
     to_sync.__call__ = _following_into_task(to_sync.__call__)
+
+
+@cache
+def _follow_blocks() -> None:
+    to_async: Any = SyncToAsync
+    to_async.__call__ = _following_into_thread(to_async.__call__)
+    connection_created.connect(_guard_commits)
 
 
 def _following_into_thread(original: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
@@ -203,6 +232,7 @@ def _following_into_thread(original: Callable[..., Awaitable[Any]]) -> Callable[
                 return None  # cancelled in the executor's queue: nobody waits for it, and its locks may be free
             try:
                 call.place = here()
+                _guard_commits()
                 with _called_by(chain):
                     return self.func(*args, **kwargs)
             finally:

@@ -1,8 +1,8 @@
 """Calls back when the open database transactions end, by commit, rollback or a closed connection.
 
 Django has `on_commit`, but no hook before a commit and none for a rollback. Ours stand in its list of commit hooks, and
-wrappers of `commit`, `rollback`, `close` and `run_and_clear_commit_hooks` look for them there. A hook that is dropped
-in any other way, as with the connection of a thread that has ended, is finalized.
+`_Wrappers` look for them there. Only a connection object that gets a hook is wrapped, never its class. A hook that is
+dropped in any other way, as with the connection of a thread that has ended, is finalized.
 """
 
 from __future__ import annotations
@@ -10,11 +10,20 @@ from __future__ import annotations
 import threading
 import weakref
 from collections.abc import Callable, Iterator, Sequence
-from functools import cache, wraps
-from typing import Any
+from functools import partial
+from typing import Any, Final
 
 from django.db import Error, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
+
+_WRAPPED: Final = (
+    "commit",
+    "rollback",
+    "close",
+    "savepoint_commit",
+    "savepoint_rollback",
+    "run_and_clear_commit_hooks",
+)
 
 
 def open_transactions() -> list[BaseDatabaseWrapper]:
@@ -55,13 +64,13 @@ def after_all(transactions: Sequence[BaseDatabaseWrapper], callback: Callable[[b
     `may_block` is false inside a finalizer. The hook belongs to no savepoint, because a savepoint that rolls back must
     not end it.
     """
-    _install()
     transactions = [each for each in transactions if each.in_atomic_block and not each.closed_in_transaction]
     if not transactions:
         callback(True)
         return
     countdown = _Countdown(len(transactions), callback)
     for connection in transactions:
+        _wrap(connection)
         hook = _Hook()
         hook.finalizer = weakref.finalize(hook, countdown.ended, False)
         hook.finalizer.atexit = False
@@ -81,14 +90,21 @@ def first_at_commit(transactions: Sequence[BaseDatabaseWrapper], callback: Calla
 def before_commit(transactions: Sequence[BaseDatabaseWrapper], check: Callable[[], None]) -> None:
     """Calls `check` before each transaction commits. If it raises, the commit rolls back and raises that error.
     Rolling back a savepoint that is open now cancels the call."""
-    _install()
     for connection in transactions:
+        _wrap(connection)
         connection.run_on_commit.append((set(connection.savepoint_ids), _Check(check), True))
+
+
+def before_every_commit(check: Callable[[], None]) -> None:
+    """From now on, calls `check` before an `atomic()` of this thread's connections commits, also an inner one. If it
+    raises, that block rolls back and raises the error. A connection has only one such check."""
+    for connection in connections.all(initialized_only=True):
+        _wrap(connection).check = check
 
 
 def after_manual_commit(connection: BaseDatabaseWrapper, callback: Callable[[], None]) -> None:
     """`on_commit` for a connection whose autocommit is off, where Django has none. Equal callbacks are called once."""
-    _install()
+    _wrap(connection)
     if not is_due([connection], callback):
         connection.run_on_commit.insert(0, (_Manual(connection.savepoint_ids), callback, True))
 
@@ -98,70 +114,101 @@ def is_due(transactions: Sequence[BaseDatabaseWrapper], callback: Callable[[], N
     return all(any(hook[1] == callback for hook in connection.run_on_commit) for connection in transactions)
 
 
-@cache
-def _install() -> None:
-    base: Any = BaseDatabaseWrapper
-    base.commit = _checking(base.commit)
-    base.rollback = _ending(base.rollback)
-    base.close = _ending(base.close)
-    base.run_and_clear_commit_hooks = _ending_after_changes(base.run_and_clear_commit_hooks)
+def _wrap(connection: BaseDatabaseWrapper) -> _Wrappers:
+    own = vars(connection)
+    if "_dref_wrappers" not in own:
+        own["_dref_wrappers"] = _Wrappers(connection)
+    wrappers: _Wrappers = own["_dref_wrappers"]
+    for name in _WRAPPED:
+        if type(own.get(name)) is not _Wrapped:  # each time: `mock.patch.object` removes what was set meanwhile
+            original = own.get(name) or partial(_call_on_class, connection, name)
+            own[name] = _Wrapped(getattr(wrappers, name), original)
+    return wrappers
 
 
-def _checking(commit: Callable[[Any], None]) -> Callable[[Any], None]:
-    @wraps(commit)
-    def wrapper(self: Any) -> None:
-        if not self.in_atomic_block:  # else Django refuses the call
+def _call_on_class(connection: BaseDatabaseWrapper, name: str, *args: Any) -> None:
+    """Looks the method up at each call, because other packages may wrap it later."""
+    getattr(type(connection), name)(connection, *args)
+
+
+class _Wrapped(partial[None]):
+    """A method of `_Wrappers` that stands on a connection."""
+
+
+class _Wrappers:
+    """The methods that one connection gets. The first argument of each is the method that it replaces."""
+
+    def __init__(self, connection: Any) -> None:
+        self.check: Callable[[], None] = lambda: None
+        self._connection = connection
+        self._rolled_back = ""  # the latest such savepoint
+
+    def commit(self, commit: Callable[[], None]) -> None:
+        connection = self._connection
+        if not connection.in_atomic_block:  # else Django refuses the call
             try:
-                for check in [hook[1].check for hook in self.run_on_commit if isinstance(hook[1], _Check)]:
+                self.check()
+                for check in [hook[1].check for hook in connection.run_on_commit if isinstance(hook[1], _Check)]:
                     check()
             except BaseException:
                 try:
-                    self.rollback()
+                    connection.rollback()
                 except Error:  # as `atomic()` does
-                    self.close()
+                    connection.close()
                 raise
-        commit(self)
-        for hook in [hook for hook in self.run_on_commit if isinstance(hook[0], _Manual)]:
-            self.run_on_commit.remove(hook)
+        commit()
+        for hook in [hook for hook in connection.run_on_commit if isinstance(hook[0], _Manual)]:
+            connection.run_on_commit.remove(hook)
             hook[1]()
 
-    return wrapper
-
-
-def _ending(end: Callable[[Any], None]) -> Callable[[Any], None]:
-    @wraps(end)
-    def wrapper(self: Any) -> None:
-        hooks = [hook[1] for hook in self.run_on_commit if isinstance(hook[1], _Hook)]
+    def rollback(self, end: Callable[[], None]) -> None:
+        hooks = [hook[1] for hook in self._connection.run_on_commit if isinstance(hook[1], _Hook)]
         try:
-            end(self)
+            end()
+            if self._connection.run_on_commit:
+                return  # SQLite in memory ignores `close`, so the transaction goes on
             while hooks:
                 hooks.pop()()
         finally:
             hooks.clear()  # a traceback must not delay their finalizers
 
-    return wrapper
+    close = rollback
 
+    def savepoint_commit(self, commit: Callable[[str], None], sid: str) -> None:
+        was_rolled_back = sid == self._rolled_back  # then `atomic()` only frees the savepoint
+        self._rolled_back = ""
+        if not was_rolled_back:
+            try:
+                self.check()
+            except BaseException:
+                try:
+                    self._connection.savepoint_rollback(sid)
+                    self._connection.savepoint_commit(sid)
+                except Error:  # as `atomic()` does
+                    self._connection.needs_rollback = True
+                raise
+        commit(sid)
 
-def _ending_after_changes(run_hooks: Callable[[Any], None]) -> Callable[[Any], None]:
-    """The next holder of a lock must see the changes of refs that waited for the commit, as it sees the rows."""
+    def savepoint_rollback(self, rollback: Callable[[str], None], sid: str) -> None:
+        rollback(sid)
+        self._rolled_back = sid
 
-    @wraps(run_hooks)
-    def wrapper(self: Any) -> None:
-        hooks = self.run_on_commit
+    def run_and_clear_commit_hooks(self, run_hooks: Callable[[], None]) -> None:
+        """The next holder of a lock must see the changes of refs that waited for the commit, as it sees the rows."""
+        hooks = self._connection.run_on_commit
         ends = [hook for hook in hooks if isinstance(hook[1], _Hook)]
-        if not ends or self.in_atomic_block:  # there Django refuses the call
-            return run_hooks(self)
+        if not ends or self._connection.in_atomic_block:  # there Django refuses the call
+            run_hooks()
+            return
         others = [hook for hook in hooks if not isinstance(hook[1], _Hook)]
         due = [at for at, hook in enumerate(others, 1) if isinstance(hook[0], _First) or _is_change(hook[1])]
         place = max(due, default=0)
         hooks[:] = [*others[:place], *ends, *others[place:]]
         try:
-            run_hooks(self)
+            run_hooks()
         finally:
             for hook in ends:  # a hook that raises drops all later ones
                 hook[1]()
-
-    return wrapper
 
 
 def _is_change(callback: object) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import threading
 import weakref
+from asyncio import CancelledError
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -20,7 +21,7 @@ from dref_django.core.waker import Waker
 from dref_django.exceptions import LockLost, LockTimeout
 
 from .handle import LockHandle
-from .scope import Key, Scope
+from .scope import Key, Scope, refuse_commit_if_lost
 
 
 def rivals(lease: str) -> tuple[str, ...]:
@@ -55,10 +56,6 @@ class Keeper:
 
     def keep(self, scope: Scope, transactions: bridges.Transactions, release: Callable[[bool], None]) -> None:
         """Keeps what the block owns. Calls `release(may_block)` when the transactions and all its work are over."""
-        # A loss during the block is raised at its end; then the caller decides about the transaction.
-        if scope.loss() is None:
-            check = partial(_refuse_commit_if_lost, scope.handles)
-            transactions.in_own_thread(partial(transaction_hooks.before_commit, transactions.connections, check))
         if not scope.owned:
             return
         kept = [(key, held) for key, held in zip(scope.keys, scope.handles, strict=True) if held in scope.owned]
@@ -112,10 +109,12 @@ class Keeper:
         return [scope for ticket in tickets if (scope := ticket.scope()) is not None and not scope.covers(chain)]
 
 
-def _refuse_commit_if_lost(handles: tuple[LockHandle, ...]) -> None:
-    for held in handles:
-        if held.is_lost():
-            raise LockLost(f"{held.error()}. The transaction that kept it was rolled back.")
+def check_at_commit(scope: Scope, error: BaseException | None, transactions: bridges.Transactions) -> None:
+    """Stops the transactions around a block that has ended from committing, if its locks are lost by then."""
+    if scope.loss() is not None and (error is None or isinstance(error, LockLost | CancelledError)):
+        return  # the block raises `LockLost`, so its caller decides about the transactions
+    check = partial(refuse_commit_if_lost, scope.handles)
+    transactions.in_own_thread(partial(transaction_hooks.before_commit, transactions.connections, check))
 
 
 _keepers: Final[weakref.WeakKeyDictionary[threading.Thread, Keeper]] = weakref.WeakKeyDictionary()

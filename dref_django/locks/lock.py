@@ -29,7 +29,7 @@ from .deadlocks import watching
 from .decorator import decorated, is_name_function
 from .handle import LockHandle, hold, notify_lost
 from .inspection import this_holder_json
-from .kept import Keeper, current_keeper, keeper_of
+from .kept import Keeper, check_at_commit, current_keeper, keeper_of
 from .lease import DEFAULT_TTL, MIN_TTL, Grant, acquire_lease, release_all_soon
 from .scope import Blocks, Scope
 
@@ -337,6 +337,7 @@ class Lock(Generic[OtherwiseT]):
         scope.close(error)
         calls = list(scope.calls)
         if transactions is not None:
+            check_at_commit(scope, error, transactions)
             keeper_of(transactions.thread).keep(scope, transactions, partial(self._release_late, scope.owned))
         elif calls and scope.owned:
             bridges.after(calls, lambda: self._release_late(scope.owned))  # keeps the scope alive for `_reentered`

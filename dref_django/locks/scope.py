@@ -11,6 +11,7 @@ from types import FrameType
 from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
 from dref_django.core.bridges import Block, Place, here
+from dref_django.core.lifecycle import current_pid
 from dref_django.exceptions import LockLost
 
 from .handle import LockHandle
@@ -114,6 +115,7 @@ class Scope(Block):
         self.end_turn: Callable[[Scope], None] | None = None
         """Lets the next task of the same transaction in, see `kept.py`."""
         self.is_reentered = False
+        self._pid = current_pid()
 
     def handle(self) -> LockHandle:
         """What `with lock as ...` gives."""
@@ -124,6 +126,10 @@ class Scope(Block):
             if handle.is_lost():
                 return handle.error()
         return None
+
+    def check_commit(self) -> None:
+        if current_pid() == self._pid:  # a forked child may work for its parent, which still holds the locks
+            refuse_commit_if_lost(self.handles)
 
     async def cancel_when_lost(self) -> None:
         """From now on, losing a lock cancels the task that runs the body, as a timeout would."""
@@ -144,6 +150,12 @@ class Scope(Block):
         except TimeoutError:
             return True
         return False
+
+
+def refuse_commit_if_lost(handles: tuple[LockHandle, ...]) -> None:
+    for held in handles:
+        if held.is_lost():
+            raise LockLost(f"{held.error()}. The transaction under it was rolled back.")
 
 
 def _call_soon(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:

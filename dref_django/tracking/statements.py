@@ -1,27 +1,33 @@
 """Sees the statements with which Django's ORM changes the rows of tracked models.
 
 Signals do not suffice: `update()`, the bulk methods, `SET_NULL` and `customer.orders.add()` send none, and a receiver
-of `post_delete` makes Django load every row that it deletes. All of these end in one of three SQL compilers, so those
-are wrapped, from the first call of `track()` on.
+of `post_delete` makes Django load every row that it deletes. So an execute wrapper reads the table from each
+statement, from the first call of `track()` on.
 """
 
 from __future__ import annotations
 
-from functools import cache, lru_cache, wraps
+import re
+from collections.abc import Callable, Iterator
+from functools import lru_cache
 from typing import Any, Final
 
 from django.db.models import Model
 from django.db.models.base import ModelBase
-from django.db.models.sql import compiler
-from django.db.models.sql.constants import NO_RESULTS
 
 from dref_django.backends import settings as conf
 from dref_django.refs.counter import Counter
 
+from . import connected
 from .commits import announce_at_commit
 
-MODELS: Final = 4096
-"""Models whose counters are remembered. Migrations make new classes without end."""
+TABLES: Final = 4096
+"""Tables whose counters are remembered."""
+
+_WRITE: Final = re.compile(
+    r"""\b(?P<verb>INSERT(?: OR IGNORE| IGNORE)? INTO|UPDATE|DELETE(?: FROM)?) (?P<table>(?:["`[].+?["`\]]\.?)+)"""
+)
+_QUOTES: Final = re.compile(r"""["`[\]]""")
 
 _tracked: dict[tuple[type[Model], str, str], Counter] = {}
 """By model, name and alias of the back end."""
@@ -35,7 +41,7 @@ def track(model: type[Model], *, name: str | None = None, using: str = conf.DEFA
         orders_changed = track(Order)     # in refs.py, so that every process knows it
 
     It sees what the ORM writes, in any database: saves, deletions and their cascades, bulk operations, many-to-many
-    relations, and changes through a proxy, a child model or a parent. It does not see raw SQL, triggers or migrations.
+    relations, and changes through a proxy, a child model or a parent. It does not see triggers, and may miss raw SQL.
     A back end that is away fails no query; the counter rises when it is back.
 
     - `name`: of the counter; the default is "shop.order.changes". Models that are given one name share the counter.
@@ -47,47 +53,69 @@ def track(model: type[Model], *, name: str | None = None, using: str = conf.DEFA
         raise TypeError(f"track(): {model.__name__} is abstract and has no rows. Track each model that inherits it.")
     counter = Counter(f"{model._meta.label_lower}.changes" if name is None else name, using=using)
     counter = _tracked.setdefault((model, counter.name, using), counter)
-    _install()
+    connected.wrap_all(_execute)
     return counter
 
 
-@lru_cache(MODELS)
-def _counters_of(written: type[Model], generation: int) -> frozenset[Counter]:
-    """`generation` rises with each tracked model, which makes the remembered answers obsolete."""
-    return frozenset(counter for (model, *_), counter in _tracked.copy().items() if _concerns(written, model))
-
-
-def _concerns(written: Any, tracked: Any) -> bool:
-    """Whether the table of `written` holds a part of the rows of `tracked`, or of their many-to-many relations."""
-    written, tracked = written._meta.concrete_model, tracked._meta.concrete_model
-    if issubclass(written, tracked) or issubclass(tracked, written):
-        return True
-    fields = [field for field in tracked._meta.get_fields(include_hidden=True) if field.many_to_many]
-    links = [getattr(field, "through", None) or getattr(field.remote_field, "through", None) for field in fields]
-    return any(isinstance(link, type) and issubclass(link, written) for link in links)
-
-
-@cache
-def _install() -> None:
-    _wrap(compiler.SQLInsertCompiler, "execute_sql", tells_rows=False)
-    _wrap(compiler.SQLUpdateCompiler, "execute_sql", tells_rows=True)
-    _wrap(compiler.SQLDeleteCompiler, "execute_sql", tells_rows=True)
-    if hasattr(compiler.SQLUpdateCompiler, "execute_returning_sql"):  # since Django 6.0
-        _wrap(compiler.SQLUpdateCompiler, "execute_returning_sql", tells_rows=True)
-
-
-def _wrap(kind: type, method: str, *, tells_rows: bool) -> None:
-    """`tells_rows`: the method returns the changed rows or their number, unless it is asked for no results."""
-    execute = getattr(kind, method)
-
-    @wraps(execute)
-    def wrapper(self: Any, *args: Any, **kwargs: Any) -> Any:
-        result = execute(self, *args, **kwargs)
-        counters = _counters_of(self.query.model, len(_tracked))
-        if counters and (not tells_rows or result or NO_RESULTS in args) and "_dref_seen" not in vars(self):
-            self._dref_seen = True  # one wrapped method may call another
-            for counter in counters:
-                announce_at_commit(counter, self.connection)
+def _execute(execute: Callable[..., Any], sql: object, params: Any, many: bool, context: dict[str, Any]) -> Any:
+    result = execute(sql, params, many, context)
+    if not isinstance(sql, str) or sql.startswith("SELECT"):
         return result
+    write = _WRITE.search(sql)  # not `match`: packages put comments and WITH clauses first
+    if write is None or not (counters := _counters_of(write["table"], len(_tracked))):
+        return result
+    connection, cursor = context["connection"], context["cursor"]
 
-    setattr(kind, method, wrapper)
+    def announce() -> None:
+        if write["verb"].startswith("INSERT") or cursor.rowcount:
+            for counter in counters:
+                announce_at_commit(counter, connection)
+
+    if connection.vendor == "sqlite" and cursor.description:
+        _after_close(cursor, announce)  # SQLite counts and commits only when the rows of RETURNING have been read
+    else:
+        announce()
+    return result
+
+
+def _after_close(cursor: Any, callback: Callable[[], None]) -> None:
+    close = cursor.close
+
+    def closing() -> None:
+        cursor.close = close
+        close()
+        callback()
+
+    cursor.close = closing
+
+
+@lru_cache(TABLES)
+def _counters_of(table: str, generation: int) -> frozenset[Counter]:
+    """`generation` rises with each tracked model, which makes the remembered answers obsolete."""
+    return frozenset(
+        counter
+        for (model, *_), counter in _tracked.copy().items()
+        if any(_bare(part._meta.db_table) == _bare(table) for part in _parts(model))
+    )
+
+
+def _bare(table: str) -> str:
+    """Oracle's quoting also changes the case."""
+    return _QUOTES.sub("", table).lower()
+
+
+def _parts(tracked: Any) -> Iterator[type[Model]]:
+    """The models whose tables hold a part of the rows of `tracked`, or of their many-to-many relations."""
+    tracked = tracked._meta.concrete_model
+    yield from _with_children(tracked)
+    yield from tracked._meta.all_parents
+    for field in tracked._meta.get_fields(include_hidden=True):
+        link = getattr(field, "through", None) or getattr(field.remote_field, "through", None)
+        if field.many_to_many and isinstance(link, ModelBase):
+            yield from (link, *link._meta.all_parents)
+
+
+def _with_children(model: type[Model]) -> Iterator[type[Model]]:
+    yield model
+    for child in model.__subclasses__():
+        yield from _with_children(child)

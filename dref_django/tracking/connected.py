@@ -1,0 +1,39 @@
+"""Puts an execute wrapper on the database connections of all threads, also on those that are open already.
+
+Django lists only the calling thread's connections. So the app notes each one as it connects, from the start.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable
+from typing import Any, Final
+
+from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.backends.signals import connection_created
+
+_known: Final[weakref.WeakValueDictionary[int, BaseDatabaseWrapper]] = weakref.WeakValueDictionary()
+_wrappers: Final[set[Callable[..., Any]]] = set()
+
+
+def remember() -> None:
+    """Notes this thread's connections, and each one that is made later."""
+    connection_created.connect(_note)
+    for connection in connections.all(initialized_only=True):
+        _note(connection)
+
+
+def wrap_all(wrapper: Callable[..., Any]) -> None:
+    _wrappers.add(wrapper)
+    remember()
+    for reference in _known.valuerefs():  # a copy: other threads may connect meanwhile
+        if (connection := reference()) is not None:
+            _note(connection)
+
+
+def _note(connection: BaseDatabaseWrapper, **_: object) -> None:
+    _known[id(connection)] = connection
+    for wrapper in tuple(_wrappers):
+        if wrapper not in connection.execute_wrappers:
+            connection.execute_wrappers.insert(0, wrapper)  # not last: an open `execute_wrapper()` pops that one

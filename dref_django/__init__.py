@@ -59,7 +59,7 @@ if TYPE_CHECKING:
 
 __version__ = "0.3.0"
 
-_old_modules.install()
+__path__.append(_old_modules.FOLDER)
 
 _HOMES = {
     "refs.counter": ("BufferedCounter", "Counter"),
@@ -107,6 +107,7 @@ _HOMES = {
     "schedules.running": ("current_run",),
 }
 _HOME_OF = {name: home for home, names in _HOMES.items() for name in names}
+_REF_CLASSES = ("BufferedCounter", "Counter", "DRef", "Flag")
 
 __all__ = [
     "BufferedCounter",
@@ -164,6 +165,8 @@ def __getattr__(name: str) -> Any:
     home = _HOME_OF.get(name)
     if home is None:
         return _old_modules.old_name(__name__, name)
+    if name in _REF_CLASSES:  # a property may make the first ref while a template looks it up, which is too late
+        import_module(".compat.templates", __name__).install()
     value = globals()[name] = getattr(import_module(f".{home}", __name__), name)
     return value
 

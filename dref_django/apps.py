@@ -1,4 +1,7 @@
-"""The Django app. Nothing connects, starts or is loaded here that a process may never need."""
+"""The Django app. Nothing connects, starts or is loaded here that a process may never need.
+
+docs/reference/footprint.md lists what it changes in Django.
+"""
 
 from __future__ import annotations
 
@@ -30,15 +33,13 @@ class DrefDjangoConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        from .compat import serializers, templates
         from .core import bridges, requests
         from .core.arguments import is_on
         from .logs import discovery
+        from .tracking import connected
 
         bridges.install()
-        templates.install()
-        if "dref_django.fields" in sys.modules:
-            serializers.install()
+        connected.remember()
         autodiscover_modules("refs", "schedules")  # as the admin finds admin.py: declared, not connected
         discovery.import_declaring()
         request_started.connect(_start_registered, dispatch_uid="dref_django.start_registered")
@@ -58,7 +59,8 @@ class DrefDjangoConfig(AppConfig):
         for setting, module in _OBSERVERS.items():
             if is_on(setting, getattr(settings, setting, False)):
                 _enable(setting, module)
-        if "dref_django.fields" in sys.modules and apps.is_installed("rest_framework"):
+        has_ref_fields = "dref_django.fields.inserts" in sys.modules
+        if has_ref_fields and apps.is_installed("rest_framework"):
             from .fields import rest_framework
 
             rest_framework.register()

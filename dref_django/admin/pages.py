@@ -9,27 +9,11 @@ from django.contrib import admin
 from django.core.exceptions import ImproperlyConfigured
 from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
 from django.urls import URLPattern, path, reverse
+from django.utils.module_loading import import_string
 
-from dref_django.backends import settings as conf
 from dref_django.exceptions import DRefError
 
-from . import (
-    consumers,
-    flags,
-    health,
-    limits,
-    locks,
-    logs,
-    presence,
-    ref,
-    refs,
-    rights,
-    schedule_times,
-    schedules,
-    series,
-    settings,
-)
-from .frame import Frame
+from . import rights
 
 View = Callable[..., HttpResponse]
 
@@ -38,30 +22,30 @@ class RefAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
     """Pages over what the back ends hold. The model has no table; none of its own pages are used."""
 
     def get_urls(self) -> list[URLPattern]:
-        def page(route: str, view: View, name: str) -> URLPattern:
+        def page(route: str, view: str, name: str) -> URLPattern:
             return path(route, self.admin_site.admin_view(self._framed(view)), name=f"dref_django_ref_{name}")
 
         return [
-            page("", refs.listing, "changelist"),
-            page("settings/", settings.listing, "settings"),
-            page("settings/<str:object_id>/form/", settings.form, "settings_form"),
-            page("flags/", flags.listing, "flags"),
-            page("locks/", locks.listing, "locks"),
-            page("locks/break/", locks.breaking, "break"),
-            page("elections/", locks.elections, "elections"),
-            page("presence/", presence.presence, "presence"),
-            page("schedules/", schedules.listing, "schedules"),
-            page("schedules/times/", schedule_times.form, "schedule_times"),
-            page("series/", series.listing, "series"),
-            page("series/chart/", series.one, "one_series"),
-            page("logs/", logs.listing, "logs"),
-            page("logs/events/", logs.one, "log"),
-            page("logs/consumer/", consumers.one, "consumer"),
-            page("limits/", limits.listing, "limits"),
-            page("health/", health.health, "health"),
-            page("health/accept/", health.accept_store, "accept"),
-            page("<path:object_id>/change/", ref.one, "change"),
-            page("<path:object_id>/delete/", ref.remove, "remove"),
+            page("", "refs.listing", "changelist"),
+            page("settings/", "settings.listing", "settings"),
+            page("settings/<str:object_id>/form/", "settings.form", "settings_form"),
+            page("flags/", "flags.listing", "flags"),
+            page("locks/", "locks.listing", "locks"),
+            page("locks/break/", "locks.breaking", "break"),
+            page("elections/", "locks.elections", "elections"),
+            page("presence/", "presence.presence", "presence"),
+            page("schedules/", "schedules.listing", "schedules"),
+            page("schedules/times/", "schedule_times.form", "schedule_times"),
+            page("series/", "series.listing", "series"),
+            page("series/chart/", "series.one", "one_series"),
+            page("logs/", "logs.listing", "logs"),
+            page("logs/events/", "logs.one", "log"),
+            page("logs/consumer/", "consumers.one", "consumer"),
+            page("limits/", "limits.listing", "limits"),
+            page("health/", "health.health", "health"),
+            page("health/accept/", "health.accept_store", "accept"),
+            page("<path:object_id>/change/", "ref.one", "change"),
+            page("<path:object_id>/delete/", "ref.remove", "remove"),
         ]
 
     def has_add_permission(self, request: HttpRequest, obj: Any = None) -> bool:
@@ -77,9 +61,14 @@ class RefAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         """Whether the user may see at least one page. Each page also checks its own permission."""
         return rights.may_see_locks(request)
 
-    def _framed(self, view: View) -> View:
+    def _framed(self, dotted: str) -> View:
+        """Imports the page at its first request: every process of a project with the admin loads this module."""
+
         def framed(request: HttpRequest, **kwargs: Any) -> HttpResponse:
-            if view is refs.listing and rights.may_see_locks(request) and not rights.may_see_refs(request):
+            from .frame import Frame
+
+            view: View = import_string(f"{__package__}.{dotted}")
+            if dotted == "refs.listing" and rights.may_see_locks(request) and not rights.may_see_refs(request):
                 return HttpResponseRedirect(reverse("admin:dref_django_ref_locks", current_app=self.admin_site.name))
             frame = Frame(self, request, _alias(request))
             try:
@@ -91,6 +80,8 @@ class RefAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
 
 
 def _alias(request: HttpRequest) -> str:
+    from dref_django.backends import settings as conf
+
     try:
         aliases = conf.aliases()
     except ImproperlyConfigured as error:

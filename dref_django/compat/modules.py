@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import sys
+from functools import partial
 from importlib import import_module
-from importlib.machinery import ModuleSpec
-from types import ModuleType
+from pathlib import Path
 from typing import Any, Final
 
 PACKAGE: Final = "dref_django."
+FOLDER: Final = str(Path(__file__).with_name("moved"))
+"""The files of the moved top-level modules. It is on the package's `__path__`."""
 
 MODULES: Final = {
     "health": "monitoring.health",
@@ -94,28 +96,10 @@ def _warn(old: str, new: str) -> None:
     warn_deprecated(PACKAGE + old, ADVICE.get(new, PACKAGE + new))
 
 
-class _Importer:
-    """Finds and loads the modules in `MODULES`."""
-
-    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        if not name.startswith(PACKAGE) or name.removeprefix(PACKAGE) not in MODULES:
-            return None
-        is_package = any((PACKAGE + old).startswith(name + ".") for old in MODULES)
-        return ModuleSpec(name, self, is_package=is_package)  # type: ignore[arg-type]
-
-    def create_module(self, spec: ModuleSpec) -> None:
-        """Python creates an ordinary module."""
-
-    def exec_module(self, module: ModuleType) -> None:
-        old = module.__name__.removeprefix(PACKAGE)
-        new = import_module(PACKAGE + MODULES[old])
-        names = [name for name in dir(new) if not name.startswith("_")]
-        vars(module).update(
-            __all__=names, __dir__=lambda: names, __getattr__=lambda name: old_name(module.__name__, name)
-        )
-        _warn(old, MODULES[old])
-
-
-def install() -> None:
-    """Goes first: a checkout may still have the folder of a moved package, which Python would import as empty."""
-    sys.meta_path.insert(0, _Importer())
+def forward(module: str) -> None:
+    """Gives a module in `MODULES` the names of its successor. This call is all that its file contains."""
+    old = module.removeprefix(PACKAGE)
+    new = import_module(PACKAGE + MODULES[old])
+    names = [name for name in dir(new) if not name.startswith("_")]
+    vars(sys.modules[module]).update(__all__=names, __dir__=lambda: names, __getattr__=partial(old_name, module))
+    _warn(old, MODULES[old])

@@ -3,14 +3,17 @@
 Django calls a ref, and looks further attributes up on its value. It has no hook for a lookup that fails, and a proxy
 for the value would break `is True`, `json_script` and a project's own filters. So this module wraps three methods of
 the template engine. Django's own lookup always runs first; only one that has passed through a ref is tried again.
+
+The wrappers are installed with the first ref, and then run for every page: keep their common path short.
 """
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from functools import wraps
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from django.template import Context
 from django.template.base import FilterExpression, Variable, VariableDoesNotExist
@@ -25,58 +28,64 @@ DESCRIBING: Final = frozenset({"database", "history", "name", "status", "using",
 ATTRIBUTES: Final = READING | DESCRIBING
 """What a template may ask of a ref. Nothing here changes it."""
 
+_NOTHING: Final[Mapping[str, Any]] = {}
+_assignments: Final[ContextVar[Mapping[str, FilterExpression]]] = ContextVar("dref_assignments", default=_NOTHING)
+"""Those of the innermost `{% with %}` or `{% include ... with %}`."""
+_origins: Final[ContextVar[Mapping[str, Called]]] = ContextVar("dref_origins", default=_NOTHING)
+"""The refs whose values that tag and those around it have assigned, by the name of the variable."""
 
-class _Scope(NamedTuple):
-    """The innermost `{% with %}` or `{% include ... with %}`."""
-
-    assignments: Mapping[str, FilterExpression]
-    origins: dict[str, Called]
-    """The refs whose values this tag and those around it have assigned, by the name of the variable."""
-
-
-_scope: Final[ContextVar[_Scope | None]] = ContextVar("dref_template_scope", default=None)
+_get_called: Final = last_called.get
+_get_origins: Final = _origins.get
+_installing: Final = threading.Lock()
 _django_lookup: Callable[[Variable, Context], Any]
 
 
 def install() -> None:
     global _django_lookup
-    if "_django_lookup" not in globals():
-        _django_lookup = vars(Variable)["_resolve_lookup"]
-        Variable._resolve_lookup = _lookup  # type: ignore[attr-defined]
-        for node in (WithNode, IncludeNode):
-            node.render = _in_scope(node.render)  # type: ignore[method-assign]
+    with _installing:
+        if "_django_lookup" not in globals():
+            _django_lookup = vars(Variable)["_resolve_lookup"]
+            Variable._resolve_lookup = _lookup  # type: ignore[attr-defined]
+            for node in (WithNode, IncludeNode):
+                node.render = _in_scope(node.render)  # type: ignore[method-assign]
 
 
 def _in_scope(render: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(render)
     def scoped(self: Any, context: Context) -> Any:
-        outer = _scope.get()
-        token = _scope.set(_Scope(self.extra_context, dict(outer.origins) if outer else {}))
+        if not self.extra_context:
+            return render(self, context)
+        outer = _get_origins()
+        token = _assignments.set(self.extra_context)
         try:
             return render(self, context)
         finally:
-            _scope.reset(token)
+            _assignments.reset(token)
+            if _get_origins() is not outer:
+                _origins.set(outer)
 
     return scoped
 
 
 def _lookup(variable: Any, context: Context) -> Any:
-    before = last_called.get()
+    before = _get_called()
     try:
         found = _django_lookup(variable, context)
     except VariableDoesNotExist:
         if _passed(variable, context, before) is None or ATTRIBUTES.isdisjoint(variable.lookups[1:]):
             raise
         return _lookup_with_refs(variable, context)
-    scope = _scope.get()
-    if last_called.get() is before and (scope is None or not scope.origins):
+    if _get_called() is before and _get_origins() is _NOTHING:
         return found
-    passed = _passed(variable, context, before)
+    return _checked(variable, context, found, _passed(variable, context, before))
+
+
+def _checked(variable: Any, context: Context, found: Any, passed: Called | None) -> Any:
+    """The result of a lookup that has succeeded, but may have passed through a ref."""
     if passed is not None and "get" in variable.lookups[1:]:  # Django does not raise for `dict.get`
         return _lookup_with_refs(variable, context)
     origin = passed if passed is not None and passed.value is found else None
-    if scope is not None:
-        _note_assignment(scope, variable, origin)
+    _note_assignment(variable, origin)
     return origin.ref if origin is not None and takes_refs.get() else found
 
 
@@ -90,18 +99,19 @@ def _passed(variable: Any, context: Context, before: Called | None) -> Called | 
 
 
 def _origin(name: str, context: object) -> Called | None:
-    scope = _scope.get()
-    origin = scope.origins.get(name) if scope else None
+    origin = _origins.get().get(name)
     return origin if origin is not None and isinstance(context, Context) and context.get(name) is origin.value else None
 
 
-def _note_assignment(scope: _Scope, variable: Variable, origin: Called | None) -> None:
-    for name, expression in scope.assignments.items():
+def _note_assignment(variable: Variable, origin: Called | None) -> None:
+    for name, expression in _assignments.get().items():
         if getattr(expression, "var", None) is variable:
+            origins = dict(_origins.get())
             if origin is None or expression.filters:
-                scope.origins.pop(name, None)
+                origins.pop(name, None)
             else:
-                scope.origins[name] = origin
+                origins[name] = origin
+            _origins.set(origins or _NOTHING)
 
 
 def _lookup_with_refs(variable: Any, context: Context) -> Any:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from importlib import import_module
 from typing import Any, Final
 
-_NOT_THE_CALLER: Final = ("dref_django.", "django.utils.module_loading.", "importlib.")
+_NOT_THE_CALLER: Final = ("dref_django.", "django.utils.module_loading.", "importlib.", "_pytest.assertion.")
 
 
 def warn_deprecated(old: str, new: str) -> None:

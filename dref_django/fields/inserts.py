@@ -1,16 +1,18 @@
 """Takes part in Django's INSERTs of rows that have ref fields.
 
 Signals do not suffice. `bulk_create` sends none, whatever the manager. `post_save` comes when other processes may
-already count on the row, and does not say which tables of a child model got a new row. So two of Django's methods are
-wrapped; for a model without ref fields they do what they did.
+already count on the row, and does not say which tables of a child model got a new row. So such a model gets a
+`_do_insert` of its own. `bulk_create` is wrapped for all querysets, as a manager may return any; for a model without
+ref fields it does what it did.
 """
 
 from __future__ import annotations
 
 import inspect
+import weakref
 from collections.abc import Callable
 from functools import cache, wraps
-from typing import Any
+from typing import Any, Final
 
 from django.db import connections, models, transaction
 
@@ -21,12 +23,20 @@ from .leftovers import NewRows, own_fields
 from .row_state import Staged
 from .upserts import Upsert, has_key
 
+_installed: Final[weakref.WeakSet[type[models.Model]]] = weakref.WeakSet()
+
+
+def install(model: Any) -> None:
+    """Called for each ref field of the model."""
+    _wrap_bulk_create()
+    if model not in _installed:
+        _installed.add(model)
+        model._do_insert = _inserting(model)
+
 
 @cache
-def install() -> None:
-    model: Any = models.Model
+def _wrap_bulk_create() -> None:
     queryset: Any = models.QuerySet
-    model._do_insert = _inserting(model._do_insert)
     queryset.bulk_create = _creating(queryset.bulk_create)
 
 
@@ -34,13 +44,18 @@ def _may_roll_back(alias: str) -> bool:
     return connections[alias] in open_transactions()
 
 
-def _inserting(do_insert: Callable[..., Any]) -> Callable[..., Any]:
-    @wraps(do_insert)
+def _inserting(model: Any) -> Callable[..., Any]:
+    own = vars(model).get("_do_insert")
+
+    def do_insert(self: Any, *args: Any, **kwargs: Any) -> Any:
+        if own is not None:
+            return own(self, *args, **kwargs)
+        return super(model, self)._do_insert(*args, **kwargs)
+
     def wrapper(
         self: Any, manager: Any, using: str, fields: Any, returning_fields: Any, raw: bool, *args: Any, **kwargs: Any
     ) -> Any:
-        model = manager.model
-        if not own_fields(model):
+        if manager.model is not model or not own_fields(model):  # the table of a parent or child is left to that class
             return do_insert(self, manager, using, fields, returning_fields, raw, *args, **kwargs)
         may_roll_back = _may_roll_back(using)
         is_given = self._is_pk_set(model._meta)

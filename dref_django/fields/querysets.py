@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 from asgiref.sync import sync_to_async
 from django.db import models
 from django.db.models.query import ModelIterable
+from django.utils.functional import LazyObject
 
 from dref_django import backends
 from dref_django.backends.recipes import Flow, adrive, drive
@@ -59,13 +60,18 @@ _Wanted = list[tuple[models.Model, row_state.Key, str, str]]
 def _wanted(rows: Iterable[models.Model], given: Sequence[str]) -> dict[str, _Wanted]:
     """Returns the refs to read, grouped by the alias of their back end."""
     wanted: dict[str, _Wanted] = {}
-    for reached, names in lookups.targets(list(rows), given):
+    for reached, names in lookups.targets([_unwrapped(row) for row in rows], given):
         for model, of_model in groupby(reached, type):
             saved = [(row, row_state.key_of(row)) for row in of_model if not row._state.adding]
             for field in lookups.fields_of(model, names):
                 if of_field := _refs_of(field, saved):
                     wanted.setdefault(field.ref_using, []).extend(of_field)
     return wanted
+
+
+def _unwrapped(row: Any) -> Any:
+    """The row behind a lazy object such as `request.user`. A method of the row is bound to it."""
+    return row.save.__self__ if isinstance(row, LazyObject) else row
 
 
 def _refs_of(field: definitions.DRefField[Any], rows: list[tuple[models.Model, row_state.Key]]) -> _Wanted:

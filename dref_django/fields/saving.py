@@ -20,7 +20,7 @@ from dref_django.backends.recipes import new_idempotency_key, refuse_running_loo
 from dref_django.core import transaction_hooks
 from dref_django.core.commands import KEEP, Add, Data, Delete, Reply, Status, Write, in_batches
 from dref_django.exceptions import Conflict, DRefError
-from dref_django.refs import unit_of_work
+from dref_django.refs import in_templates, unit_of_work
 from dref_django.streams.hub import Hub, get_hub
 
 from . import definitions, early_writes, ownership, row_state
@@ -37,9 +37,11 @@ _waiting_names: weakref.WeakValueDictionary[int, set[str]] = weakref.WeakValueDi
 
 def connect(model: type[models.Model]) -> None:
     """Connects the signals. The `post_delete` receiver also turns off Django's fast delete, which loads no rows."""
-    from . import inserts
+    from . import inserts, serializers
 
-    inserts.install()
+    inserts.install(model)
+    serializers.install()
+    in_templates.prepare()  # now, since a row makes its ref while a template looks it up
     signals.post_migrate.connect(early_writes.note_flush, dispatch_uid="dref_django.fields")
     signals.post_save.connect(_saved, sender=model, dispatch_uid="dref_django.fields")
     signals.pre_save.connect(_saving, sender=model, dispatch_uid="dref_django.fields")

@@ -121,6 +121,7 @@ class BaseRef(Generic[T]):
         help_text: str | Promise = "",
         validators: Iterable[Callable[[Any], object]] = (),
     ) -> None:
+        in_templates.prepare()
         self._history = _checked_history(history)
         if label or help_text or validators:  # most refs have none, and there is one for each row of a list
             self._label, self._help_text, self._validators = label, help_text, _checked_validators(validators)
@@ -140,6 +141,10 @@ class BaseRef(Generic[T]):
     def __getstate__(self) -> dict[str, Any]:
         """A copy, also one that another process unpickles, binds to the back end by itself."""
         return {**vars(self), "_bound": None}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        in_templates.prepare()
+        vars(self).update(state)
 
     def __set_name__(self, owner: type[Any], attribute: str) -> None:
         declare_class(owner)

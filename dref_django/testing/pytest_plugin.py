@@ -19,9 +19,14 @@ pytest.register_assert_rewrite("dref_django.testing.conformance")
 pytest_plugins = ["dref_django.rollouts.pytest_plugin"]
 
 
+def _may_use_refs() -> bool:
+    """A project that has installed the app may import its first ref in the middle of a test, with its views."""
+    return "dref_django.apps" in sys.modules or "dref_django.backends" in sys.modules
+
+
 def pytest_collection_finish() -> None:
     """Patches Django's test cases before the first test class is set up."""
-    if "django.test" in sys.modules and "dref_django.backends.settings" in sys.modules:
+    if "django.test" in sys.modules and _may_use_refs():
         from .rollback import isolate_test_cases
 
         isolate_test_cases()
@@ -30,7 +35,7 @@ def pytest_collection_finish() -> None:
 @pytest.fixture(autouse=True)
 def _dref_rolled_back() -> Iterator[None]:
     """Undoes what a test changes."""
-    if "dref_django.backends" not in sys.modules:
+    if not _may_use_refs():
         yield
         return
     from .rollback import rolled_back

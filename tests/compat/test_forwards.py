@@ -10,15 +10,16 @@ from importlib import import_module
 import pytest
 from django.core import serializers
 from django.core.management import CommandError, call_command
+from django.core.serializers import json
 
 import dref_django
 from dref_django import Counter, DRef, Flag, Lock, backends, lock
 from dref_django.backends import Params, observing
 from dref_django.backends.redis.options import read_options
-from dref_django.compat import serializers as old_serializers
 from dref_django.compat.modules import MODULES, NAMES
 from dref_django.fields import DRefField, aprefetch_refs
 from dref_django.fields.forms import TextFormField
+from dref_django.fields.serializers import FORMATS
 from dref_django.locks.inspection import locks
 from dref_django.testing import ManualClock, isolate
 from tests.fields.shop.models import Article
@@ -167,7 +168,7 @@ def test_braces_that_name_no_argument_are_text(names, options, held):
 
 
 class TestSerialize:
-    @pytest.mark.parametrize("format_", old_serializers.FORMATS)
+    @pytest.mark.parametrize("format_", FORMATS)
     def test_carries_ref_fields(self, format_):
         (loaded,) = serializers.deserialize(format_, serializers.serialize(format_, [Article(views=7)]))
         assert loaded.object.views.loaded == 7
@@ -180,11 +181,13 @@ class TestSerialize:
         assert written["fields"] == {"views": 7}
         assert "left out shop.Article.featured" in caplog.text
 
-    def test_setting_leaves_djangos_own(self, settings, monkeypatch):
-        monkeypatch.setitem(serializers.BUILTIN_SERIALIZERS, "json", "django.core.serializers.json")
+    @pytest.mark.django_db
+    def test_setting_leaves_ref_fields_out_but_not_of_dumps(self, settings):
         settings.DREF_SERIALIZE_REFS = False
-        old_serializers.install()
-        assert serializers.BUILTIN_SERIALIZERS["json"] == "django.core.serializers.json"
+        rows = [Article.objects.create(views=7)]
+        assert serializers.serialize("json", rows) == json.Serializer().serialize(rows)
+        call_command("dumpdata", "shop.Article", stdout=(dump := io.StringIO()))
+        assert '"views": 7' in dump.getvalue()
 
 
 class Terminal(io.StringIO):

@@ -22,7 +22,6 @@ from django.urls import path
 from dref_django import Conflict, backends
 from dref_django.fields import DRefCounterField, prefetch_refs
 from dref_django.fields.admin import DRefAdminMixin
-from dref_django.fields.serializers import with_refs
 from dref_django.testing import isolate
 from tests.fields.counted import sent
 from tests.fields.shop.models import Article, Mood, Page, Pinned, Review, Topic
@@ -52,7 +51,7 @@ class TestFixtures:
     def test_carry_the_values_of_refs(self, format_: str) -> None:
         Article.objects.create(title="a", views=5, featured=True, reactions={"é": 1}, mood=Mood(2, "so"), label="x y")
         Topic.objects.create(slug="t", hits=3)
-        dumped = serializers.serialize(with_refs(format_), [*Article.objects.all(), *Topic.objects.all()])
+        dumped = serializers.serialize(format_, [*Article.objects.all(), *Topic.objects.all()])
         with isolate():
             for loaded in serializers.deserialize(format_, dumped):
                 loaded.save()
@@ -65,7 +64,7 @@ class TestFixtures:
         reactions: Any = {"at": datetime(2026, 1, 2, tzinfo=UTC), 7: (1, 2)}
         article = Article.objects.create(title="a")
         article.reactions.set(reactions)
-        dumped = serializers.serialize(with_refs("json"), Article.objects.all())
+        dumped = serializers.serialize("json", Article.objects.all())
         with isolate():
             for loaded in serializers.deserialize("json", dumped):
                 loaded.save()
@@ -73,8 +72,8 @@ class TestFixtures:
 
     def test_of_a_child_have_the_parents_refs_in_the_parents_object(self) -> None:
         Review.objects.create(title="a", views=1, stars=5)
-        (review,) = json.loads(serializers.serialize(with_refs("json"), Review.objects.all()))
-        (article,) = json.loads(serializers.serialize(with_refs("json"), Pinned.objects.all()))
+        (review,) = json.loads(serializers.serialize("json", Review.objects.all()))
+        (article,) = json.loads(serializers.serialize("json", Pinned.objects.all()))
         assert review["fields"] == {"stars": 5}
         assert article["fields"]["views"] == 1
 
@@ -98,7 +97,7 @@ class TestFixtures:
 
     def test_chosen_fields_are_all_that_is_written(self) -> None:
         Article.objects.create(title="a", views=5)
-        (found,) = json.loads(serializers.serialize(with_refs("json"), Article.objects.all(), fields=["views"]))
+        (found,) = json.loads(serializers.serialize("json", Article.objects.all(), fields=["views"]))
         assert found["fields"] == {"views": 5}
 
     def test_value_of_a_wrong_type_is_refused(self) -> None:

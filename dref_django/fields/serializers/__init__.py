@@ -11,11 +11,13 @@ from collections.abc import Iterable, Iterator
 from itertools import groupby, islice
 from typing import TYPE_CHECKING, Any, Final
 
+from django.conf import settings
 from django.core import serializers
 from django.core.exceptions import SynchronousOnlyOperation
 from django.db import models
 
 from dref_django.backends.recipes import is_in_loop, refuse_running_loop
+from dref_django.core.arguments import is_on
 from dref_django.exceptions import InvalidValue
 from dref_django.fields.definitions import ref_fields
 from dref_django.fields.querysets import prefetch_refs
@@ -31,23 +33,27 @@ logger = logging.getLogger("dref_django")
 
 ROWS: Final = 500
 """Rows whose refs are read together."""
+FORMATS: Final = ("json", "jsonl", "python", "xml", "yaml")
 
 
-def with_refs(format_: str) -> str:
-    """The name of the same format with refs. A format that is not Django's own is returned as it is."""
-    if format_ not in serializers.get_public_serializer_formats():
-        return format_
-    if not serializers.get_serializer(format_).__module__.startswith("django."):
-        return format_
-    serializers.register_serializer(f"{format_}_with_refs", f"{__name__}.{format_}_")
-    return f"{format_}_with_refs"
+def install() -> None:
+    """Takes the place of Django's own serializers. `SERIALIZATION_MODULES` and `register_serializer` still win."""
+    registered = vars(serializers)["_serializers"]  # empty until Django first needs one; they are slow to import
+    for name in FORMATS:
+        ours = f"{__name__}.{name}_"
+        if serializers.BUILTIN_SERIALIZERS[name].startswith("django."):
+            serializers.BUILTIN_SERIALIZERS[name] = ours
+            if name in registered and registered[name].__name__.startswith("django."):
+                serializers.register_serializer(name, ours)
 
 
 class WithRefs(_Serializer):
     _current: Any
 
     def serialize(self, queryset: Iterable[models.Model], **options: Any) -> Any:
-        self._chosen = options.get("fields")
+        is_dump = "object_count" in options  # only `dumpdata` passes it
+        has_refs = is_dump or is_on("DREF_SERIALIZE_REFS", getattr(settings, "DREF_SERIALIZE_REFS", True))
+        self._chosen = options.get("fields") if has_refs else ()
         self._left_out: set[str] = set()
         try:
             refuse_running_loop()
@@ -64,7 +70,7 @@ class WithRefs(_Serializer):
     def _loaded(self, rows: Iterable[models.Model]) -> Iterator[models.Model]:
         iterator = iter(rows)
         while chunk := list(islice(iterator, ROWS)):
-            for model, of_model in groupby(chunk, type):
+            for model, of_model in groupby(chunk, lambda row: row._meta.model):
                 if names := [field.name for field in self._own(model)]:
                     prefetch_refs(of_model, *names)
             yield from chunk
@@ -81,7 +87,7 @@ class WithRefs(_Serializer):
         ]
 
     def end_object(self, obj: models.Model) -> None:
-        for field in self._own(type(obj)):
+        for field in self._own(obj._meta.model):
             if not getattr(obj, field.name).is_loaded and is_in_loop():
                 self._left_out.add(str(field))
             elif _has_value(obj, field):

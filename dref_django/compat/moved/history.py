@@ -1,0 +1,3 @@
+from dref_django.core.deprecation import compat
+
+compat("modules").forward(__name__)

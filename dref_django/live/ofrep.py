@@ -11,10 +11,12 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
 from hashlib import sha256
 from typing import Any, Final
 
+from django.contrib.auth import SESSION_KEY
 from django.core.handlers.asgi import ASGIRequest
 from django.http import HttpRequest, HttpResponse, HttpResponseBase, JsonResponse
 from django.urls import path
@@ -43,8 +45,12 @@ PING: Final = 20.0
 PAUSE: Final = 0.25
 """Seconds after an event in which further changes are collected: each event makes every client ask again."""
 REFETCH: Final = 'data: {"type": "refetchEvaluation"}\n\n'
-_REASONS: Final = frozenset({Reason.STATIC, Reason.TARGETING_MATCH, Reason.SPLIT, Reason.DISABLED})
-"""Those that the protocol has."""
+_REASONS: Final = {
+    Reason.STATIC: "STATIC",
+    Reason.TARGETING_MATCH: "TARGETING_MATCH",
+    Reason.SPLIT: "SPLIT",
+    Reason.DISABLED: "STATIC",  # for "DISABLED" some clients return their caller's default, which may be "on"
+}
 
 
 class _Refused(Exception):
@@ -90,7 +96,7 @@ async def evaluate_all(request: HttpRequest, using: str = conf.DEFAULT_ALIAS) ->
     except _Refused as refused:
         return JsonResponse(refused.answer, status=400)
     answer: dict[str, Any] = {"flags": [result for ref in refs if (result := await _result(ref, visitor))]}
-    if refs and isinstance(request, ASGIRequest):
+    if refs and isinstance(request, ASGIRequest) and await _is_known_to_stream(request, caller):
         answer["eventStreams"] = [{"type": "sse", "endpoint": {"requestUri": request.path}}]
     response: HttpResponse = JsonResponse(answer)
     etag = f'"{sha256(response.content).hexdigest()[:32]}"'
@@ -98,6 +104,13 @@ async def evaluate_all(request: HttpRequest, using: str = conf.DEFAULT_ALIAS) ->
         response = HttpResponse(status=304)
     response["ETag"] = etag
     return response
+
+
+async def _is_known_to_stream(request: HttpRequest, caller: Any) -> bool:
+    """A browser's `EventSource` sends no token: it would miss changes of the caller's flags, and stop the polling."""
+    if not caller.is_authenticated:
+        return not isinstance(caller, Service)
+    return hasattr(request, "session") and await request.session.aget(SESSION_KEY) == str(caller.pk)
 
 
 def _unauthorized() -> HttpResponse:
@@ -150,7 +163,7 @@ async def _result(ref: DRef[Any], visitor: Visitor) -> dict[str, Any] | None:
         if isinstance(ref, Flag):
             decision = await ref.aexplain(visitor)
             value, variant = decision.on, decision.variant or ("on" if decision.on else "off")
-            reason = decision.reason.value if decision.reason in _REASONS else "UNKNOWN"
+            reason = _REASONS.get(decision.reason, "UNKNOWN")
         else:
             value, variant, reason = await aplain_value(ref), "current", Reason.STATIC.value
             json.dumps(value, allow_nan=False)  # a NaN would make the whole answer unreadable
@@ -168,14 +181,48 @@ def _changes(request: HttpRequest, refs: list[DRef[Any]]) -> HttpResponseBase:
     return event_stream(_refetches(refs))
 
 
+class _Watch:
+    """One subscription to a ref, which all streams of an event loop share."""
+
+    def __init__(self, ref: DRef[Any], loop: asyncio.AbstractEventLoop) -> None:
+        self.streams: set[asyncio.Event] = set()
+        self.subscription = ref.on_change(lambda _: loop.call_soon_threadsafe(self._wake))
+
+    def _wake(self) -> None:
+        for changed in self.streams:
+            changed.set()
+
+
+_watches: Final[dict[tuple[asyncio.AbstractEventLoop, str, str], _Watch]] = {}
+
+
+@contextmanager
+def _watching(refs: list[DRef[Any]], changed: asyncio.Event) -> Iterator[list[_Watch]]:
+    """Sets the event at each change of one of the refs."""
+    loop = asyncio.get_running_loop()
+    keys = []
+    try:
+        for key, ref in {(loop, ref._using, ref.name): ref for ref in refs}.items():
+            if key not in _watches:
+                _watches[key] = _Watch(ref, loop)
+            _watches[key].streams.add(changed)
+            keys.append(key)
+        yield [_watches[key] for key in keys]
+    finally:
+        for key in keys:
+            _watches[key].streams.remove(changed)
+            if not _watches[key].streams:
+                _watches.pop(key).subscription.close()
+
+
 async def _refetches(refs: list[DRef[Any]]) -> AsyncIterator[str]:
     """Yields an event after each change of a ref, and one at once, to cover changes since the client's request."""
-    loop, changed = asyncio.get_running_loop(), asyncio.Event()
+    changed = asyncio.Event()
     watched = [*refs, *(ref.rollout for ref in refs if isinstance(ref, Flag))]
-    subscriptions = [ref.on_change(lambda _: loop.call_soon_threadsafe(changed.set)) for ref in watched]
-    try:
-        if started := [asyncio.wrap_future(each.started) for each in subscriptions if each.started is not None]:
-            await asyncio.wait(started, timeout=PING)
+    with _watching(watched, changed) as watches:
+        starts = (each.subscription.started for each in watches)
+        if pending := [asyncio.wrap_future(start) for start in starts if start is not None and not start.done()]:
+            await asyncio.wait(pending, timeout=PING)
         yield REFETCH
         while True:
             try:
@@ -187,9 +234,6 @@ async def _refetches(refs: list[DRef[Any]]) -> AsyncIterator[str]:
                 changed.clear()
                 yield REFETCH
                 await asyncio.sleep(PAUSE)
-    finally:
-        for subscription in subscriptions:
-            subscription.close()
 
 
 urlpatterns = [

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncGenerator, Iterator
 from typing import Any, cast
+from unittest import mock
 
 import pytest
 from django.contrib.auth.models import User
@@ -59,9 +60,14 @@ class TestAnswers:
             if rules:
                 flag.roll_out(**rules)
             seen.add(ask(Client(), f"{FLAGS}/shop-checkout", "ann").json()["reason"])
+        assert seen == {"STATIC", "SPLIT", "UNKNOWN"}
+
+    def test_a_flag_that_is_switched_off_does_not_ask_for_the_clients_default(self, flags):
+        flag = flags["shop-checkout"]
+        flag.roll_out(percent=100)
         flag.set(False)
-        seen.add(ask(Client(), f"{FLAGS}/shop-checkout", "ann").json()["reason"])
-        assert seen == {"STATIC", "SPLIT", "UNKNOWN", "DISABLED"}
+        answer = ask(Client(), f"{FLAGS}/shop-checkout", "ann").json()
+        assert (answer["value"], answer["reason"]) == (False, "STATIC")
 
     def test_all_flags_until_they_change(self, flags: dict[str, Flag]) -> None:
         client = Client()
@@ -188,6 +194,18 @@ async def test_stream_says_when_to_ask_again(flags: dict[str, Flag]) -> None:
         await flags["shop-search"].aset(on)
         assert await anext(events) == REFETCH.encode()
         await events.aclose()
+
+
+async def test_tabs_share_their_subscriptions(flags):
+    flag = flags["shop-search"]
+    with mock.patch.object(flag, "on_change", wraps=flag.on_change) as subscribed:
+        streams = [aiter((await AsyncClient().get(FLAGS)).streaming_content) for _ in range(3)]
+        assert [await anext(each) for each in streams] == [REFETCH.encode()] * 3
+    assert subscribed.call_count == 1
+    while streams:
+        await flag.aset(not await flag.aget())
+        assert [await anext(each) for each in streams] == [REFETCH.encode()] * len(streams)
+        await streams.pop(0).aclose()
 
 
 @override_settings(DREF_POLICY=None)

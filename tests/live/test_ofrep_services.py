@@ -5,9 +5,10 @@ from dataclasses import dataclass
 from decimal import Decimal
 
 import pytest
+from asgiref.sync import async_to_sync
 from django.contrib.auth.models import User
 from django.core import checks
-from django.test import Client
+from django.test import AsyncClient, Client
 from django.urls import include, path
 from django.views.debug import ExceptionReporter
 from openfeature import api
@@ -175,6 +176,22 @@ class TestCredentials:
             for token in ("ann", "bob", "robot", "nobody")
         }
         assert answers == {"ann": True, "bob": False, "robot": True, "nobody": None}
+
+    def test_only_callers_whom_an_event_source_identifies_are_offered_the_stream(self, settings):
+        def has_stream(client, **headers):
+            answer = async_to_sync(client.post)(FLAGS, {"context": {}}, "application/json", headers=headers).json()
+            assert public.name in str(answer["flags"]) or "X-API-Key" in headers
+            return "eventStreams" in answer
+
+        settings.DREF_OFREP_AUTHENTICATION = f"{__name__}.by_token"
+        public, browser = Flag("public.search"), AsyncClient()
+        User.objects.create(username="ann")
+        assert has_stream(browser)
+        assert not has_stream(browser, Authorization="Token ann")
+        assert not has_stream(browser, **{"X-API-Key": KEY})
+        browser.force_login(User.objects.create(username="bob"))
+        assert has_stream(browser)
+        assert not has_stream(browser, Authorization="Token ann")
 
     def test_middleware_of_the_project(self, settings, flag):
         settings.MIDDLEWARE = [*MIDDLEWARE, f"{__name__}.token_middleware"]

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import re
+import sys
 from collections.abc import Mapping
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, IPv6Network, ip_address
@@ -46,8 +47,11 @@ def client_address(request: HttpRequest) -> str:
 
 def address_behind(meta: Mapping[str, Any], proxies: Proxies) -> str:
     address, hops = parsed(str(meta.get("REMOTE_ADDR") or "")[:LONGEST_HOP]), _hops(meta)
+    nearest = proxies.nearest
+    if (proxies.networks or proxies.unix) and _has_lost_the_peer():
+        nearest = 1
     for distance, hop in enumerate(reversed(hops)):
-        if distance >= proxies.nearest and not _is_trusted(address, proxies):
+        if distance >= nearest and not _is_trusted(address, proxies):
             break
         if (before := parsed(hop)) is None and not hop.startswith(UNIX):
             break  # such as "unknown". What stands further left may be the client's own words.
@@ -88,6 +92,14 @@ def _hops(meta: Mapping[str, Any]) -> list[str]:
     if header == "HTTP_FORWARDED":  # RFC 7239
         hops = [found[1] if (found := _FOR.search(hop)) else "" for hop in hops]
     return [hop.strip(' \t"')[:LONGEST_HOP] for hop in hops]
+
+
+def _has_lost_the_peer() -> bool:
+    """`daphne --proxy-headers` replaces the proxy's address by the header's first item, which the client has written.
+
+    The request does not show it: the port, which is then 0, can be set by a header too.
+    """
+    return "daphne.cli" in sys.modules and "--proxy-headers" in sys.argv
 
 
 def _is_trusted(address: Address | None, proxies: Proxies) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from contextlib import suppress
 from typing import Any
 
@@ -18,7 +19,7 @@ from .settings import configured
 
 
 def check_limits(**_: Any) -> list[checks.CheckMessage]:
-    """dref.E140: DREF_LIMITS is wrong. dref.E141: a limit names no back end. dref.W142: a throttle's rate is wrong."""
+    """dref.E140: DREF_LIMITS is wrong. dref.E141: a limit names no back end. dref.W142, dref.W145: throttles."""
     messages: list[checks.CheckMessage] = []
     try:
         if hasattr(settings, "DREF_LIMITS"):
@@ -27,6 +28,8 @@ def check_limits(**_: Any) -> list[checks.CheckMessage]:
         messages.append(checks.Error(str(error), id="dref.E140"))
     with suppress(Exception):  # Django's own checks report a URLconf that cannot be imported
         messages += [checks.Warning(problem, id="dref.W142") for problem in catalog.load()]
+    if throttling := sys.modules.get("dref_django.limits.throttling"):
+        messages += [checks.Warning(problem, id="dref.W145") for problem in throttling.relying_on_the_cache()]
     with suppress(ImproperlyConfigured):  # dref.E001
         aliases = conf.aliases()
         messages += [
@@ -38,7 +41,7 @@ def check_limits(**_: Any) -> list[checks.CheckMessage]:
 
 
 def check_support(**_: Any) -> list[checks.CheckMessage]:
-    """dref.W143: the back end of a limit lacks the command Take."""
+    """dref.W143: the back end of a limit lacks the command Take. dref.W144: the proxies are not named."""
     try:
         used = [backends.get_backend(alias) for alias in conf.aliases()]
     except ImproperlyConfigured:
@@ -46,4 +49,16 @@ def check_support(**_: Any) -> list[checks.CheckMessage]:
     with suppress(Exception):  # as above
         catalog.load()
     reasons = [catalog.why_unsupported(backend, backend.params.timeout) for backend in used]
-    return [checks.Warning(reason, id="dref.W143") for reason in reasons if reason]
+    return [checks.Warning(reason, id="dref.W143") for reason in reasons if reason] + _proxies()
+
+
+def _proxies() -> list[checks.CheckMessage]:
+    names = [each.name for each in declared_limits()]
+    if getattr(settings, "REST_FRAMEWORK", {}).get("NUM_PROXIES") is not None:  # only the throttles read it
+        names = [name for name in names if not name.startswith("drf.")]
+    with suppress(ImproperlyConfigured):  # dref.E140
+        if names and configured().proxies is None:
+            text = "DREF_LIMITS['TRUSTED_PROXIES'] is not set. Behind a proxy, limits count all visitors as one."
+            hint = 'List your proxies, as in DREF_LIMITS = {"TRUSTED_PROXIES": ["127.0.0.1"]}, or set 0 for none.'
+            return [checks.Warning(text, hint=hint, id="dref.W144")]
+    return []

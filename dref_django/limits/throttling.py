@@ -12,8 +12,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import lru_cache
-from typing import Any
+from typing import Any, Final
 
+from django.core.cache.backends.base import BaseCache
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.functional import cached_property, classproperty
 from rest_framework import throttling
@@ -28,6 +29,11 @@ from .settings import Proxies, WhenUnavailable, configured
 
 __all__ = ["AnonRateThrottle", "ScopedRateThrottle", "SimpleRateThrottle", "UserRateThrottle"]
 
+_USE_A_LIMIT: Final = (
+    "The throttles of dref_django count each request before throttle_success(), and not in a cache. To count only "
+    "failures or to reset a count, use a Limit with take() and reset(). To choose a back end, set `using`."
+)
+
 
 class _KeyFormat(str):
     """Leaves out the throttle's own scope, which is in the limit's name: an operator looks up the bare address or user.
@@ -41,11 +47,21 @@ class _KeyFormat(str):
         return str(values["ident"]) if values.get("scope", self.scope) == self.scope else super().__mod__(values)
 
 
+class _NoCache:
+    """Stands in for Django's cache, in which the originals keep their counts."""
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_") or not hasattr(BaseCache, name):
+            raise AttributeError(name)
+        raise ImproperlyConfigured(f"cache.{name}() of a throttle cannot reach its counts. {_USE_A_LIMIT}")
+
+
 class SimpleRateThrottle(throttling.SimpleRateThrottle):
     """Counts under the key that `get_cache_key` returns. `unavailable` and `using` are those of `Limit`."""
 
     unavailable: WhenUnavailable | None = None
     using: str = conf.DEFAULT_ALIAS
+    cache = _NoCache()
     verdict: Verdict | None = None
     _longer: Sequence[Rate] = ()
 
@@ -129,6 +145,16 @@ def declare_scopes() -> list[str]:
         except (TypeError, ValueError) as error:
             problems.append(f"DEFAULT_THROTTLE_RATES[{scope!r}]: {error}.")
     return problems
+
+
+def relying_on_the_cache() -> list[str]:
+    """Describes the subclasses that may expect to keep the counts themselves."""
+    return [
+        f"{kind.__module__}.{kind.__qualname__} overrides {name}. {_USE_A_LIMIT}"
+        for kind in dict.fromkeys(_derived(SimpleRateThrottle))
+        for name in ("cache", "throttle_success")
+        if getattr(kind, name) is not getattr(SimpleRateThrottle, name)
+    ]
 
 
 def _derived(base: type[object]) -> list[type[object]]:

@@ -42,7 +42,7 @@ def _user(request: HttpRequest) -> Key:
 _KEYS: Final[dict[str, Callable[[HttpRequest], Key]]] = {
     "ip": client_address,
     "user": _user,
-    "user_or_ip": lambda request: _user(request) or client_address(request),
+    "user_or_ip": _user,
     "everybody": lambda request: None,
 }
 
@@ -64,8 +64,8 @@ def limit(
 
     - `rates`: the rates of a limit of this view's own, or one `Limit` that views share. `name`, `unavailable` and
       `using` are those of `Limit`; the default name is the view's dotted path.
-    - `by`: "ip", "user" (anonymous visitors count as one), "user_or_ip", "everybody", or a function that returns the
-      key for a request.
+    - `by`: "ip", "user" (or "user_or_ip"), "everybody", or a function that returns the key for a request. A
+      request without a key, such as that of an anonymous visitor, counts by its address.
     - `methods`: the HTTP methods that count; by default all. GET includes HEAD.
     - `response`: a function `(request, verdict)` that answers refused requests, in place of a plain 429. Its response
       gets `Retry-After`, and is kept out of caches.
@@ -122,7 +122,8 @@ class _Guard:
     ) -> None:
         self._limit = limit
         self._key: Callable[..., Any] = _KEYS[by] if isinstance(by, str) else by
-        self._in_thread = by not in ("ip", "everybody") and not _is_async(self._key)
+        self._has_keys = by not in ("ip", "everybody")
+        self._in_thread = self._has_keys and not _is_async(self._key)
         self._methods = methods
         self._response = response
         self._label = label
@@ -130,23 +131,33 @@ class _Guard:
     def serve(self, request: HttpRequest, view: Callable[[], Any]) -> Any:
         if self._methods is not None and request.method not in self._methods:
             return view()
-        verdict = self._limit.take(_call(self._key, request))
+        verdict = self._limit.take(self._or_address(_call(self._key, request), request))
         return self._with_headers(view() if verdict else _call(self._respond(), request, verdict), verdict)
 
     async def aserve(self, request: HttpRequest, view: Callable[[], Any]) -> Any:
         if self._methods is not None and request.method not in self._methods:
             return await view()
         key = await sync_to_async(self._key_text)(request) if self._in_thread else self._key(request)
-        verdict = await self._limit.atake(await key if inspect.iscoroutine(key) else key)
+        if inspect.iscoroutine(key):
+            key = await key
+        verdict = await self._limit.atake(self._or_address(key, request))
         if verdict:
             return self._with_headers(await view(), verdict)
         respond = self._respond()
         refusal = _too_many(request, verdict) if respond is _too_many else await _acall(respond, request, verdict)
         return self._with_headers(refusal, verdict)
 
+    def _or_address(self, key: Key, request: HttpRequest) -> Key:
+        """Else all visitors without a key would share one count, and lock each other out."""
+        if not self._has_keys:
+            return key
+        if isinstance(key, tuple):
+            key = tuple(part if getattr(part, "is_authenticated", True) else client_address(request) for part in key)
+        return key_text(key) or client_address(request)
+
     def _key_text(self, request: HttpRequest) -> str:
         """Not only the function may query the database: a key may hold the lazy `request.user`."""
-        return key_text(_call(self._key, request))
+        return key_text(self._or_address(_call(self._key, request), request))
 
     def _respond(self) -> Callable[..., Any]:
         return self._response or configured().response or _too_many

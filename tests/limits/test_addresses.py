@@ -1,12 +1,19 @@
 """Which address a request counts for."""
 
+import socket
+import subprocess
+import sys
+from contextlib import closing
+from http.client import HTTPConnection
+
 import pytest
 from django.core.checks import run_checks
 from django.test import RequestFactory
 
-from dref_django import client_address
+from dref_django import Limit, client_address
 from dref_django.limits.addresses import SUSPICIOUS
 from tests.limits.conftest import logged
+from tests.support.patience import PATIENCE
 
 CLIENT, FORGED, PROXY = "203.0.113.7", "198.51.100.1", "10.0.0.1"
 
@@ -92,3 +99,58 @@ def test_a_wrong_setting_is_an_error_of_the_checks(settings, wrong):
     settings.DREF_LIMITS = wrong
     (message,) = [each for each in run_checks(tags=["dref"]) if each.id == "dref.E140"]
     assert next(iter(wrong)) in message.msg
+
+
+def test_the_deploy_check_asks_for_the_proxies(settings):
+    def is_asked():
+        return "dref.W144" in [each.id for each in run_checks(tags=["dref"], include_deployment_checks=True)]
+
+    settings.DREF_LIMITS = {}
+    logins = Limit("logins", "5/m")
+    assert is_asked()
+    settings.REST_FRAMEWORK = {"NUM_PROXIES": 1}
+    assert is_asked(), f"{logins} does not read it"
+    for named in (0, [PROXY]):
+        settings.DREF_LIMITS = {"TRUSTED_PROXIES": named}
+        assert not is_asked()
+
+
+SITE = """
+from django.conf import settings
+settings.configure(
+    SECRET_KEY="s", ALLOWED_HOSTS=["*"], ROOT_URLCONF=__name__, DREF_LIMITS={"TRUSTED_PROXIES": ["127.0.0.1"]}
+)
+from django.core.asgi import get_asgi_application
+from django.http import HttpResponse
+from django.urls import path
+from dref_django import client_address
+application = get_asgi_application()
+urlpatterns = [path("", lambda request: HttpResponse(client_address(request)))]
+"""
+
+
+@pytest.mark.trial
+def test_a_client_cannot_choose_its_address_when_daphne_reads_the_header(tmp_path):
+    def counted(headers):
+        with closing(HTTPConnection(*listener.getsockname(), timeout=PATIENCE)) as connection:
+            connection.request("GET", "/", headers=headers)
+            return connection.getresponse().read().decode()
+
+    (tmp_path / "shop.py").write_text(SITE)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        command = [
+            sys.executable,
+            "-m",
+            "daphne",
+            "--proxy-headers",
+            "--fd",
+            str(listener.fileno()),
+            "shop:application",
+        ]
+        with subprocess.Popen(command, cwd=tmp_path, pass_fds=[listener.fileno()]) as server:
+            try:
+                for forwarded in (CLIENT, f"{FORGED}, {CLIENT}", f"x, {CLIENT}", f"{FORGED}, {CLIENT}, 127.0.0.1"):
+                    assert counted({"X-Forwarded-For": forwarded}) == CLIENT
+                    assert counted({"X-Forwarded-For": forwarded, "X-Forwarded-Port": "4711"}) == CLIENT
+            finally:
+                server.kill()

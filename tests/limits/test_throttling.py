@@ -2,6 +2,7 @@
 
 import pytest
 from django.contrib.auth.models import User
+from django.core.cache import caches
 from django.core.checks import run_checks
 from django.core.exceptions import ImproperlyConfigured
 from rest_framework.decorators import api_view
@@ -19,6 +20,7 @@ RATES = {"anon": "1/min", "user": "2/min, 3/day", "uploads": "1/5m", "free": Non
 @pytest.fixture(autouse=True)
 def _rates(settings, clock):
     settings.REST_FRAMEWORK = {"DEFAULT_THROTTLE_RATES": RATES}
+    settings.DREF_LIMITS = {}
     throttling._limit.cache_clear()
 
 
@@ -104,6 +106,16 @@ def test_a_wrong_rate_is_found_by_the_checks(settings):
     assert '"1000/30d"' in message.msg
     with pytest.raises(ImproperlyConfigured, match="1000/30d"):
         get(view_with(UserRateThrottle))
+
+
+def test_a_subclass_that_uses_the_cache_fails_aloud(monkeypatch):
+    monkeypatch.setattr(UserRateThrottle, "throttle_success", lambda self: self.cache.delete(self.key))
+    with pytest.raises(ImproperlyConfigured, match="use a Limit"):
+        get(view_with(UserRateThrottle))
+    monkeypatch.setattr(AnonRateThrottle, "cache", caches["default"])
+    warned = str([each.msg for each in run_checks(tags=["dref"]) if each.id == "dref.W145"])
+    assert "UserRateThrottle overrides throttle_success" in warned
+    assert "AnonRateThrottle overrides cache" in warned
 
 
 def test_the_decorator_counts_users_only_after_their_authentication():

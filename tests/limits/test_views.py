@@ -100,12 +100,12 @@ async def by_language(request):
     ("by", "expected"),
     [
         ("ip", [200, 200, 429, 429, 200]),
-        ("user", [200, 429, 200, 200, 429]),
+        ("user", [200, 429, 200, 200, 200]),
         ("user_or_ip", [200, 429, 200, 200, 200]),
         ("everybody", [200, 429, 429, 429, 429]),
-        (lambda request: request.user.username, [200, 429, 200, 200, 429]),
-        (lambda request: (request.user, "export"), [200, 429, 200, 200, 429]),
-        (by_language, [200, 429, 429, 429, 429]),
+        (lambda request: request.user.username, [200, 429, 200, 200, 200]),
+        (lambda request: (request.user, "export"), [200, 429, 200, 200, 200]),
+        (by_language, [200, 200, 429, 429, 200]),
     ],
 )
 def test_by(route, view, by, expected):

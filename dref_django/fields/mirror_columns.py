@@ -12,7 +12,7 @@ transaction of the site.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from django.core.exceptions import ImproperlyConfigured
@@ -67,7 +67,7 @@ class Target(NamedTuple):
     """None: the default."""
     version: int
     replaces: int | None = None
-    """The one version that this may replace although it is not newer, as after a fail-over. None: any older one."""
+    """The one version that this may replace although it is not newer (`--missing reset`). None: any older one."""
 
 
 class Unwritten(NamedTuple):
@@ -116,6 +116,10 @@ class Columns:
         """All rows as (pk, value, version), in order of the key."""
         return pages(self.model._base_manager.using(using), *self.names)
 
+    def read(self, using: str, keys: Collection[Any]) -> list[tuple[Any, Any, int]]:
+        """The rows with these keys, as in `pages`."""
+        return list(self.model._base_manager.using(using).filter(pk__in=keys).order_by().values_list("pk", *self.names))
+
     def update(self, using: str, targets: Sequence[Target]) -> Unwritten:
         """Writes the targets that are due, without waiting for a locked row."""
         left = Unwritten(set(), [])
@@ -124,7 +128,7 @@ class Columns:
             batch = targets[start : start + size]
             if self._write(using, batch) == len(batch):
                 continue
-            stored = {row[0]: row[1:] for row in self._rows(using, batch).values_list("pk", *self.names)}
+            stored = {row[0]: row[1:] for row in self.read(using, [target.pk for target in batch])}
             for target in batch:
                 if target.pk not in stored:
                     left.absent.add(target.pk)

@@ -1,10 +1,10 @@
 """The flusher: brings the columns of mirrored fields up to date with their refs, in batches.
 
-The process that holds the lock `dref.fields.mirror` does it for all. Twice per `LAG` it reads and writes the refs that
-it was notified of. In between it compares all rows with their refs, page by page: at first, after missed notifications,
-and from time to time. Each write carries the version of its value, so a flusher that was killed, or one that was
-suspended while another took over, never sets a column back. A change whose row is locked, or not committed yet, is
-tried again. Nothing is written while the store is reported lost.
+Of the processes that would write the same columns, the one that holds their lock does it for all. Twice per `LAG` it
+compares the rows whose refs it was notified of. In between it compares all rows, page by page: at first, after missed
+notifications, and from time to time. Each write carries the version of its value, so a flusher that was killed, or one
+that was suspended while another took over, never sets a column back. A change whose row is locked, or not committed
+yet, is tried again. No column is written while the store is reported lost.
 """
 
 from __future__ import annotations
@@ -14,35 +14,37 @@ import time
 import weakref
 from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress
-from typing import Any, Final
+from typing import Final
 
 from django.db import DatabaseError, close_old_connections, connections, reset_queries
 
 from dref_django import backends
 from dref_django.backends.base import Backend
-from dref_django.backends.identity.comparison import find_loss
+from dref_django.backends.identity.comparison import Loss, find_loss
+from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core import lifecycle
 from dref_django.core.background import BackgroundServices
 from dref_django.core.backoff import RETRY, Backoff
-from dref_django.core.commands import Read
+from dref_django.core.commands import KEEP, Read, Write
 from dref_django.core.supervisor import Supervisor
 from dref_django.core.waker import Waker
-from dref_django.exceptions import DRefError, InvalidValue, LockLost, LockTimeout, Unavailable
+from dref_django.exceptions import DRefError, LockLost, LockTimeout, Unavailable
 from dref_django.locks.handle import LockHandle
 from dref_django.locks.lock import Lock
-from dref_django.streams.change import RawChange
 from dref_django.streams.hub import get_hub
 
+from . import aliases, mirror_notes
 from .mirror_changes import ChangedNames
-from .mirror_columns import PAGE, Columns, Target, Unwritten
-from .mirror_comparison import Comparison, Source
-from .mirror_report import Report, Reporter
+from .mirror_columns import PAGE, Columns, Target
+from .mirror_comparison import Comparison, Differences, Source
+from .mirror_report import Reporter, Table, read_reports, record_finding
 from .orphans import databases_of, fields_with_tables
+from .ownership import Ownership
 
 logger = logging.getLogger("dref_django")
 
 LOCK: Final = "dref.fields.mirror"
-"""The process that holds this lock flushes."""
+"""What the names of the flushers' locks begin with. Up to 0.2.0 it was the name of their only lock."""
 LAG: Final = 1.0
 """Seconds within which a column follows its ref, while the flusher and the database keep up."""
 TTL: Final = 5.0
@@ -64,15 +66,22 @@ def mirrored_columns() -> list[Columns]:
     return [field.columns for field in fields_with_tables() if field.columns is not None]
 
 
+def mirrored_tables(using: str, databases: list[str] | None = None) -> list[Table]:
+    """The tables that the settings may give the fields of the back end `using`. No database is asked."""
+    found = (
+        (columns, aliases.naming_alias(columns.model, alias))
+        for columns in mirrored_columns()
+        for alias in databases or connections
+        if columns.field.ref_using == using
+    )
+    return list(dict.fromkeys(found))
+
+
 def reported_trouble(backend: Backend, timeout: float | None = None) -> tuple[str, ...]:
-    """What the back end's flusher, in whichever process, has reported that needs an operator."""
-    if all(columns.field.ref_using != backend.params.alias for columns in mirrored_columns()):
-        return ()
-    try:
-        trouble = Report(backend, timeout).current_trouble
-    except DRefError as error:
-        trouble = f"its report cannot be read: {error}"
-    return (f"the flusher of mirrored columns: {trouble}",) if trouble else ()
+    """What flushers of this project's columns, in whichever process, have reported that needs an operator."""
+    reports = read_reports(backend, mirrored_tables(backend.params.alias), timeout)
+    troubles = dict.fromkeys(trouble for report in reports.values() for trouble in report.troubles)
+    return tuple(f"the flusher of mirrored columns: {trouble}" for trouble in troubles)
 
 
 class Flusher:
@@ -92,11 +101,12 @@ class Flusher:
         self._databases = databases
         self._ttl = ttl
         self._waiting_since: float | None = None
-        self._rowless: list[RawChange] = []
-        """Changes whose row is not there: its transaction may not have ended."""
+        self._rowless: dict[str, float] = {}
+        """Since when each change has waited whose row is not there: its transaction may not have ended."""
         self._locked: dict[str, float] = {}
         """Since when each change has waited whose row is locked."""
-        self._findings: dict[tuple[str, str], str] = {}
+        self._findings: dict[Table, str] = {}
+        self._loss: Loss | None = None
         self._reporter = Reporter()
         self._supervisor = Supervisor(
             "updating mirrored columns", using, expected=(DRefError, DatabaseError), backoff=Backoff(RETRY, TTL)
@@ -108,6 +118,13 @@ class Flusher:
     def lag(self) -> float:
         since = self._waiting_since
         return 0.0 if since is None else time.monotonic() - since
+
+    @property
+    def lock_name(self) -> str:
+        """It says which columns the holder writes. So a copy of the database, or another release, has its own lock."""
+        tables = mirrored_tables(self.using, self._databases)
+        written = {f"{aliases.address(db)} {each.field.pattern.prefix(db)} {each.field}" for each, db in tables}
+        return f"{LOCK}.{mirror_notes.digest(str(sorted(written)))}"
 
     @property
     def findings(self) -> list[str]:
@@ -128,7 +145,7 @@ class Flusher:
         self._supervisor.run(self._compete, self._stopping)
 
     def _compete(self) -> None:
-        lock = Lock(LOCK, ttl=self._ttl, using=self.using)
+        lock = Lock(self.lock_name, ttl=self._ttl, using=self.using)
         while not self._stopping.is_set():
             try:
                 held = lock.acquire(timeout=RETRY)
@@ -141,8 +158,7 @@ class Flusher:
             except LockLost:
                 logger.warning("dref: lost the lock of the mirrored columns; another process keeps them up to date")
             except Exception as error:
-                trouble = f"{type(error).__name__}: {error}"
-                self._reporter.publish(backends.get_backend(self.using), trouble, at_once=True)
+                self._publish(f"{type(error).__name__}: {error}")
                 raise
             finally:
                 self.leads = False
@@ -153,6 +169,9 @@ class Flusher:
     def _lead(self, held: LockHandle) -> None:
         """Returns when the flusher is stopped, or a migration has changed which tables there are."""
         backend, sources = backends.get_backend(self.using), self.sources()
+        if self._loss is not None:  # one comparison has noted what is ahead; there is no more to do until it ends
+            self._loss = find_loss(backend)
+            self._raise_if_lost()
         with closing(ChangedNames(backend, sources)) as changed:
             changed.missed.wait(RETRY)  # set when the feed is up; an earlier comparison would have to be repeated
             while not self._stopping.is_set() and self.sources() == sources:
@@ -165,6 +184,7 @@ class Flusher:
                     if time.monotonic() - flushed_at >= self._period:
                         self._flush_changed(sources, changed)
                         flushed_at = time.monotonic()
+                self._raise_if_lost()
                 self.leads = True
                 rest_until = time.monotonic() + max(backend.params.heartbeat, REST * (time.monotonic() - began))
                 while True:
@@ -177,7 +197,6 @@ class Flusher:
     def _compare_in_steps(self, sources: list[Source], changed: ChangedNames) -> Iterator[None]:
         """Yields before each page. A page that the back end fails to read is tried again, without starting over."""
         for comparison in self._comparisons(sources):
-            pattern = comparison.source.columns.field.pattern
             while True:
                 yield
                 try:
@@ -187,23 +206,20 @@ class Flusher:
                     continue
                 if found is None:
                     break
-                locked = self._update(comparison.source, comparison.database, found.targets).locked
-                changed.add([pattern.name(target.pk, comparison.database) for target in locked])
-                for name, left in found.expiring:
-                    changed.expect_expiry(name, left)
+                changed.add(self._settle(comparison, found, changed))
                 reset_queries()  # with DEBUG, Django keeps thousands of statements
             if news := self._finish(comparison):
                 logger.error("dref: %s", news)
 
     def _flush_changed(self, sources: list[Source], changed: ChangedNames) -> None:
-        backend, names, began = backends.get_backend(self.using), changed.take(), time.monotonic()
+        names, began = changed.take(), time.monotonic()
         if names:
             self._waiting_since = self._waiting_since or began
         self._count_waiting(sources, names)
-        left = self.flush(sources, []) if not names else []
-        for start in range(0, len(names), PAGE):
+        left: list[str] = []
+        for start in range(0, len(names) or 1, PAGE):  # without names, those that had no row are tried again
             try:
-                left += self.flush(sources, _read(backend, names[start : start + PAGE], changed))
+                left += self.flush(sources, names[start : start + PAGE], changed)
             except Unavailable as error:
                 changed.add(left + names[start:])
                 self._stopping.wait(self._supervisor.failed(error))
@@ -216,12 +232,17 @@ class Flusher:
             self._waiting_since = min(self._locked.values(), default=None)
             self._supervisor.recovered()
         self._count_waiting(sources, left)
-        self._reporter.publish(backend, " ".join(self.findings))
+        self._publish()
         reset_queries()
+
+    def _publish(self, failure: str = "") -> None:
+        tables = mirrored_tables(self.using, self._databases)
+        self._reporter.publish(backends.get_backend(self.using), tables, self.lock_name, failure)
 
     def _count_waiting(self, sources: list[Source], names: list[str]) -> None:
         for source in sources:
-            progress, prefix, pattern = self._reporter.fields[source.key], source.prefix, source.columns.field.pattern
+            progress, prefix = self._reporter.progress[source.table], source.prefix
+            pattern = source.columns.field.pattern
             progress.waiting = sum(name.startswith(prefix) and pattern.may_name(name) for name in names)
             progress.waiting_since = self._waiting_since if progress.waiting else None
 
@@ -235,36 +256,62 @@ class Flusher:
             for databases in databases_of(columns.field, self._databases)
         ]
 
-    def flush(self, sources: list[Source], changes: list[RawChange]) -> list[str]:
-        """Writes the changes; a deleted or expired ref gets the default. Returns the names whose rows are locked."""
-        newest = {change.name: change for change in (*self._rowless, *changes)}
-        rowless, locked = list[RawChange](), list[str]()
+    def flush(self, sources: list[Source], names: list[str], changed: ChangedNames) -> list[str]:
+        """Compares the rows of these refs, and writes those that differ. Returns the names whose rows are locked."""
+        waiting = {*names, *self._rowless}
+        rowless, locked = set[str](), list[str]()
         for source in sources:
-            by_key = _changes_of(source, newest.values())
-            targets = [Target(pk, change.data, change.version) for pk, change in by_key.items()]
-            results = [self._update(source, database, targets) for database in source.databases]
-            locked += [by_key[target.pk].name for result in results for target in result.locked]
-            rowless += [change for pk, change in by_key.items() if all(pk in result.absent for result in results)]
-        since = (time.time() - ROWLESS_TIME) * 1e6
-        kept = [change for change in rowless if change.data is not None and change.version > since]
-        self._rowless = sorted(kept, key=lambda change: change.version)[-ROWLESS_COUNT:]
+            keys = {source.columns.field.pattern.pk(name, source.databases[0]): name for name in waiting}
+            keys.pop(None, None)
+            absent = dict(keys)
+            for comparison in self._comparisons([source]) if keys else ():
+                rows = source.columns.read(comparison.database, list(keys))
+                for row in rows:
+                    absent.pop(row[0], None)
+                found = comparison.differences(rows)
+                locked += self._settle(comparison, found, changed)
+                if found.has_news or found.loss is not None:  # only a comparison of all rows reports
+                    changed.missed.set()
+            rowless.update(absent.values())
+        self._remember_rowless(rowless, [name for name in names if name in rowless])
         return locked
+
+    def _remember_rowless(self, rowless: set[str], new: list[str]) -> None:
+        """Leaves out deleted refs, which most are."""
+        replies = backends.get_backend(self.using).execute([Read(name) for name in new]) if new else []
+        now, former = time.monotonic(), rowless.difference(new)
+        kept = [(name, since) for name, since in self._rowless.items() if name in former and now - since < ROWLESS_TIME]
+        kept += [(name, now) for name, reply in zip(new, replies, strict=True) if reply.data is not None]
+        self._rowless = dict(kept[-ROWLESS_COUNT:])
 
     def compare(self, sources: Iterable[Source] | None = None, *, reset_missing: bool = False) -> None:
         """Reads all refs, page by page, and writes the rows that differ. Waits for locked rows, but holds none then."""
+        self._loss = None
         for comparison in self._comparisons(sources, reset_missing=reset_missing):
             for found in iter(comparison.next_page, None):
-                targets, deadline, backoff = found.targets, time.monotonic() + LOCKED_WAIT, Backoff()
-                while targets := self._update(comparison.source, comparison.database, targets).locked:
+                targets, deadline, backoff = self._write(comparison, found), time.monotonic() + LOCKED_WAIT, Backoff()
+                while targets:
                     if time.monotonic() > deadline:
                         field = comparison.source.columns.field
                         raise Unavailable(f"{field}: the row {targets[0].pk!r} has been locked for {LOCKED_WAIT:g} s.")
                     time.sleep(backoff.next())
+                    targets = self._update(comparison, targets)
             self._finish(comparison)
+        self._raise_if_lost()
 
     def restore_missing(self) -> int:
-        """Copies the columns whose values the store lacks into their refs. Returns how many there were."""
-        return sum(comparison.restore_missing() for comparison in self._comparisons())
+        """Copies the columns that are ahead of the store into their refs. Returns how many there were."""
+        restored = 0
+        for comparison in self._comparisons():
+            field = comparison.source.columns.field
+            for found in iter(comparison.next_page, None):
+                if found.ahead:
+                    Ownership(field, comparison.database).require()
+                for pair in found.ahead:
+                    write = Write(pair.name, field.check_value(pair.value), ttl=KEEP, op=new_idempotency_key())
+                    backends.get_backend(self.using).execute([write])
+                    restored += 1
+        return restored
 
     def count_behind(self, source: Source) -> int:
         """How many rows do not show their ref's value now; reads all of them, and writes nothing."""
@@ -280,47 +327,42 @@ class Flusher:
 
     def _finish(self, comparison: Comparison) -> str:
         """Records the comparison's finding, and returns it if it is new."""
-        key = comparison.source.key, comparison.database
-        before, self._findings[key] = self._findings.get(key), comparison.finish()
-        return "" if before == self._findings[key] else self._findings[key]
+        table, finding = (comparison.source.columns, comparison.database), comparison.finding()
+        record_finding(backends.get_backend(self.using), table, finding)
+        before, self._findings[table] = self._findings.get(table), finding
+        return "" if before == finding else finding
 
-    def _update(self, source: Source, database: str, targets: list[Target]) -> Unwritten:
-        """Every write passes here. The store is checked after the refs were read, so they are not of a lost one."""
-        if targets and (loss := find_loss(backends.get_backend(self.using))) is not None:
-            raise DRefError(
-                f"Mirrored columns are not written, since they may be the last copies. Once the store is accepted, "
-                f"refs that were changed after the loss replace their columns. {loss}"
-            )
-        left = source.columns.update(database, targets)
+    def _settle(self, comparison: Comparison, found: Differences, changed: ChangedNames) -> list[str]:
+        """Writes, and watches for expiry. Returns the names whose rows are locked."""
+        for name, left in found.expiring:
+            changed.expect_expiry(name, left)
+        pattern = comparison.source.columns.field.pattern
+        return [pattern.name(target.pk, comparison.database) for target in self._write(comparison, found)]
+
+    def _write(self, comparison: Comparison, found: Differences) -> list[Target]:
+        """Returns the targets whose rows are locked."""
+        if found.notes:
+            backends.get_backend(self.using).execute(found.notes)
+        if found.loss is not None:
+            self._loss = found.loss
+            return []
+        return self._update(comparison, found.targets)
+
+    def _update(self, comparison: Comparison, targets: list[Target]) -> list[Target]:
+        left = comparison.source.columns.update(comparison.database, targets)
         if written := len(targets) - len(left.absent) - len(left.locked):
             self.flushed += written
-            progress = self._reporter.fields[source.key]
+            progress = self._reporter.progress[comparison.source.table]
             progress.flushed, progress.last_flush = progress.flushed + written, time.monotonic()
-        return left
+        return left.locked
+
+    def _raise_if_lost(self) -> None:
+        if self._loss is not None:
+            raise DRefError(f"Mirrored columns are not written, since they may be the last copies. {self._loss}")
 
 
 _flushers: weakref.WeakSet[Flusher] = weakref.WeakSet()
 lifecycle.register(lifecycle.Stage.FIELDS, after_fork=_flushers.clear)
-
-
-def _read(backend: Backend, names: list[str], changed: ChangedNames) -> list[RawChange]:
-    changes = []
-    for name, reply in zip(names, backend.execute([Read(name) for name in names]), strict=True):
-        changes.append(RawChange(name, reply.version, 0, reply.data, gap=False, first=False, epoch=""))
-        if reply.left is not None and reply.data is not None:
-            changed.expect_expiry(name, reply.left)
-    return changes
-
-
-def _changes_of(source: Source, changes: Iterable[RawChange]) -> dict[Any, RawChange]:
-    """The changes of this source's refs, by primary key."""
-    field, found = source.columns.field, {}
-    for change in changes:
-        if (pk := field.pattern.pk(change.name, source.databases[0])) is not None:
-            with suppress(InvalidValue):  # it must not stop the other rows; the next comparison reports it
-                field.decode(change.data)
-                found[pk] = change
-    return found
 
 
 # --- in the background of a process -------------------------------------------------------------------------------

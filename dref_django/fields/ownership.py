@@ -1,7 +1,7 @@
 """Remembers in the back end which database the refs of rows belong to.
 
 A scratch or test database may share the back end with the live one. Its new row 7 must not clear the values of the live
-row 7, nor must its deletions delete them or its migrations rename them. So only the owner does these.
+row 7, nor must its deletions, migrations or commands change them. Only the owner changes values on behalf of its rows.
 
 The first database that is seen becomes the owner, unless it has no rows while the back end has values. Then it is
 recorded as a guest, and stays one when it has been filled. The database of a test run gives way to any other.
@@ -10,11 +10,12 @@ recorded as a guest, and stays one when it has been filled. The database of a te
 from __future__ import annotations
 
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from django.apps import apps
-from django.db import connections, models
+from django.core.management import CommandError
+from django.db import connections, models, router
 
 from dref_django import backends
 from dref_django.backends import settings as conf
@@ -46,8 +47,9 @@ def alias_of(backend: Backend) -> str | None:
 class Ownership:
     """Of the namespace and back end in which a field keeps the values of the rows in the database `alias`."""
 
-    def __init__(self, field: definitions.DRefField[Any], alias: str) -> None:
+    def __init__(self, field: definitions.DRefField[Any], alias: str, timeout: float | None = None) -> None:
         self._alias = alias
+        self._timeout = timeout
         self._using = field.ref_using
         self._backend = backends.get_backend(field.ref_using)
         self._model = field.owner
@@ -77,14 +79,26 @@ class Ownership:
         return self._unless_owned(record, {address})
 
     def foreign_owner(self) -> str | None:
-        """Like `other_owner`, before a deletion: records nothing, and accepts each database of the namespace."""
+        """Like `other_owner`, but records nothing, and accepts each database of the namespace."""
         if (self._alias, self._space) in _owning.get(self._backend, ()) or self._is_private():
             return None
-        record = self._record.get()
+        record = self._record.get(self._timeout)
         if _is_vacant(record) and aliases.address(self._alias) not in record.get("guests", []):
             return None
         sharing = [alias for alias in connections if names.namespace(self._model, alias) == self._space]
         return self._unless_owned(record, {aliases.address(alias) for alias in (self._alias, *sharing)})
+
+    def require(self) -> None:
+        """Raises `CommandError` if the values belong to another database."""
+        if (owner := self.foreign_owner()) is not None:
+            raise CommandError(f"The values of {self._model._meta.label} stay: they belong to {owner}. {ADVICE}")
+
+    def main_address(self) -> str:
+        """The same for all addresses by which the owner is reached, as with and without a pooler."""
+        if self._is_private():
+            return ""
+        address, owner = aliases.address(self._alias), self._record.get(self._timeout).get("owner", [])
+        return str(owner[0]) if address in owner else address
 
     def _unless_owned(self, record: dict[str, Any], addresses: set[str]) -> str | None:
         if addresses.intersection(record.get("owner", [])):
@@ -110,6 +124,28 @@ class Ownership:
         prefixes = {field.pattern.prefix(self._alias) for field in fields if field.ref_using == self._using}
         rows = (row for prefix in prefixes for page in pages(self._backend, Scan(prefix)) for row in page)
         return any(not is_reserved(row.name) and not early_writes.is_own(self._backend, row.name) for row in rows)
+
+
+def of_all_fields(using: str, timeout: float | None = None) -> list[Ownership]:
+    """One for each database and namespace whose rows have refs in the back end `using`."""
+    found = (
+        Ownership(field, aliases.naming_alias(field.owner, alias), timeout)
+        for field in definitions.declared_fields(tuple(apps.get_models()))
+        for alias in connections
+        if field.ref_using == using and router.allow_migrate_model(alias, field.owner)
+    )
+    return list({each.key: each for each in found}.values())
+
+
+def why_not_owner(backend: Backend, timeout: float | None = None) -> Iterator[str]:
+    """The probe of the health check."""
+    try:
+        places = of_all_fields(backend.params.alias, timeout)
+    except Exception:  # noqa: BLE001 -- DREF_FIELD_NAMESPACE may need a tenant, which a health check does not have
+        return
+    for each in places:
+        if (owner := each.foreign_owner()) is not None:
+            yield f"the database {each.key[1]!r} is not the owner of its ref fields' values: they belong to {owner}"
 
 
 def _is_vacant(record: dict[str, Any]) -> bool:

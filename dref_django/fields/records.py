@@ -25,8 +25,8 @@ class Record:
         self._name = RECORDS + name
         self._empty = empty
 
-    def get(self) -> Any:
-        return self._value(*self._backend.execute([Read(self._name)]))
+    def get(self, timeout: float | None = None) -> Any:
+        return self._value(*self._backend.execute([Read(self._name)], timeout=timeout))
 
     def update(self, function: Callable[[Any], Any]) -> Any:
         (reply,) = self._backend.execute([Read(self._name)])

@@ -23,7 +23,7 @@ from dref_django.exceptions import Conflict, DRefError
 from dref_django.refs import in_templates, unit_of_work
 from dref_django.streams.hub import Hub, get_hub
 
-from . import definitions, early_writes, ownership, row_state
+from . import definitions, early_writes, mirror_notes, ownership, row_state
 from .row_state import Edited, Loaded, Staged
 
 logger = logging.getLogger("dref_django")
@@ -119,6 +119,8 @@ def _deleted(sender: type[models.Model], instance: models.Model, using: str, **_
         if field.owner is sender._meta.concrete_model:  # a parent's row sends its own signal if it is deleted
             ref = field.pattern.name(instance.pk, using)
             guard = ownership.Ownership(field, using)
+            if field.columns is not None:
+                at_commit(using, Task(field.ref_using, mirror_notes.row_deleted(ref), guard=guard))
             at_commit(using, Task(field.ref_using, Delete(ref, op=new_idempotency_key()), guard=guard))
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from typing import Any
 
 import pytest
@@ -15,7 +14,6 @@ from dref_django.backends import Backend
 from dref_django.fields import DRefCounterField, DRefField, DRefQuerySet
 from dref_django.fields.mirror_columns import Target
 from dref_django.fields.mirror_flusher import Flusher
-from dref_django.streams.change import RawChange
 from tests.fields.shop.models import Article, Author, Pinned, Review
 from tests.management.conftest import dref
 from tests.support.children import Child
@@ -122,33 +120,6 @@ class TestFlusher:
         three.get(title="b").score.delete()
         flusher.compare()
         assert columns(three)[1] == 1
-
-    def test_ref_whose_last_version_is_forgotten_shows_as_the_default(self, three: Articles, flusher: Flusher) -> None:
-        found = Article.score.field.columns
-        assert found is not None
-        (row,) = three.filter(title="d")
-        found.update(three.db, [Target(row.pk, 99, 10)])  # of a ref that the back end knows nothing of
-        flusher.compare()
-        assert columns(three)[3] == 1
-
-    def test_ref_that_a_fail_over_has_set_back_takes_its_column_along(self, three: Articles, flusher: Flusher) -> None:
-        article = three.get(title="a")
-        found = Article.score.field.columns
-        assert found is not None
-        found.update(three.db, [Target(article.pk, 6, article.score.version() + 1)])
-        flusher.compare()
-        assert columns(three)[0] == 5
-
-    @pytest.mark.parametrize("gap", [False, True])
-    def test_change_before_the_row_is_committed_is_written_once_it_is(
-        self, articles: Articles, flusher: Flusher, gap: bool
-    ) -> None:
-        name = Article.score.field.pattern.name(77, articles.db)
-        change = RawChange(name, int(time.time() * 1e6), 0, 7, gap, first=False, epoch="")
-        flusher.flush(flusher.sources(), [change])
-        articles.create(pk=77, title="a")
-        flusher.flush(flusher.sources(), [])
-        assert columns(articles) == [7]
 
     def test_comparing_twice_writes_nothing_more(self, three: Articles, flusher: Flusher) -> None:
         before = flusher.flushed

@@ -19,7 +19,7 @@ from django.db import connections
 
 from dref_django.fields.mirror_flusher import LOCK
 from dref_django.fields.row_refs import RowCounter
-from dref_django.locks.inspection import lock_info
+from dref_django.locks.inspection import locks
 from tests.fields.shop.models import Article
 from tests.support.children import Child
 from tests.support.kinds import installed, make
@@ -119,8 +119,7 @@ def refs() -> list[RowCounter]:
 
 def holder() -> int | None:
     """The process that holds the flusher's lock."""
-    info = lock_info(LOCK)
-    return info.pid if info is not None and info.held else None
+    return next((info.pid for info in locks(LOCK) if info.held), None)
 
 
 def successor_of(pid: int) -> int:

@@ -4,6 +4,7 @@ import threading
 from contextlib import contextmanager
 
 import pytest
+import redis
 from django.db import connections, transaction
 
 from dref_django import Unavailable
@@ -90,6 +91,14 @@ class TestFollowing:
             rows[2].score.delete()
             soon(11, 1, 1)
             assert not [name for name in list(get_hub(backend).entries) if "article" in name]
+
+    def test_change_before_the_row_is_committed_is_written_once_it_is(self, backend, rows):
+        with flushing():
+            with transaction.atomic("pg"):
+                Article.objects.using("pg").create().score.set(7)
+                rows[0].score.increment()
+                wait_until(lambda: columns()[0] == 11, "the flusher to pass the new row", PATIENCE)
+            soon(11, 20, 30, 7)
 
     @pytest.mark.parametrize("backend", [lambda: ScriptedBackend(heartbeat=0.1)], indirect=True)
     def test_lost_notification_is_made_up_for(self, backend, rows, monkeypatch):
@@ -221,4 +230,87 @@ class TestLastCopy:
         guard.guarded(backend)
         assert ("emptied or exchanged" in once().err, columns()) == (True, [10, 20, 30])
         comparison.accept(backend)
-        assert (once().code, columns()) == (0, [2, 20, 30])
+        rows[1].score.increment()
+        assert ("in 1 of its rows" in once().err, columns()) == (True, [10, 21, 30])
+        assert (once("--missing=reset").err, columns()) == ("", [2, 21, 30])
+
+
+def put_column(row, value, version):
+    Article.objects.using("pg").filter(pk=row.pk).update(score_mirror=value, score_version=version)
+
+
+def reasons():
+    return str(health.check(timeout=PATIENCE).reasons)
+
+
+class TestAhead:
+    @pytest.fixture(params=["restored row", "older snapshot", "evicted"])
+    def ahead(self, request, backend, rows):
+        """The store has lost the last value of the first row, whose column has 10."""
+        once()
+        row, version = rows[0], rows[0].score.version()
+        if request.param == "restored row":
+            Article.objects.using("pg").filter(pk=row.pk).delete()
+            Article.objects.using("pg").create(pk=row.pk)
+            put_column(row, 10, version)
+        elif request.param == "older snapshot":
+            row.score.set(4)
+            put_column(row, 10, row.score.version() + 1)
+        else:
+            forget(request, backend, row.score.name)
+        return row
+
+    def test_column_is_kept_and_reported_although_visitors_count_on(self, ahead):
+        for _ in range(2):
+            assert ("in 1 of its rows" in once().err, columns()) == (True, [10, 20, 30])
+            assert "ahead of the store" in reasons()
+            ahead.score.increment()
+        assert "1 refs restored" in once("--missing=restore").out
+        assert (ahead.score.get(), "ahead" in reasons()) == (10, False)
+        ahead.score.decrement()
+        assert (once().err, columns()) == ("", [9, 20, 30])
+
+    def test_running_flusher_keeps_it_until_the_ref_has_reached_it(self, ahead, rows):
+        with flushing():
+            ahead.score.increment()
+            rows[1].score.increment()
+            soon(10, 21, 30)
+            ahead.score.set(12)
+            soon(12, 21, 30)
+            ahead.score.set(3)
+            soon(3, 21, 30)
+
+    @pytest.mark.parametrize("backend", ["cluster", "postgres", "raft"], indirect=True)
+    def test_restored_row_is_kept_if_a_visitor_comes_before_the_flusher(self, backend, rows):
+        once()
+        row, version = rows[0], rows[0].score.version()
+        Article.objects.using("pg").filter(pk=row.pk).delete()
+        with flushing():
+            Article.objects.using("pg").create(pk=row.pk)
+            put_column(row, 10, version)
+            row.score.increment()
+            wait_until(lambda: "ahead of the store" in reasons(), "the report", PATIENCE)
+        assert columns() == [10, 20, 30]
+
+    def test_lower_values_and_reused_keys_are_no_alarm(self, rows):
+        once()
+        rows[0].score.decrement()
+        rows[1].score.delete()
+        Article.objects.using("pg").filter(pk=rows[2].pk).delete()
+        again = Article.objects.using("pg").create(pk=rows[2].pk, score=5)
+        assert (once().err, columns()) == ("", [9, 1, 5])
+        again.score.set(2)
+        assert (once().err, columns()) == ("", [9, 1, 2])
+
+    def test_ref_that_expired_long_ago_is_no_alarm(self, request, backend, rows):
+        rows[0].score.set(10, ttl=FOR_EVER)
+        once()
+        forget(request, backend, rows[0].score.name)
+        assert (once().err, columns()) == ("", [1, 20, 30])
+
+
+def forget(request, backend, name):
+    """As Redis does by eviction, or an hour after a ref has ended."""
+    with redis.Redis.from_url(request.getfixturevalue("redis_server").url) as server:
+        (key,) = server.keys(f"*{backend.params.key_prefix}*{name}*")
+        server.delete(key)

@@ -29,12 +29,12 @@ if not worker:
     signal.alarm(60)
     from django.core.signals import request_started
     from dref_django import Counter
-    from dref_django.fields.mirror_flusher import LOCK
+    from dref_django.fields.mirror_flusher import Flusher
     from dref_django.locks.inspection import lock_info
 
     Counter("visits").increment()
     request_started.send(None)
-    while (info := lock_info(LOCK)) is None or info.pid != os.getpid():
+    while (info := lock_info(Flusher("default").lock_name)) is None or info.pid != os.getpid():
         time.sleep(0.01)
     os._exit(0)
 stop_mirrors()

@@ -11,8 +11,8 @@ from django.db import connections
 from dref_django import backends
 from dref_django.fields import orphans, ownership
 from dref_django.fields.mirror_flusher import LAG, LOCK, Flusher, mirrored_columns
-from dref_django.fields.mirror_report import Report
-from dref_django.locks.inspection import lock_info
+from dref_django.fields.mirror_report import Report, read_reports
+from dref_django.locks.inspection import LockInfo, lock_info
 from dref_django.refs.catalog import label
 
 from . import exits
@@ -27,6 +27,20 @@ OLDER_THAN: Final = 3600.0
 
 def _add_database(parser: CommandParser) -> None:
     parser.add_argument("--database", action="append", help="only rows of this alias of DATABASES; may be repeated")
+
+
+def _check_databases(chosen: list[str] | None) -> None:
+    if unknown := set(chosen or ()) - set(connections):
+        raise CommandError(f"--database {min(unknown)!r} is not an alias of DATABASES")
+
+
+def _holder(flusher: Flusher, report: Report) -> LockInfo | None:
+    """The flusher may have been started with other options, or be of an earlier release."""
+    for name in dict.fromkeys([report.lock or flusher.lock_name, flusher.lock_name, LOCK]):
+        info = lock_info(name, using=flusher.using)
+        if info is not None and info.held:
+            return info
+    return None
 
 
 class Mirror(BaseCommand):
@@ -46,7 +60,7 @@ class Mirror(BaseCommand):
         parser.add_argument(
             "--missing",
             choices=("restore", "reset"),
-            help="with --once, for columns whose value the store lacks: copy it into the ref, or set the default",
+            help="with --once, for columns that are ahead of the store: copy them into the refs, or the refs into them",
         )
         parser.add_argument(
             "--lag",
@@ -60,6 +74,7 @@ class Mirror(BaseCommand):
         add_json(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
+        _check_databases(options["database"])
         known = sorted({columns.field.ref_using for columns in mirrored_columns()})
         if unknown := set(options["using"] or ()) - set(known):
             raise CommandError(f"--using {min(unknown)!r}: no mirrored field has its refs there; choose from {known}")
@@ -91,17 +106,18 @@ class Mirror(BaseCommand):
         rows: list[tuple[Any, ...]] = []
         is_flushed = True
         for flusher in flushers:
-            info = lock_info(LOCK, using=flusher.using)
-            holder = info if info is not None and info.held else None
-            is_flushed = is_flushed and holder is not None
-            report = Report(backends.get_backend(flusher.using))
-            if report.current_trouble and not options["json"]:
-                self.stderr.write(report.current_trouble)
-            for source in flusher.sources():
+            sources = flusher.sources()
+            reports = read_reports(backends.get_backend(flusher.using), [source.table for source in sources])
+            for source in sources:
+                report = reports[source.table]
+                holder = _holder(flusher, report)
+                is_flushed = is_flushed and holder is not None
+                if report.troubles and not options["json"]:
+                    self.stderr.write(" ".join(report.troubles))
                 behind = flusher.count_behind(source) if options["count"] else None
                 if options["json"]:
                     record = {"field": str(source.columns.field), "using": flusher.using, "databases": source.databases}
-                    record |= report.of(source.key, is_running=holder is not None)
+                    record |= report.figures(is_running=holder is not None)
                     write_json(self.stdout, {**record, "holder": holder and lock_record(holder), "behind": behind})
                 who, since = ("nobody", None) if holder is None else (f"{holder.host} pid {holder.pid}", holder.since)
                 rows.append((source.columns.field, flusher.using, who, since, *([] if behind is None else [behind])))
@@ -135,8 +151,7 @@ class Prune(BaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         if options["delete"] and options["dry_run"]:
             raise CommandError("--delete and --dry-run contradict each other")
-        if unknown := set(options["database"] or ()) - set(connections):
-            raise CommandError(f"--database {min(unknown)!r} is not an alias of DATABASES")
+        _check_databases(options["database"])
         try:
             fields = orphans.fields_with_tables(options["models"])
         except LookupError as error:
@@ -145,10 +160,9 @@ class Prune(BaseCommand):
         show_count(self.stderr, lambda: f"{count:,} without a row so far")
         for field in fields:
             for databases in orphans.databases_of(field, options["database"]):
-                owner = ownership.Ownership(field, databases[0]).foreign_owner() if options["delete"] else None
                 for orphan in orphans.orphans(field, databases, options["older_than"]):
-                    if owner is not None:
-                        raise CommandError(f"The values of {field} stay: they belong to {owner}. {ownership.ADVICE}")
+                    if options["delete"]:
+                        ownership.Ownership(field, databases[0]).require()
                     deleted = options["delete"] and orphan.delete()
                     count += 1
                     if options["json"]:

@@ -15,6 +15,7 @@
 - `inserts.py`, `upserts.py`, `leftovers.py`: new rows, which begin at the default whatever their key;
 - `aliases.py`: which aliases are one database;  `ownership.py`: which database the stored values belong to;
 - `mirror_columns.py`, `mirror_flusher.py`: mirrored columns, and the thread that updates them;
+- `mirror_comparison.py`, `mirror_notes.py`: which of them are written, and which are kept as the last copy;
 - `forms.py`, `admin.py`, `checks.py`, `serializers/`, `rest_framework.py`: what Django and DRF ask of a field;
 - `renames/`: values follow a renamed model, field or class;
 - `operations.py`, `dropped_columns.py`: from an existing column to refs, and back;

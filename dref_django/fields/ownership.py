@@ -141,7 +141,7 @@ def why_not_owner(backend: Backend, timeout: float | None = None) -> Iterator[st
     """The probe of the health check."""
     try:
         places = of_all_fields(backend.params.alias, timeout)
-    except Exception:  # noqa: BLE001 -- DREF_FIELD_NAMESPACE may need a tenant, which a health check does not have
+    except Exception:  # DREF_FIELD_NAMESPACE may need a tenant, which a health check does not have
         return
     for each in places:
         if (owner := each.foreign_owner()) is not None:

@@ -16,6 +16,7 @@ from dref_django.backends.memory import MemoryBackend
 from dref_django.backups import unfinished
 from dref_django.core.supervisor import failures
 from dref_django.exceptions import DRefError
+from dref_django.fields import ownership
 from dref_django.fields.mirror_flusher import reported_trouble
 from dref_django.limits.catalog import why_failing
 from dref_django.logs.catalog import why_unsupported
@@ -160,5 +161,6 @@ PROBES: Final = (
     Probe("limits", State.DEGRADED, "dref.W143", why_failing),
     Probe("logs", State.DEGRADED, "dref.W133", why_unsupported),
     Probe("unhandled_events", State.DEGRADED, "dref.W077", _why_unhandled, _CONSUMERS),
+    Probe("owner", State.READY, "dref.W122", ownership.why_not_owner, ownership.ADVICE),
     Probe("server", State.READY, "dref.W134", _server_warnings),
 )

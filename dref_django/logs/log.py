@@ -50,7 +50,7 @@ class Log(Generic[T]):
     """Events in one order, which every process can append to, and read from where it has stopped::
 
         orders = Log("orders", type=OrderPaid, keep=100_000)
-        orders.on_commit().append(OrderPaid(7))
+        orders.append(OrderPaid(7))
         for event in orders.follow(after=position): ...
 
     - `type`, `codec`, `using`: as for a `DRef`.
@@ -114,7 +114,8 @@ class Log(Generic[T]):
     def on_commit(self, using: str | None = None, *, robust: bool = False) -> LogOnCommit[T]:
         """`orders.on_commit().append(event)` appends when the transaction of the database `using` commits.
 
-        If the process dies right after the commit, the event is lost (on postgres, `join_transaction()` prevents that).
+        The event is lost if the back end is away then, or if the process dies. On postgres, an `append()` within
+        `join_transaction()` cannot be lost.
         """
         return LogOnCommit(self, using, robust)
 
@@ -207,6 +208,10 @@ class Log(Generic[T]):
         limits += [] if cursor.last is None else [cursor.last]
         return reading.read(cursor, min(limits, default=None))
 
+    def _has_declared_bounds(self) -> bool:
+        """Whether this or another declaration of its name gives any."""
+        return any(each._bounds for each in _declared.get((self.using, self.name), {0: self}).values())
+
     def _bind(self) -> Binding:
         bound = self._bound
         if bound is None or bound.generation != backends.generation or not same_process[0]:
@@ -232,7 +237,7 @@ class LogOnCommit(Generic[T]):
         self._log, self._using, self._robust = log, using, robust
 
     def append(self, value: T) -> None:
-        after_commit(self._log, _append(self._log._bind(), value), self._using, self._robust)
+        after_commit(self._log, "append", _append(self._log._bind(), value), self._using, self._robust)
 
 
 def _append(binding: Binding, value: object) -> Flow[Position]:

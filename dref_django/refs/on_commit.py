@@ -9,6 +9,7 @@ that runs again counts once. If no database transaction is open, it waits for th
 
 from __future__ import annotations
 
+import copy
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -18,6 +19,7 @@ from django.db import transaction
 
 from dref_django.backends.recipes import Flow
 from dref_django.core.clock import Duration
+from dref_django.exceptions import Conflict, OutcomeUnknown, Unavailable
 
 from . import unit_of_work
 from .base import checked_amount
@@ -43,6 +45,25 @@ class Runs(Protocol):
     async def _arun(self, flow: Flow[T]) -> T: ...
 
 
+@contextmanager
+def reporting_failure(change: str, *, robust: bool = False, committed: str = "The database") -> Iterator[None]:
+    """Around a change that follows a commit. Its own error, "Nothing was changed", would read like a rollback."""
+    try:
+        yield
+    except Exception as error:
+        outcome = "may not have been made" if isinstance(error, OutcomeUnknown) else "was not made"
+        text = f"{committed} has committed, but this change {outcome}: {change}."
+        if not robust:
+            text += " Any later on_commit() hooks and changes are dropped."
+        logger.exception("dref: %s", text, extra={"dref_event": "change_lost"})
+        if not isinstance(error, Unavailable | OutcomeUnknown | Conflict):
+            error.add_note(text)
+            raise
+        explained = copy.copy(error)  # other callers may get the same error
+        explained.args = (f"{text} The back end's error: {error}",)
+        raise explained from error
+
+
 class Deferred(NamedTuple):
     """A change that waits for the end of a `transaction()` of refs."""
 
@@ -50,44 +71,47 @@ class Deferred(NamedTuple):
     ref: Runs
     flow: Flow[Any]
     robust: bool
+    title: str
 
     @contextmanager
-    def logged_if_robust(self) -> Iterator[None]:
+    def reported(self) -> Iterator[None]:
         try:
-            yield
+            with reporting_failure(self.title, robust=self.robust, committed="The transaction() of refs"):
+                yield
         except Exception:
             if not self.robust:
                 raise
-            logger.exception("dref: %r.on_commit() failed after its transaction() had committed", self.ref)
 
 
 def apply_deferred(unit: unit_of_work.UnitOfWork) -> None:
     for change in unit.deferred:
         if not change.scope.is_undone:
-            with change.logged_if_robust():
+            with change.reported():
                 change.ref._run(change.flow)
 
 
 async def aapply_deferred(unit: unit_of_work.UnitOfWork) -> None:
     for change in unit.deferred:
         if not change.scope.is_undone:
-            with change.logged_if_robust():
+            with change.reported():
                 await change.ref._arun(change.flow)
 
 
-def after_commit(ref: Runs, flow: Flow[Any], using: str | None, robust: bool) -> None:
+def after_commit(ref: Runs, method: str, flow: Flow[Any], using: str | None, robust: bool) -> None:
+    title = f"{ref!r}.on_commit().{method}()"  # without the value, which may not be fit for a log
     scope = unit_of_work.current.get()
     if scope is not None and not scope.unit.ended and not transaction.get_connection(using).in_atomic_block:
-        scope.unit.deferred.append(Deferred(scope, ref, flow, robust))
+        scope.unit.deferred.append(Deferred(scope, ref, flow, robust, title))
         return
 
     def apply() -> None:
         if scope is not None and scope.is_undone:
             return
-        with unit_of_work.outside():  # the database has committed, even if a transaction() of refs fails
+        # The database has committed, even if a transaction() of refs fails.
+        with unit_of_work.outside(), reporting_failure(title, robust=robust):
             ref._run(flow)
 
-    apply.__qualname__ = f"{ref!r}.on_commit"  # Django logs this name if the hook raises
+    apply.__qualname__ = title  # Django logs this name if the hook raises
     transaction.on_commit(apply, using=using, robust=robust)
 
 
@@ -103,37 +127,37 @@ class OnCommit(Generic[T]):
         self._using = using
         self._robust = robust
 
-    def _later(self, flow: Flow[Any]) -> None:
-        after_commit(self._ref, flow, self._using, self._robust)
+    def _later(self, method: str, flow: Flow[Any]) -> None:
+        after_commit(self._ref, method, flow, self._using, self._robust)
 
     def set(self, value: T, *, ttl: Duration | None = None) -> None:
-        self._later(self._ref._set(value, ttl))
+        self._later("set", self._ref._set(value, ttl))
 
     def set_if_absent(self, value: T, *, ttl: Duration | None = None) -> None:
-        self._later(self._ref._set_if_absent(value, ttl))
+        self._later("set_if_absent", self._ref._set_if_absent(value, ttl))
 
     def compare_and_set(self, old: T, new: T) -> None:
         """Sets `new` if the value, after the commit, equals `old`."""
-        self._later(self._ref._compare_and_set(self._ref._copy(old), new))
+        self._later("compare_and_set", self._ref._compare_and_set(self._ref._copy(old), new))
 
     def update(self, function: Callable[[T], T]) -> None:
-        self._later(self._ref._modify(lambda old: (None, function(old))))
+        self._later("update", self._ref._modify(lambda old: (None, function(old))))
 
     def delete(self) -> None:
-        self._later(self._ref._delete())
+        self._later("delete", self._ref._delete())
 
     def expire(self, ttl: Duration | None) -> None:
-        self._later(self._ref._expire(ttl))
+        self._later("expire", self._ref._expire(ttl))
 
 
 class CounterOnCommit(OnCommit[int]):
     _ref: Counter | BufferedCounter
 
     def increment(self, amount: int = 1) -> None:
-        self._later(self._ref._add(amount))
+        self._later("increment", self._ref._add(amount))
 
     def decrement(self, amount: int = 1) -> None:
-        self._later(self._ref._add(-checked_amount(self._ref.name, amount)))
+        self._later("decrement", self._ref._add(-checked_amount(self._ref.name, amount)))
 
 
 class FlagOnCommit(OnCommit[bool]):

@@ -206,7 +206,7 @@ class SeriesOnCommit:
             pending_series.add(backend, series.name, series.resolutions, series._interval, when, bucket)
             yield from ()  # a flow without a step
 
-        after_commit(series, flow(), self._using, self._robust)
+        after_commit(series, "add", flow(), self._using, self._robust)
 
 
 def _query(window: Span, step: Span | None) -> reading.Query:

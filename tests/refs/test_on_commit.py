@@ -10,10 +10,12 @@ import pytest
 from asgiref.sync import async_to_sync, sync_to_async
 from django.db import transaction as database
 
-from dref_django import Counter, DRef, Flag, InvalidValue, lock, transaction
+from dref_django import Counter, DRef, Flag, InvalidValue, Log, OutcomeUnknown, Unavailable, lock, transaction
 from dref_django.refs.on_commit import CounterOnCommit, FlagOnCommit, OnCommit
 from dref_django.testing import isolate
 from tests.refs.transactions.others import elsewhere
+from tests.support.kinds import installed, make
+from tests.support.servers import free_port
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "pg"])
 
@@ -100,6 +102,34 @@ def test_failing_change_is_raised_by_the_commit_or_logged(caplog: pytest.LogCapt
     assert "DRef('text').on_commit" in caplog.text
 
 
+@pytest.mark.parametrize(
+    ("change", "title"),
+    [
+        (lambda: Counter("sold").on_commit().increment(), "Counter('sold').on_commit().increment()"),
+        (lambda: Log("orders").on_commit().append(7), "Log('orders').on_commit().append()"),
+    ],
+)
+def test_error_and_log_say_that_the_database_has_committed(change, title, request, caplog) -> None:
+    away = make("redis", request, options={"URL": f"redis://127.0.0.1:{free_port()}"}, timeout=0.1)
+    with installed(away), pytest.raises(Unavailable) as raised, database.atomic():
+        change()
+    said = f"The database has committed, but this change was not made: {title}. Any later on_commit() hooks"
+    assert str(raised.value).startswith(said)
+    assert str(raised.value).endswith(str(raised.value.__cause__))
+    assert f"dref: {said}" in caplog.text
+
+
+@isolate()
+def test_change_whose_outcome_is_unknown_is_not_called_lost() -> None:
+    def lose_the_reply(old):
+        raise OutcomeUnknown("no reply", name="text")
+
+    with pytest.raises(OutcomeUnknown, match="has committed, but this change may not have been made") as raised:
+        with database.atomic():
+            DRef("text", "").on_commit().update(lose_the_reply)
+    assert raised.value.name == "text"
+
+
 @isolate()
 def test_commit_inside_a_transaction_of_refs_counts_whatever_becomes_of_that() -> None:
     visits, other = Counter("visits"), Counter("other")
@@ -163,11 +193,12 @@ def test_failing_change_after_a_transaction_of_refs_is_raised_or_logged(caplog) 
         visits.on_commit(robust=robust).update(lambda old: old // 0)
         visits.on_commit().increment()
 
-    with pytest.raises(ZeroDivisionError):
+    with pytest.raises(ZeroDivisionError) as raised:
         sell(False)
     sell(True)
     assert (stock.get(), visits.get()) == (2, 1)
-    assert [record.exc_info[0] for record in caplog.records] == [ZeroDivisionError]
+    assert [record.exc_info[0] for record in caplog.records] == [ZeroDivisionError] * 2
+    assert raised.value.__notes__[0].startswith("The transaction() of refs has committed, but this change was not made")
 
 
 def test_it_is_typed_by_its_ref() -> None:

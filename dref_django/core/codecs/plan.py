@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, is_dataclass
 from typing import Any, Final, TypeAlias
 
 from .refusal import Refused, describe
 
 Convert: TypeAlias = Callable[[Any], Any]
 Keep: TypeAlias = Callable[[Any, Any], Any]
+
+SEVERAL_KINDS: Final = "; for several kinds of records, use a union of msgspec Structs, each with a tag="
 
 
 class Unsupported(Exception):
@@ -37,7 +39,10 @@ class Conversion:
     def __call__(self, value: Any) -> Any:
         convert = self.by_type.get(type(value))
         if convert is None:
-            raise mismatch(self.title, value)
+            refused = mismatch(self.title, value)
+            if any(is_dataclass(kind) and isinstance(value, kind) for kind in self.by_type):
+                raise Refused(f"{refused.reason}, whose class would not be stored{SEVERAL_KINDS}")
+            raise refused
         return convert(value)
 
     def changes_none(self, values: Collection[Any]) -> bool:

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final, Literal, Union, get_args, get_origin
 
 from .containers import array_plan, dict_plan, fixed_tuple_plan
-from .plan import ANY, Conversion, Convert, Plan, Unsupported, mismatch, plan_of, unchanged
+from .plan import ANY, SEVERAL_KINDS, Conversion, Convert, Plan, Unsupported, mismatch, plan_of, unchanged
 from .records import Record, is_record
 from .refusal import Refused, short
 from .scalars import TEXT, zone_objection
@@ -221,7 +221,8 @@ def _union(title: str, plans: list[Plan]) -> Plan:
                 if convert is _exact_float:  # only where no other member takes an int
                     continue
                 if (other := owners.setdefault(kind, conversion)) is not conversion:
-                    raise Unsupported(f"{title}: {other.title} and {conversion.title} cannot be told apart when stored")
+                    why = f"{title}: {other.title} and {conversion.title} cannot be told apart when stored"
+                    raise Unsupported(why + SEVERAL_KINDS if kind is dict else why)
                 table[kind] = convert
         if float in table:
             table.setdefault(int, _exact_float)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from datetime import UTC, date, datetime
 from typing import Any, Generic, Literal, Protocol, TypeVar
 
@@ -176,7 +176,11 @@ UNSUPPORTED: list[tuple[Any, Codec, str]] = [
     (Box[int], MSGPACK, "not supported: it is a generic class"),
     (Sequence[int], MSGPACK, "not supported; use list or tuple"),
     (Mapping[str, int], MSGPACK, "not supported; use dict"),
-    (Item | Price, MSGPACK, "Item and Price cannot be told apart when stored"),
+    (
+        Item | Price,
+        MSGPACK,
+        "Item and Price cannot be told apart when stored; for several kinds of records, use a union",
+    ),
     (list[int] | tuple[int, ...], MSGPACK, "list[int] and tuple[int, ...] cannot be told apart when stored"),
     (datetime | str, JSON, "cannot be told apart when stored"),
     (Item | Square, MSGPACK, "cannot be told apart when stored"),
@@ -191,6 +195,13 @@ def test_an_unsupported_annotation_is_refused_when_the_ref_is_declared(type_: An
         schema(type_, codec)
     assert str(caught.value).startswith("feature-flags: a ref cannot have the type ")
     assert message in str(caught.value)
+
+
+def test_a_subclass_is_refused_with_the_way_to_store_several_kinds() -> None:
+    base = make_dataclass("Event", [("order", int)])
+    paid = make_dataclass("Paid", [], bases=(base,))
+    with pytest.raises(InvalidValue, match=r"expected Event, got a Paid, whose class .* msgspec Structs"):
+        schema(base, MSGPACK).encode(paid(7))
 
 
 # --- sizes --------------------------------------------------------------------------------------------------------

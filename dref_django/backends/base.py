@@ -133,6 +133,8 @@ class Backend(ABC):
     """Whether notifications of a name arrive in the order of their versions. If not, the hub waits briefly at a gap."""
     supports_join: ClassVar[bool] = False
     """Whether `join_transaction()` works."""
+    inline_size: ClassVar[int] = 0
+    """If not 0, each change of a value with more bytes leaves a copy behind. Logs then keep their pages smaller."""
     fifo_waiters: bool = True
     """Whether waiters of a lease are served in order of arrival. If not, all are still served, in any order."""
     observers: ClassVar[tuple[Observer, ...]] = ()

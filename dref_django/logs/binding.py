@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import Any
+from typing import Any, Final
 
 from dref_django import backends
 from dref_django.core.codecs import Schema, get_codec
@@ -12,6 +12,9 @@ from dref_django.exceptions import ValueTooLarge
 from .bounds import Bounds
 from .events import checksum
 from .pages import CODECS, EMPTY_SIZE, HEADER, PAGE_SIZE, open_name
+
+FEWEST_INLINE: Final = 3
+"""Events that a small page must have room for. With fewer, rewriting the index costs more than small pages save."""
 
 
 class Binding:
@@ -40,6 +43,13 @@ class Binding:
     def now(self) -> int:
         """Microseconds since 1970, by this process's clock or by that of a test."""
         return self.backend.clock.now() or time.time_ns() // 1000
+
+    def page_size_for(self, record: bytes) -> int:
+        """How large the open page may become by this record. Readers and other writers cope with any size."""
+        inline = self.backend.inline_size
+        if EMPTY_SIZE + FEWEST_INLINE * len(record) <= inline:
+            return min(inline, self.page_size)
+        return self.page_size
 
     def encode(self, value: object) -> tuple[int, bytes]:
         """The codec and the bytes of a record. Raises `InvalidValue` and `ValueTooLarge`."""

@@ -34,7 +34,7 @@ def append(binding: Binding, codec: int, value: bytes) -> Flow[Position]:
         yield from keep_alive(binding, create=False)
     key, time = new_idempotency_key(), binding.now()
     record = packed(key, time, codec, value)
-    command = Append(binding.open, record, binding.page_size, key)
+    command = Append(binding.open, record, binding.page_size_for(record), key)
     try:
         reply: Reply = yield command
         if reply.status is not Status.APPLIED:

@@ -62,6 +62,7 @@ class PostgresBackend(Backend):
 
     ordered_notices = False
     supports_join = True
+    inline_size = 1600  # a row of more than about 2 KB has its value in TOAST, where only a vacuum frees old copies
 
     def __init__(self, params: Params) -> None:
         require_posix("The postgres back end", 'DREF_BACKEND = "memory" or "redis"')

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import threading
 import traceback
-from collections.abc import Awaitable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from types import CoroutineType, FrameType
 from typing import Any, Final
 
@@ -16,15 +16,15 @@ _awaited: Final[dict[int, Awaitable[Any]]] = {}
 """The async job of each thread. While it waits, its frames are not on the thread's stack."""
 
 
-async def await_job(job: Awaitable[Any]) -> Any:
-    """Awaits the job. Its database calls run on one thread, which no other job shares."""
+async def await_job(job: Awaitable[Any], clean_up: Callable[[], None] = connections.close_all) -> Any:
+    """Awaits the job. Its database calls, and then `clean_up`, run on one thread that no other job uses meanwhile."""
     async with ThreadSensitiveContext():
         _awaited[threading.get_ident()] = job
         try:
             return await job
         finally:
             _awaited.pop(threading.get_ident(), None)
-            await sync_to_async(connections.close_all)()
+            await sync_to_async(clean_up)()
 
 
 def text_of(error: BaseException) -> str:

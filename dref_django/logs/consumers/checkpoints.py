@@ -60,6 +60,8 @@ class Checkpoint:
     """The name of the second log. It stays when the consumer is renamed."""
     accepts_gap: bool = False
     """Whether a gap right after `position` is passed. A busy log is trimmed further until the holder looks."""
+    resume: Position | None = None
+    """Where it goes on once the gap is accepted, if the back end was set back: the position that was stored then."""
     token: int = 0
     """Of the election's term in which the last holder has claimed it."""
     running: Running | None = None
@@ -75,7 +77,15 @@ class Checkpoint:
 
     def moved(self, position: Position, *, accepts_gap: bool = False) -> Checkpoint:
         """A try that is under way can no longer be recorded, since `running` is gone."""
-        return replace(self, position=position, accepts_gap=accepts_gap, running=None, failure=None)
+        return replace(self, position=position, accepts_gap=accepts_gap, resume=None, running=None, failure=None)
+
+    def stopped_at(self, lost: Position) -> Checkpoint:
+        """Every process finds a gap after an event that the log has lost, also one of an earlier release."""
+        return replace(self.moved(lost), resume=self.resume or self.position)
+
+    def after_gap(self, gap: Position) -> Position:
+        """The position after which it goes on when this gap is accepted."""
+        return self.resume or gap
 
     def without(self, settled: Sequence[Position]) -> Checkpoint:
         gone = set(settled)
@@ -129,6 +139,8 @@ class Stored:
     def __init__(self, log: Log[Any], names: Sequence[str]) -> None:
         self.log = log
         self.label = label_of(log, names[0])
+        self.was_set_back = False
+        """Set when the back end shows an older version than before. A restore or an operator writes a newer one."""
         self._names = [checkpoint_name(log.name, name) for name in names]
         self._versions = [ABSENT] * len(names)
         self._data: Data | None = None
@@ -183,7 +195,10 @@ class Stored:
         return all(reply.status is Status.APPLIED for reply in replies)
 
     def _take(self, replies: Sequence[Reply]) -> Checkpoint | None:
-        self._versions = [ABSENT if reply.data is None else reply.version for reply in replies]
+        versions = [ABSENT if reply.data is None else reply.version for reply in replies]
+        if max(versions) < max(self._versions):
+            self.was_set_back = True
+        self._versions = versions
         copies = [(self._decode(reply.data), reply) for reply in replies if reply.data is not None]
         self._data, self._value, self._is_known = None, None, True
         if copies:

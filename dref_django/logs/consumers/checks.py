@@ -14,6 +14,8 @@ from django.utils.module_loading import import_string
 from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.memory import MemoryBackend
+from dref_django.logs.bounds import DEFAULT
+from dref_django.logs.log import Log
 
 from .declared import Consumer, consumers
 
@@ -21,6 +23,7 @@ from .declared import Consumer, consumers
 def check_consumers(**_: Any) -> list[checks.CheckMessage]:
     declared = consumers()
     found = [message for each in declared for check in (_check_handler, _check_backend) for message in check(each)]
+    found += _check_bounds(declared)
     names = Counter((each.log.using, each.log.name, name) for each in declared for name in each.names)
     for (_using, log, name), count in names.items():
         if count > 1:
@@ -42,6 +45,18 @@ def _needs_postgres(consumer: Consumer, setting: str) -> str:
         f"{consumer!r} has atomic=True, which needs the postgres back end: {setting} keeps the checkpoint outside the "
         "database. Use postgres, or remove atomic=True and make the handler idempotent."
     )
+
+
+def _check_bounds(declared: list[Consumer]) -> Iterator[checks.CheckMessage]:
+    logs: dict[str, Log[Any]] = {repr(each.log): each.log for each in declared}
+    for log in logs.values():
+        if not log._has_declared_bounds():
+            yield checks.Warning(
+                f"{log!r} has a consumer, but declares no bound. By default a log keeps {DEFAULT.keep:,} events, and "
+                "removes older ones even if they are not handled.",
+                hint="Give it a keep=, max_bytes= or ttl= that outlasts your largest import and your longest outage.",
+                id="dref.W154",
+            )
 
 
 def _check_handler(consumer: Consumer) -> Iterator[checks.CheckMessage]:

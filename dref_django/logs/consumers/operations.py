@@ -62,12 +62,17 @@ def seek(log: Log[Any], name: str, to: Start | Position | str, *, actor: str = "
 
 
 def accept_gap(log: Log[Any], name: str, *, actor: str = "") -> bool:
-    """Lets a consumer that has stopped at a gap go on with the oldest event that the log has then."""
+    """Lets a consumer that has stopped at a gap go on with the oldest event that the log has then.
+
+    If the back end was set back, it goes on from the checkpoint that the back end had then.
+    """
     stored = _stored(log, name)
 
     def accepted(now: Checkpoint) -> Checkpoint | None:
         gaps = [each for each in log.read(after=now.position, limit=1) if each.gap]
-        return now.moved(gaps[0].position, accepts_gap=True) if gaps and not now.accepts_gap else None
+        if not gaps or now.accepts_gap:
+            return None
+        return now.moved(now.after_gap(gaps[0].position), accepts_gap=True)
 
     new = stored.change(accepted)
     return new is not None and _report(stored, f"goes on after the gap before event {new.position.number + 1}", actor)

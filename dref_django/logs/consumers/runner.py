@@ -85,6 +85,7 @@ class Runner:
         self._unwritten: Rule | None = None
         self._ahead: deque[Event[Any]] = deque()
         self._ahead_of: Position | None = None
+        self._seen: Position | None = None  # the newest event that this runner knows the log to have had
 
     def step(self, token: int) -> Step:
         """Does the next thing as the holder of the term `token`."""
@@ -92,12 +93,26 @@ class Runner:
         if token != self._token and (refusal := self._claim(token)) is not None:
             return refusal
         checkpoint = self._stored.get()
-        if checkpoint is None or checkpoint.running is None:  # else this runner has just written it
-            checkpoint = self._stored.read()
+        if checkpoint is None or checkpoint.running is None or self._stored.was_set_back:  # else it has just written it
+            checkpoint = self.look()
         if checkpoint is None or checkpoint.token != token:
             return Step(Outcome.DEPOSED)
         self.checkpoint = checkpoint
         return self._retry(checkpoint) if checkpoint.asked else self._go_on(checkpoint)
+
+    def look(self) -> Checkpoint | None:
+        """Reads the checkpoint. If the back end has lost events that this runner has seen, that stops the consumer.
+
+        A host that stands by calls it, too: after the back end has restarted, any host may win the election.
+        """
+        checkpoint = self._stored.read()
+        if self._stored.was_set_back:
+            self._stop_if_lost(self._seen)
+            checkpoint = self._stored.get()
+            self._stored.was_set_back = False
+        if checkpoint is not None:
+            self.checkpoint, self._seen = checkpoint, checkpoint.position
+        return checkpoint
 
     def settle(self) -> None:
         """Stores the result of the last try, if the back end was away then."""
@@ -120,9 +135,15 @@ class Runner:
 
     # --- what comes next ------------------------------------------------------------------------------------------
 
+    def _stop_if_lost(self, seen: Position | None) -> None:
+        """If the log still has all events, the older checkpoint holds: the handler's rows may have gone back, too."""
+        self._ahead.clear()
+        if seen is not None and any(event.gap for event in self._log.read(after=seen, limit=1)):
+            self._stored.change(lambda now: now.stopped_at(seen))
+
     def _claim(self, token: int) -> Step | None:
         """Returns None if the checkpoint now has this token."""
-        old = self._stored.read()
+        old = self.look()
         if old is None and self.checkpoint is None and (why := why_undecided(self.consumer)):
             return self._stop(why)
         new = old or self.checkpoint or self._first_checkpoint()
@@ -151,6 +172,8 @@ class Runner:
         if not self._ahead or self._ahead_of != checkpoint.position:
             self._ahead = deque(self._log.read(after=checkpoint.position, limit=AHEAD))
             self._ahead_of = checkpoint.position
+        if self._ahead and not self._ahead[0].gap:
+            self._seen = self._ahead[-1].position
         if checkpoint.accepts_gap:
             return self._pass_gap(checkpoint)
         event = self._ahead.popleft() if self._ahead else None
@@ -159,7 +182,7 @@ class Runner:
             self.leave()
             self._ahead.clear()
         if event is not None and event.gap:
-            return self._stop(why_at_gap(self.consumer.label, checkpoint.position, event.position))
+            return self._stop(why_at_gap(self.consumer.label, checkpoint, event.position))
         self.why_stopped = ""
         if event is None:
             return Step(Outcome.IDLE)

@@ -112,10 +112,10 @@ def _state(log: Log[Any], name: str, consumer: Consumer | None, end: Position) -
     except InvalidValue as error:
         return replace(state, stopped=str(error))
     if checkpoint is not None:
-        return _with_lag(_with_checkpoint(state, checkpoint), checkpoint.position, checkpoint.accepts_gap, end)
+        return _with_lag(_with_checkpoint(state, checkpoint), checkpoint, end)
     if consumer is None or consumer.start == "newest":
         return state
-    return _with_lag(replace(state, stopped=why_undecided(consumer)), None, True, end)
+    return _with_lag(replace(state, stopped=why_undecided(consumer)), None, end)
 
 
 def _with_checkpoint(state: ConsumerState, checkpoint: Checkpoint) -> ConsumerState:
@@ -132,10 +132,12 @@ def _with_checkpoint(state: ConsumerState, checkpoint: Checkpoint) -> ConsumerSt
     )
 
 
-def _with_lag(state: ConsumerState, after: Position | None, accepts_gap: bool, end: Position) -> ConsumerState:
-    pending = state.log.read(after=after, limit=2)
-    if pending and pending[0].gap and after is not None and not accepts_gap:
-        state = replace(state, gap=pending[0].position, stopped=why_at_gap(state.label, after, pending[0].position))
+def _with_lag(state: ConsumerState, checkpoint: Checkpoint | None, end: Position) -> ConsumerState:
+    pending = state.log.read(after=state.position, limit=2)
+    if pending and pending[0].gap and checkpoint is not None and not checkpoint.accepts_gap:
+        gap = checkpoint.after_gap(pending[0].position)
+        state = replace(state, gap=gap, stopped=why_at_gap(state.label, checkpoint, gap))
+        pending = state.log.read(after=gap, limit=2)
     if (first := next((each for each in pending if not each.gap), None)) is None:
         return state
     age = (state.log._bind().now() - first._record[1]) / 1e6
@@ -147,9 +149,12 @@ def why_failing(label: str, failure: Failure) -> str:
     return f"consumer {label!r} has failed {times} at event {failure.position.number} ({failure.error})"
 
 
-def why_at_gap(label: str, position: Position, gap: Position) -> str:
+def why_at_gap(label: str, checkpoint: Checkpoint, gap: Position) -> str:
+    position, gap = checkpoint.position, checkpoint.after_gap(gap)
     missed = gap.number - position.number
     cause = f"it has missed {counted(missed)}" if missed > 0 else "the log was cleared, has expired or was set back"
+    if checkpoint.resume is not None:
+        cause = "the back end was set back, and has lost events"
     return (
         f"consumer {label!r} has stopped at a gap after event {position.number}: {cause}. "
         f"`manage.py dref consumers --accept-gap {label}` lets it go on with event {gap.number + 1}"

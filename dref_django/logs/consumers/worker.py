@@ -8,15 +8,13 @@ import logging
 import threading
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
-from contextvars import copy_context
 from typing import Any, Final
 
 from django.core.exceptions import ImproperlyConfigured
-from django.db import close_old_connections, connections
 
 from dref_django.backends.recipes import drive
 from dref_django.core.clock import clock
-from dref_django.core.jobs import await_job, place_of, text_of
+from dref_django.core.jobs import place_of, text_of
 from dref_django.core.supervisor import Supervisor
 from dref_django.core.threads import start_thread
 from dref_django.core.waker import Waker
@@ -28,6 +26,7 @@ from dref_django.streams.hub import Hub, get_hub
 
 from . import reports
 from .checks import why_not_atomic
+from .connections import Connections, close_broken
 from .declared import Consumer, election_of
 from .runner import Outcome, Runner, Step
 from .states import state_of, why_failing
@@ -58,7 +57,7 @@ class Worker:
         self._stopping, self._wakes = Waker(), Waker()
         self._changes = Buffer(False, 1, self._wakes.set)
         self._hub: Hub | None = None
-        self._loop = asyncio.Runner()  # one for all events, since clients that handlers keep are bound to it
+        self._connections = Connections()
         self._thread = 0
         self._deadline: float | None = None
 
@@ -72,6 +71,7 @@ class Worker:
                 except Exception as error:
                     if self._drain:
                         self._end(f"consumer {self.consumer.label!r} cannot go on: {text_of(error)}")
+                    self._connections.release()
                     self._stopping.wait(self._supervisor.failed(error))
         finally:
             self._leave()
@@ -109,11 +109,11 @@ class Worker:
             self._hub.add(self._changes, name=binding.open)
         if binding.bounds is None or binding.bounds.ttl:  # a quiet log would expire, and that would be a gap
             drive(binding.backend, writing.keep_alive(binding, create=binding.bounds is not None))
-        close_old_connections()
-        try:
-            step = self._runner.step(token)
-        finally:
-            close_old_connections()
+        step = self._runner.step(token)
+        if step.outcome in (Outcome.HANDLED, Outcome.MOVED):
+            close_broken()
+        else:
+            self._connections.release()
         if self._drain:
             self._end_if_drained(step)
         return self._pause(step)
@@ -140,6 +140,8 @@ class Worker:
 
     def _stand_by(self) -> None:
         self._unwatch()
+        self._connections.release()
+        self._runner.look()
         if self._drain:
             state = state_of(self.consumer)
             if state.stopped or self._keeps_failing(0 if state.failure is None else state.failure.tries):
@@ -182,8 +184,7 @@ class Worker:
         finally:
             self._supervisor.recovered()
             self._resign()
-            self._loop.close()
-            connections.close_all()
+            self._connections.close()
 
     def _resign(self) -> None:
         self._unwatch()
@@ -205,7 +206,7 @@ class Worker:
             result = self.consumer.handler(event)
             if inspect.isawaitable(result) and not self.consumer.atomic:
                 self._deadline = None if limit is None else clock() + limit + CANCEL_WITHIN
-                return self._loop.run(await_job(self._within_limit(result)), context=copy_context())
+                return self._connections.run(self._within_limit(result))
             return result
         finally:
             self._deadline = None

@@ -21,7 +21,7 @@ def _own_consumers(monkeypatch):
 
 @pytest.fixture
 def orders():
-    return Log("orders", type=int)
+    return Log("orders", type=int, keep=10_000)
 
 
 class Handler:

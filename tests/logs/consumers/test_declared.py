@@ -69,14 +69,25 @@ def test_the_logs_module_of_an_app_is_imported(tmp_path, monkeypatch, settings):
 class TestChecks:
     def test_two_of_one_name(self, orders):
         billing(orders)
-        billing(Log("refunds"))
+        billing(Log("refunds", keep=100))
         assert ids() == []
         billing(orders, name="invoices", formerly="billing")
         assert "dref.E150" in [message.id for message in checks.run_checks(tags=["dref"])]
 
+    @pytest.mark.parametrize("bound", [{"keep": 10_000}, {"max_bytes": 1000}, {"ttl": 60}], ids=str)
+    def test_a_log_with_a_consumer_needs_a_bound(self, bound):
+        imports, _without_a_consumer = Log("imports"), Log("chat")
+        billing(imports)
+        billing(imports, name="mail")
+        (warning,) = check_consumers()
+        assert (warning.id, warning.level) == ("dref.W154", checks.WARNING)
+        assert "Log('imports') has a consumer" in warning.msg
+        _declared_elsewhere = Log("imports", **bound)
+        assert ids() == []
+
     def test_one_that_can_never_run(self, orders):
         orders.consumer("billing")(lambda: None)
-        billing(Log("refunds", using="other"))
+        billing(Log("refunds", keep=100, using="other"))
         assert ids() == ["dref.E151", "dref.E151"]
 
     @pytest.mark.parametrize(

@@ -5,6 +5,7 @@ import threading
 from dataclasses import replace
 
 import pytest
+from asgiref.sync import sync_to_async
 from django.db import IntegrityError, connections, transaction
 
 from dref_django.locks.inspection import break_lock
@@ -125,14 +126,42 @@ def test_an_event_that_is_skipped_while_it_runs_is_written_only_by_its_retry(inv
     assert (dref("consume", "--drain").code, invoices.values(), state(orders).aside) == (0, [2, 1], 0)
 
 
-def test_a_connection_that_one_event_has_lost_does_not_fail_the_next(invoices, orders):
-    @filled(orders, [1, 2, 3]).consumer("billing")
+@pytest.mark.parametrize("kind", ["plain", "atomic", "async"])
+def test_the_connection_is_kept_while_events_wait_and_no_longer(invoices, orders, kind):
+    sessions = []
+
+    def bill(event):
+        invoices.add(event.value)
+        sessions.append(connections[invoices.alias].connection)
+
+    handler = sync_to_async(bill) if kind == "async" else bill
+    filled(orders, range(5)).consumer("billing", atomic=kind == "atomic")(handler)
+    with host():
+        until(lambda: len(sessions) == 5 and sessions[-1].closed)
+        orders.append(5)
+        until(lambda: len(sessions) == 6 and sessions[-1].closed)
+    assert (len(set(sessions[:5])), invoices.values()) == (1, [*range(6)])
+
+
+def test_a_transaction_that_one_event_has_left_open_does_not_take_the_next(invoices, orders):
+    @filled(orders, [1, 2]).consumer("billing")
+    def bill(event):
+        if event.value == 1:
+            transaction.set_autocommit(False, using=invoices.alias)
+        invoices.add(event.value)
+
+    assert (dref("consume", "--drain").code, invoices.values()) == (0, [2])
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_connection_that_one_event_has_lost_does_not_fail_the_next(invoices, orders, is_async):
     def bill(event):
         invoices.add(event.value)
         invoices.database.sql(
             "SELECT pg_terminate_backend(%s, 60000)", connections[invoices.alias].connection.info.backend_pid
         )
 
+    filled(orders, [1, 2, 3]).consumer("billing")(sync_to_async(bill) if is_async else bill)
     assert (dref("consume", "--drain").code, invoices.values()) == (0, [1, 2, 3])
 
 

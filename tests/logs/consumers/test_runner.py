@@ -15,6 +15,7 @@ from dref_django.logs.consumers.testing import consume
 from dref_django.logs.log import undeclared
 from tests.logs.conftest import filled
 from tests.logs.consumers.conftest import billing, deploy, reported, state
+from tests.management.conftest import dref
 
 pytestmark = pytest.mark.usefixtures("clock")
 
@@ -259,6 +260,59 @@ class TestGaps:
         assert run() is Outcome.STOPPED
         with pytest.raises(ValueError, match="accept the gap"):
             operations.skip(log, "billing")
+
+
+class TestBackEndThatWasSetBack:
+    @pytest.fixture
+    def bill(self, orders):
+        return billing(filled(orders, [1, 2]))
+
+    @pytest.fixture
+    def runner(self, bill):
+        runner = Runner(consumers()[0])
+        run(runner)
+        return runner
+
+    @pytest.mark.parametrize("token", [1, 2], ids=["in its term", "elected again"])
+    def test_a_consumer_that_has_seen_more_stops_until_the_gap_is_accepted(self, orders, bill, runner, token, caplog):
+        snapshot = backends.get_backend().copy()
+        filled(orders, [3, 4])
+        run(runner)
+        backends.install("default", snapshot)
+        filled(orders, [5, 6, 7])
+        assert (run(runner, token), run(token=3), bill.handled) == (Outcome.STOPPED, Outcome.STOPPED, [1, 2, 3, 4])
+        assert reported(caplog, "stopped")[0] == f"dref: {state(orders).stopped}"
+        assert "the back end was set back" in state(orders).stopped
+        assert (state(orders).stopped.endswith("go on with event 3"), state(orders).lag) == (True, 3)
+        assert operations.accept_gap(orders, "billing")
+        assert (run(runner, token=4), bill.handled) == (Outcome.IDLE, [1, 2, 3, 4, 5, 6, 7])
+
+    def test_events_that_it_has_read_and_not_yet_handled_count(self, orders, bill, runner):
+        filled(orders, [3, 4])
+        snapshot = backends.get_backend().copy()
+        orders.append(5)
+        assert runner.step(1).outcome is Outcome.HANDLED
+        backends.install("default", snapshot)
+        assert run(runner) is Outcome.STOPPED
+        operations.accept_gap(orders, "billing")
+        assert (run(runner), bill.handled[-2:]) == (Outcome.IDLE, [3, 4])
+
+    def test_it_goes_back_if_no_event_is_lost(self, orders, bill, runner):
+        """On postgres the rows of those events are gone with the checkpoint."""
+        filled(orders, [3, 4])
+        snapshot = backends.get_backend().copy()
+        run(runner)
+        backends.install("default", snapshot)
+        assert (run(runner), bill.handled) == (Outcome.IDLE, [1, 2, 3, 4, 3, 4])
+
+    def test_a_restore_takes_it_back_without_a_stop(self, orders, bill, runner, clock, tmp_path):
+        assert dref("backup", str(tmp_path / "file")).code == 0
+        filled(orders, [3, 4])
+        run(runner)
+        clock.advance(60)  # a restore waits until the back end's clock has passed that of the file
+        assert dref("restore", str(tmp_path / "file"), "--replace").code == 0
+        orders.append(5)
+        assert (run(runner), bill.handled) == (Outcome.IDLE, [1, 2, 3, 4, 5])
 
 
 class TestRenames:

@@ -1,43 +1,96 @@
-"""What does the app add to `django.setup()`?"""
+"""What does the app add to a project's start, to a template and to a request?
+
+valgrind counts the instructions, so a busy machine does not disturb the figures. The project has the admin.
+"""
 
 from __future__ import annotations
 
+import os
+import re
+import shutil
 import subprocess
 import sys
+import tempfile
+from pathlib import Path
 
 from benchmarks import harness
 
+# valgrind ends one count and begins the next at each call of `getppid`.
 SCRIPT = """
-import time
+import gc, os, sys
 import django
 from django.conf import settings
-import django.contrib.contenttypes, django.contrib.auth
+from django.core.handlers.wsgi import WSGIHandler
+from django.http import HttpResponse
+from django.template import Context, Engine
+from django.urls import path
+
+uses = sys.argv[1]
+apps = [f"django.contrib.{name}" for name in ("admin", "auth", "contenttypes", "messages", "sessions")]
 settings.configure(
-    INSTALLED_APPS=["django.contrib.contenttypes", "django.contrib.auth", *{apps}],
-    DATABASES={{"default": {{"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}}}},
-    DREF_BACKEND={{"BACKEND": "redis", "OPTIONS": {{"URL": "redis://127.0.0.1:1"}}}},
+    INSTALLED_APPS=apps if uses == "nothing" else [*apps, "dref_django"],
+    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
+    ROOT_URLCONF="__main__",
+    ALLOWED_HOSTS=["*"],
+    DREF_BACKEND="memory",
 )
-started = time.perf_counter()
-{imports}
+urlpatterns = [path("", lambda request: HttpResponse())]
 django.setup()
-print((time.perf_counter() - started) * 1e6)
+if uses == "ref":
+    from dref_django import Counter
+    Counter("visits")
+os.getppid()
+
+row = "<tr>{% with n=row.n %}<td>{{ n }}{% endwith %}<td>{{ row.name }}{% if row.paid %}<td>{{ row.city }}{% endif %}"
+engine = Engine(loaders=[("django.template.loaders.locmem.Loader", {"row": row})])
+page = engine.from_string("{% for row in rows %}{% include 'row' %}{% endfor %}")
+rows = [{"n": str(n), "name": "Ann", "paid": True, "city": "Oslo"} for n in range(1000)]
+handler = WSGIHandler()
+environ = {"REQUEST_METHOD": "GET", "PATH_INFO": "/", "HTTP_HOST": "shop", "wsgi.input": sys.stdin.buffer}
+
+def request(times):
+    for _ in range(times):
+        handler(dict(environ), lambda *_: None).close()
+
+page.render(Context({"rows": rows[:50]}))
+request(50)
+gc.freeze()
+os.getppid()
+page.render(Context({"rows": rows}))
+os.getppid()
+request(100)
+os.getppid()
+os._exit(0)
 """
+PROJECTS = {"without the app": "nothing", "with the app": "app", "with the app and a ref": "ref"}
 
 
 def main() -> None:
-    harness.compare(
-        "django.setup()",
-        {
-            "contenttypes and auth": lambda: measure([], ""),
-            "and dref_django, imported": lambda: measure(["dref_django"], "import dref_django"),
-        },
-        unit="microseconds",
-        rounds=25,
-        best=min,
-    )
+    if shutil.which("valgrind") is None:
+        sys.exit("This benchmark needs valgrind.")
+    counts = {project: instructions(uses) for project, uses in PROJECTS.items()}
+    plain = counts["without the app"]
+    rows = [
+        (project, *(f"{own / 1e6:,.1f} ({own / base:.2f})" for own, base in zip(figures, plain, strict=True)))
+        for project, figures in counts.items()
+    ]
+    work = ("start of Python and Django", "1,000 rows with `include` and `with`, no ref shown", "100 empty requests")
+    harness.table(("millions of instructions, by valgrind (ratio)", *work), rows)
 
 
-def measure(apps: list[str], imports: str) -> float:
-    script = SCRIPT.format(apps=apps, imports=imports)
-    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
-    return float(done.stdout)
+def instructions(uses: str) -> list[int]:
+    """Of the start, the template and the requests."""
+    with tempfile.TemporaryDirectory() as folder:
+        env = {**os.environ, "PYTHONHASHSEED": "0", "PYTHONDONTWRITEBYTECODE": ""}
+        program = [sys.executable, "-c", SCRIPT, uses]
+        subprocess.run(program, env=env, check=True)  # writes the bytecode
+        valgrind = [
+            "valgrind",
+            "-q",
+            "--tool=callgrind",
+            "--dump-before=getppid",
+            f"--callgrind-out-file={folder}/part",
+        ]
+        subprocess.run([*valgrind, *program], env=env, check=True)
+        start, _warm_up, template, requests = (Path(folder, f"part.{n}").read_text() for n in range(1, 5))
+    return [int(re.findall(r"(?m)^totals: (\d+)", part)[0]) for part in (start, template, requests)]

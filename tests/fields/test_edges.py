@@ -18,6 +18,7 @@ from django.core.management import call_command
 from django.db import connections, models
 from django.test import Client
 from django.urls import path
+from django.utils.functional import SimpleLazyObject
 
 from dref_django import Conflict, backends
 from dref_django.fields import DRefCounterField, prefetch_refs
@@ -94,6 +95,13 @@ class TestFixtures:
         (article,) = [row["fields"] for row in json.loads(out.getvalue()) if row["model"] == "shop.article"]
         assert (article["views"], article["reactions"]) == (5, {"wow": 1})
         assert "views" in serializers.serialize("json", Article.objects.all())
+
+    def test_lazy_row_is_taken_for_its_row(self) -> None:
+        Article.objects.create(title="a", views=5)
+        prefetch_refs([row := SimpleLazyObject(Article.objects.get)])
+        assert row.views.is_loaded
+        (written,) = serializers.serialize("python", [SimpleLazyObject(Article.objects.get)])
+        assert written["fields"]["views"] == 5
 
     def test_chosen_fields_are_all_that_is_written(self) -> None:
         Article.objects.create(title="a", views=5)

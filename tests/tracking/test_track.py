@@ -1,10 +1,11 @@
 """`track(Model)`: the counter rises once after each commit that changed rows, and at no other time."""
 
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pytest
 from asgiref.sync import async_to_sync
-from django.db import connection, transaction
+from django.db import connection, connections, transaction
 from django.test.utils import CaptureQueriesContext
 
 import dref_django
@@ -14,7 +15,7 @@ from dref_django.backends import settings as conf
 from dref_django.core import supervisor
 from dref_django.fields import DRefQuerySet
 from dref_django.testing import isolate
-from dref_django.tracking import announcer
+from dref_django.tracking import announcer, connected
 from tests.fields.shop.models import Article
 from tests.support.kinds import installed, make
 from tests.support.patience import PATIENCE
@@ -95,6 +96,48 @@ def test_each_way_to_change_rows_counts_once(changed):
         change(order)
         risen[way] = changed.get() - before
     assert risen == dict.fromkeys(CHANGES, 1) | dict.fromkeys(NO_CHANGES, 0)
+
+
+@commits
+def test_connection_that_another_thread_opened_earlier_is_seen(monkeypatch):
+    monkeypatch.setattr(connected, "_wrappers", set())  # as before the process's first `track()`
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(Order.objects.count).result()
+        changed = track(Order)
+        thread.submit(Order.objects.create).result()
+        thread.submit(connections.close_all).result()
+    assert changed.get() == 1
+
+
+@commits
+def test_execute_wrapper_of_the_project_neither_stays_nor_takes_ours_off(monkeypatch):
+    monkeypatch.setattr(connections["default"], "execute_wrappers", [])
+    with connection.execute_wrapper(lambda execute, *statement: execute(*statement)):
+        changed = track(Order)
+    Order.objects.create()
+    assert (changed.get(), len(connection.execute_wrappers)) == (1, 1)
+
+
+@commits
+@pytest.mark.parametrize("start", ["/* a comment */ ", "WITH other AS (SELECT 1) "])
+def test_statement_that_a_package_has_extended_counts(start, changed):
+    Order.objects.create()
+    with connection.cursor() as cursor:
+        cursor.execute(f"{start}UPDATE {connection.ops.quote_name(Order._meta.db_table)} SET name = 'new'")  # noqa: S608
+    assert changed.get() == 2
+
+
+@commits
+def test_sqlite_has_finished_an_insert_when_the_counter_rises(changed, monkeypatch):
+    add = type(changed)._add
+
+    def after_commit(self, *arguments):
+        connection.connection.execute("VACUUM")  # refused while a statement is unfinished
+        return add(self, *arguments)
+
+    monkeypatch.setattr(type(changed), "_add", after_commit)
+    Order.objects.create()
+    assert changed.get() == 1
 
 
 @commits

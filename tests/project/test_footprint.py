@@ -1,0 +1,108 @@
+"""The app changes what docs/reference/footprint.md says, from the moment that it says, and nothing else."""
+
+import json
+import os
+import pickle
+import re
+import subprocess
+import sys
+from functools import cache
+
+import pytest
+
+from dref_django import Counter
+from tests.support.examples import ROOT
+
+START = "the start"
+REF = "the first ref"
+FIELD = "a model with a ref field"
+ROWS_OF = {
+    "start": [],
+    "ordinary_work": [],
+    "lock": ["the first locked block", "a connection's first locked block or tracked transaction"],
+    "ref": [REF],
+    "ref_made_by_a_template": [REF],
+    "unpickled_ref": [REF],
+    "ref_field": [REF, FIELD],
+    "rest_framework": [REF, FIELD, "a ref field and Django REST framework"],
+    "track": [REF, "the first `track()`"],
+    "personal_flag": [REF, "the first flag that depends on the visitor"],
+    "test_run": ["a test run"],
+    "gunicorn": ["the start, with Raft under gunicorn's `--preload`"],
+}
+"""By function of `footprint.py`: the rows of the table that apply after it, beside those of the start."""
+
+
+def table(heading):
+    section = (ROOT / "docs/reference/footprint.md").read_text().split(f"## {heading}\n")[1].split("\n## ")[0]
+    return [line[2:].split(" | ") for line in section.splitlines() if line.startswith("| ")][1:]
+
+
+def names(cell):
+    return set(re.findall(r"`(.+?)`", cell))
+
+
+def without_settings(*arguments, cwd=ROOT):
+    env = {name: value for name, value in os.environ.items() if name != "DJANGO_SETTINGS_MODULE"}
+    done = subprocess.run([sys.executable, *arguments], cwd=cwd, env=env, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+@cache
+def after(feature):
+    pickled = pickle.dumps(Counter("pickled", 5)).hex()
+    return json.loads(without_settings("-m", "tests.project.footprint", feature, pickled).splitlines()[-1])
+
+
+@pytest.mark.parametrize("feature", ROWS_OF)
+def test_feature_changes_what_the_table_says(feature):
+    rows = table("What is wrapped or replaced")
+    listed = {name for since, what, _ in rows if since in (START, *ROWS_OF[feature]) for name in names(what)}
+    assert set(after(feature)["changes"]) == listed
+
+
+def test_every_row_is_tried():
+    tried = {START, *(row for rows in ROWS_OF.values() for row in rows)}
+    untried = [what for since, what, _ in table("What is wrapped or replaced") if since not in tried]
+    assert untried == ["`uwsgi.post_fork_hook`"]  # that module exists only inside the server
+
+
+def test_start_connects_the_listed_signals():
+    listed = {name for signals, _ in table("What is connected at the start") for name in names(signals)}
+    assert set(after("start")["signals"]) == listed
+
+
+def test_start_imports_few_modules():
+    assert len(after("start")["modules"]) <= 60
+
+
+def test_no_command_of_django_or_the_project_is_hidden():
+    assert after("start")["commands"] == ["dref"]
+
+
+def test_import_without_settings_breaks_no_test_and_no_bridge(tmp_path):
+    (tmp_path / "test_prices.py").write_text(
+        "import asyncio\n"
+        "from asgiref.sync import async_to_sync\n"
+        "from dref_django import Counter, lock\n"
+        "def test_sum():\n"
+        "    assert async_to_sync(asyncio.sleep)(0, 2) == 2\n"
+    )
+    assert "1 passed" in without_settings("-m", "pytest", "-q", cwd=tmp_path)
+
+
+def test_refs_that_a_test_imports_late_are_rolled_back(tmp_path):
+    (tmp_path / "conftest.py").write_text(
+        "import django\n"
+        "from django.conf import settings\n"
+        "settings.configure(INSTALLED_APPS=['dref_django'], DREF_BACKEND='memory')\n"
+        "django.setup()\n"
+    )
+    (tmp_path / "test_views.py").write_text(
+        "def test_first():\n"
+        "    from dref_django import Counter\n"
+        "    assert Counter('visits').increment() == 1\n"
+        "test_second = test_first\n"
+    )
+    assert "2 passed" in without_settings("-m", "pytest", "-q", cwd=tmp_path)

@@ -18,6 +18,7 @@ from typing import Any
 
 from dref_django.backends import settings as conf
 from dref_django.core.backoff import RETRY
+from dref_django.core.clock import MAX_SECONDS
 from dref_django.core.names import parsed_pattern
 from dref_django.core.supervisor import Supervisor
 from dref_django.exceptions import DRefError, LockLost
@@ -59,7 +60,7 @@ class DRefConsumerMixin:
         if self._dref_tasks is None:
             self._dref_tasks = {}
         if (pattern, using) not in self._dref_tasks:
-            stream = watch(pattern, using=using)
+            stream = watch(pattern, using=using, timeout=MAX_SECONDS)  # without one it would wait through an outage
             await stream.__aenter__()
             self._dref_tasks[pattern, using] = asyncio.get_running_loop().create_task(self._dref_listen(stream))
 

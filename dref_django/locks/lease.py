@@ -14,6 +14,7 @@ import itertools
 import threading
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from dref_django.backends.base import Backend
@@ -23,6 +24,7 @@ from dref_django.core.clock import clock
 from dref_django.core.commands import Acquire, Inspect, Release, Reply, Status
 from dref_django.exceptions import DRefError, LockTimeout, Unavailable
 from dref_django.streams.hub import get_hub
+from dref_django.streams.outages import outlasting
 
 from .inspection import lock_info_of
 from .renewal import SOONEST, renewer_of
@@ -68,12 +70,13 @@ def acquire_lease(
     meta: str = "",
     owner: str = "",
     name_holder: bool = False,
+    outlast: bool = True,
 ) -> Flow[Grant]:
     """Acquires the lease, waiting up to `timeout` seconds (infinity: as long as it takes; 0: a single try).
 
     Raises `LockTimeout`; with `name_holder` the message names the holder, which costs one more request. On any error
     the lease, or the place in its queue, is released: at once after a timeout, else by the renewal thread. Raises
-    RuntimeError if the renewal thread cannot be started; nothing was acquired then.
+    RuntimeError if the renewal thread cannot be started; nothing was acquired then. `outlast`: see `acquire_any`.
     """
     renewer = renewer_of(backend)
     renewer.start()
@@ -86,7 +89,7 @@ def acquire_lease(
             return Grant(lease, owner, reply.token, sent)
         if clock() < deadline:
             queued = Acquire(lease, owner, int(ttl * 1e6), QUEUE_TIME, meta)
-            grant = yield from acquire_any(backend, [queued], deadline)
+            grant = yield from acquire_any(backend, [queued], deadline, outlast=outlast)
             if grant is not None:
                 return grant
             yield Release(lease, owner)
@@ -100,20 +103,21 @@ def acquire_lease(
     raise LockTimeout(f"{kind} {name!r} was not free within {timeout:.3g} s. {holder}".rstrip())
 
 
-def acquire_any(backend: Backend, commands: Sequence[Acquire], deadline: float) -> Flow[Grant | None]:
+def acquire_any(
+    backend: Backend, commands: Sequence[Acquire], deadline: float, *, outlast: bool = True
+) -> Flow[Grant | None]:
     """Waits in the queues of all these leases until one is granted, then leaves the other queues.
 
-    Returns None at the deadline. The owner is then still in all queues.
+    Returns None at the deadline. The owner is then still in all queues. The wait goes on while the back end is away,
+    unless `outlast` is false: an operation that only queues on its way, such as `update`, must fail within TIMEOUT.
     """
     hub, owner, again = get_hub(backend), commands[0].owner, True
     try:
         waker = hub.expect_wake(owner)
         while again or clock() < deadline:
             waker.clear()
-            if lifecycle.is_exiting():
-                raise Unavailable(f"Stopped waiting for {commands[0].name!r}: the process is exiting.")
-            sent = backend.clock.monotonic()
-            replies: list[Reply] = yield commands
+            ask = partial(_ask, backend, commands)
+            sent, replies = yield from outlasting(ask, commands[0].name, waker, deadline if outlast else 0)
             granted = [place for place, reply in enumerate(replies) if reply.status is Status.APPLIED]
             if not granted:
                 again = yield Pause(until_recheck(replies, deadline), waker)
@@ -127,6 +131,14 @@ def acquire_any(backend: Backend, commands: Sequence[Acquire], deadline: float) 
     finally:
         hub.forget_wake(owner)
     return None
+
+
+def _ask(backend: Backend, commands: Sequence[Acquire]) -> Flow[tuple[float, list[Reply]]]:
+    """Returns when the commands were sent, by the back end's clock, and their replies."""
+    if lifecycle.is_exiting():
+        raise Unavailable(f"Stopped waiting for {commands[0].name!r}: the process is exiting.")
+    sent = backend.clock.monotonic()
+    return sent, (yield commands)
 
 
 def _holder(backend: Backend, lease: str) -> Flow[str]:

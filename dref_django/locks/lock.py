@@ -23,7 +23,9 @@ from dref_django.core.clock import Duration, clock, seconds
 from dref_django.core.commands import Release, Reply, check_name
 from dref_django.core.lifecycle import current_pid
 from dref_django.core.user_functions import checked_callback
+from dref_django.core.waker import Waker
 from dref_django.exceptions import DRefError, LockLost, LockTimeout
+from dref_django.streams.outages import outlasting
 
 from .deadlocks import watching
 from .decorator import decorated, is_name_function
@@ -178,7 +180,8 @@ class Lock(Generic[OtherwiseT]):
         try:
             for name in names or self._names():
                 left = max(deadline - clock(), 0) if taken else timeout
-                flow = self._grant(backend, name, left)
+                attempt = partial(self._grant, backend, name, left)
+                flow = attempt() if left < math.inf else outlasting(attempt, self.lease(name), Waker())
                 if left and self._holders == 1 and (taken or bridges.blocks() or current_keeper()):
                     flow = watching(backend, flow, self.lease(name), partial(self._held_meanwhile, taken), left)
                 grant = yield from flow

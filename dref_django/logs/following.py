@@ -27,7 +27,7 @@ class Follower(Watcher[Event[T]]):
     """The events and gaps of a log, in order: `for`, `async for`, `with` and `async with`.
 
     Iteration ends after `timeout` seconds without an event (None: never), when the follower is closed, or when its back
-    end is discarded. It waits while the back end is away, unless that is so from the start.
+    end is discarded. It waits while the back end is away; with a `timeout`, only once it has begun to read.
 
     After `poll` quiet seconds (default: HEARTBEAT) it reads, in case a notification was lost.
     """

@@ -253,7 +253,7 @@ class DRef(BaseRef[T]):
     def on_change(
         self, callback: Callable[[Change[T]], Any], *, every: bool = False, buffer: int = DEFAULT_BUFFER
     ) -> Subscription[T]:
-        """Calls `callback(change)` after each change, on the process's callback thread; also a decorator.
+        """Calls `callback(change)` after each later change, on the process's callback thread; also a decorator.
 
         Returns a subscription with `close()`. A callback that raises is logged. A slow one sees the newest value only
         (unless `every`); all callbacks of the process share the thread.
@@ -372,7 +372,8 @@ class DRef(BaseRef[T]):
                     )
                 if conflicts == QUEUE_AFTER:
                     lease = naming.ref_lease(self.name)
-                    grant = yield from acquire_lease(self._bind().backend, lease, ttl=QUEUE_TTL, timeout=math.inf)
+                    backend = self._bind().backend
+                    grant = yield from acquire_lease(backend, lease, ttl=QUEUE_TTL, timeout=math.inf, outlast=False)
                     reply = yield Read(self.name)
         finally:
             if grant is not None:

@@ -121,7 +121,7 @@ class Transaction:
                     lease = naming.ref_lease(ours.conflict)
                     with suppress(LockTimeout):  # then it tries without the lock
                         limit = backend.params.lock_timeout
-                        grant = yield from acquire_lease(backend, lease, ttl=QUEUE_TTL, timeout=limit)
+                        grant = yield from acquire_lease(backend, lease, ttl=QUEUE_TTL, timeout=limit, outlast=False)
                 else:
                     yield Pause(backoff.next(), Waker())
         finally:

@@ -1,29 +1,44 @@
 """Callbacks on changes, all on one thread per process.
 
-Registering a callback (`on_change`, a signal receiver) does not connect. Listening starts with the first ref operation
-or request of the process, or with `dref_django.start()`.
+A callback (`on_change`, a signal receiver) that is registered during an import does not connect. Listening then starts
+with the first ref operation, request or Celery task of the process, or with `dref_django.start()`.
+
+Listening begins with a snapshot, which is no change. If the snapshot arrives after `on_change` has returned, it may
+contain one: the callback then gets those values that are newer than what it can know, with `gap` set.
 """
 
 from __future__ import annotations
 
 import logging
+import math
+import secrets
+import sys
 import threading
-from collections.abc import Callable
+import traceback
+from collections.abc import Callable, Iterable
+from concurrent.futures import CancelledError
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Generic, Self, TypeVar
+from weakref import WeakKeyDictionary
 
+from django.apps import apps
 from django.db import close_old_connections
 
 from dref_django import backends
 from dref_django.backends.base import Backend
+from dref_django.backends.recipes import is_in_loop
 from dref_django.core import lifecycle
+from dref_django.core.clock import clock
+from dref_django.core.commands import Acquire, Release
 from dref_django.core.deprecation import warn_deprecated
 from dref_django.core.futures import Future
 from dref_django.core.job_thread import Worker
 from dref_django.core.user_functions import check_callback_result, checked_callback
+from dref_django.exceptions import DRefError
 
 from .buffer import DEFAULT_BUFFER, Buffer
-from .change import Change, Decode
+from .change import Change, Decode, RawChange
 from .hub import Hub, get_hub
 
 logger = logging.getLogger("dref_django")
@@ -32,6 +47,8 @@ T = TypeVar("T")
 
 TURN: Final = 100
 """The most changes that one callback receives in a row, before other callbacks run."""
+SNAPSHOT_WAIT: Final = 0.2
+"""The part of TIMEOUT for which the caller that starts listening waits for the snapshots."""
 
 
 class Subscription(Generic[T]):
@@ -52,7 +69,7 @@ class Subscription(Generic[T]):
         self._new_buffer()  # rejects an invalid size now, not when listening starts
         self.callback = checked_callback("on_change", callback)
         self.started: Future[None] | None = None
-        """Done when every later change will be reported. None until the process listens."""
+        """Done when the snapshot has arrived. None until the process listens."""
         self._alias = alias
         self._decode = decode
         self._name = name
@@ -61,7 +78,12 @@ class Subscription(Generic[T]):
         self._hub: Hub | None = None
         self._scheduled = False
         self._closed = False
+        self._registered_at = clock()
+        self._handled = 0  # the highest version that the callback has got, or did not need
+        self._known: float | None = math.inf  # a snapshot up to this version is no change; None: not found out yet
         _register(self)
+        if self.started is None or not self.started.done():
+            self._known = None
 
     def __call__(self, change: Change[T]) -> Any:
         return self.callback(change)
@@ -88,6 +110,8 @@ class Subscription(Generic[T]):
             hub = get_hub(backend)
             if hub is self._hub or self._closed:
                 return
+            if self.started is not None:  # it has listened before, in a parent process or on another back end
+                self._known = self._handled or None
             self._hub = hub
             self._scheduled = False  # a fork has emptied the queue of the callback thread
             self._buffer = self._new_buffer()
@@ -98,6 +122,7 @@ class Subscription(Generic[T]):
         with _mutex:
             if self._hub is not None and self._hub.backend is backend:
                 self._hub = self._buffer = None
+                self._handled = 0
 
     def _schedule(self) -> None:
         if not self._scheduled:
@@ -113,13 +138,39 @@ class Subscription(Generic[T]):
             buffer = self._buffer
             if buffer is None or (raw := buffer.pop()) is None:
                 return
-            if raw.first:
-                continue  # the snapshot is not a change
             try:
-                check_callback_result(self.callback(Change(raw, self._decode, raw.gap)))
+                if not raw.first or self._was_missed(raw):
+                    check_callback_result(self.callback(Change(raw, self._decode, raw.gap or raw.first)))
             except BaseException:  # also SystemExit: it must not end the thread that all callbacks share
                 logger.exception("dref: a callback on changes of %r raised", raw.name)
+            self._handled = max(self._handled, raw.version)
         self._schedule()
+
+    def _was_missed(self, raw: RawChange) -> bool:
+        """Whether this part of a snapshot was written while the callback was registered, but did not listen."""
+        hub, known = self._hub, self._known
+        if not raw.version or hub is None:
+            return False
+        if known is None:
+            known = self._known = _version_at(hub.backend, self._registered_at)
+        return raw.version > known
+
+
+def _version_at(backend: Backend, moment: float) -> float:
+    """A version that is lower than all that were written after this `clock()` time; 0 if the back end does not say.
+
+    Versions and the tokens of new leases are both the server's time, so this host's wall clock does not matter.
+    """
+    token, measured = _server_times.get(backend, (0, -math.inf))
+    if measured < moment:
+        lease, owner = f"clock:{secrets.token_hex(8)}", f"{backend.node_id()}/clock"
+        try:
+            token = backend.execute([Acquire(lease, owner, 1_000_000), Release(lease, owner)])[0].token
+        except DRefError:
+            return 0
+        measured = clock()
+        _server_times[backend] = token, measured
+    return token - (measured - moment) * 1e6
 
 
 def run_job(job: Callable[[], Any]) -> None:
@@ -134,7 +185,8 @@ def run_job(job: Callable[[], Any]) -> None:
 _mutex = threading.RLock()
 _registered: set[Subscription[Any]] = set()
 _unbound = False
-_active = False  # a ref was used or a request served in this process
+_active = False  # this process has begun to listen
+_server_times: WeakKeyDictionary[Backend, tuple[int, float]] = WeakKeyDictionary()
 _dispatcher: Worker[Callable[[], Any]] = Worker("dref-callbacks", run_job, "a callback raised")
 """Runs all callbacks, one after the other. Each subscription is in its queue at most once."""
 
@@ -142,7 +194,8 @@ _dispatcher: Worker[Callable[[], Any]] = Worker("dref-callbacks", run_job, "a ca
 def start(alias: str | None = None) -> None:
     """Starts listening for everything that is registered (`on_change`, signal receivers), on every back end.
 
-    Returns at once. It is called automatically on the first ref operation or request of the process.
+    Waits briefly for the current values, except in async code. The first ref operation, request or Celery task of a
+    process calls it.
     """
     global _unbound, _active
     if alias is not None:
@@ -156,6 +209,7 @@ def start(alias: str | None = None) -> None:
             subscription.bind()
         except Exception as error:  # one wrong alias must not keep the others from listening
             errors.append(error)
+    _wait_for_snapshots(waiting)
     if errors:
         raise errors[0]
 
@@ -187,6 +241,35 @@ def _register(subscription: Subscription[Any]) -> None:
     except BaseException:
         _unbound = True
         raise
+    if _active:
+        _wait_for_snapshots([subscription])
+    elif not _is_importing():
+        start_registered()
+    if celery := sys.modules.get("celery.signals"):
+        celery.task_prerun.connect(start_registered)
+
+
+def _is_importing() -> bool:
+    """Whether a module or an app is being loaded. The top level of a script counts, a line in a shell does not."""
+    frames = [frame for frame, _ in traceback.walk_stack(sys._getframe())]
+    if not apps.ready or any(frame.f_code.co_filename == "<frozen importlib._bootstrap>" for frame in frames):
+        return True
+    ours = ("dref_django.", "django.dispatch.")
+    callers = [frame for frame in frames if not frame.f_globals.get("__name__", "").startswith(ours)]
+    return bool(callers) and callers[0].f_code.co_name == "<module>" and not hasattr(sys, "ps1")
+
+
+def _wait_for_snapshots(subscriptions: Iterable[Subscription[Any]]) -> None:
+    """Lets the caller's next changes arrive one by one, not merged into a snapshot."""
+    if is_in_loop():
+        return
+    began = clock()
+    for subscription in subscriptions:
+        hub, started = subscription._hub, subscription.started
+        if hub is None or started is None or hub.trouble or hub.is_unreachable or hub.backend.is_connecting():
+            continue
+        with suppress(TimeoutError, CancelledError):
+            started.exception(max(began + SNAPSHOT_WAIT * hub.backend.params.timeout - clock(), 0))
 
 
 def _discard(backend: Backend) -> None:

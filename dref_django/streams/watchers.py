@@ -7,6 +7,7 @@ returned has passed, and then checks again.
 from __future__ import annotations
 
 import logging
+import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Generic, NamedTuple, Self, TypeVar
@@ -17,10 +18,11 @@ from dref_django.core.backoff import RETRY
 from dref_django.core.clock import Duration, any_seconds, clock
 from dref_django.core.lifecycle import current_pid
 from dref_django.core.waker import Waker
-from dref_django.exceptions import Unavailable
+from dref_django.exceptions import Unavailable, Unsupported
 
 from .buffer import Buffer
 from .hub import Hub, get_hub
+from .outages import outlasting
 
 logger = logging.getLogger("dref_django")
 
@@ -39,7 +41,7 @@ class Look(NamedTuple, Generic[T]):
 class Watcher(ABC, Generic[T]):
     """Supports `for`, `async for`, `with` and `async with`, each of which opens it. `Stream` describes when it ends.
 
-    If the back end is unreachable, it raises `Unavailable` before the first item, and waits after that.
+    It waits while the back end is away. Only with a `timeout`, and before its first item, it raises `Unavailable`.
     """
 
     _hub: Hub | None = None
@@ -59,7 +61,7 @@ class Watcher(ABC, Generic[T]):
     ) -> None:
         """`name` or `prefix`: the entries that are watched."""
         self._find_backend = backend
-        self._timeout = None if timeout is None else any_seconds("timeout", timeout)
+        self._timeout = math.inf if timeout is None else any_seconds("timeout", timeout)
         self._name = name
         self._prefix = prefix
         self._waker = Waker()
@@ -71,8 +73,8 @@ class Watcher(ABC, Generic[T]):
 
     def _next(self) -> Flow[tuple[T] | None]:
         """The next item; None at the end."""
-        yield from self._open()
-        deadline = None if self._timeout is None else clock() + self._timeout
+        yield from self._start()
+        deadline = clock() + self._timeout
         while True:
             self._waker.clear()  # first, or the wake-up of `close` could be lost
             if self._is_over():
@@ -80,7 +82,7 @@ class Watcher(ABC, Generic[T]):
             try:
                 news, pause = yield from self._look()
             except Unavailable as error:
-                if not self._has_delivered:
+                if not self._has_delivered and (deadline < math.inf or isinstance(error, Unsupported)):
                     raise
                 logger.info("dref: %r cannot be watched now: %s", self._name or self._prefix, error)
                 pause = RETRY
@@ -88,16 +90,21 @@ class Watcher(ABC, Generic[T]):
                 if news is not None:
                     self._has_delivered = True
                     return news
-            if deadline is not None:
+            if deadline < math.inf:
                 left = deadline - clock()
                 if left <= 0:
                     return None
                 pause = left if pause is None else min(pause, left)
             yield Pause(pause, self._waker)
 
+    def _start(self) -> Flow[None]:
+        if self._timeout < math.inf:
+            return self._open()
+        return outlasting(self._open, self._name or self._prefix + "*", self._waker)
+
     def _open(self) -> Flow[None]:
         """Subscribes, and waits for the snapshot."""
-        if self._hub is not None:
+        if self._hub is not None or self._closed:
             return
         self._hub = hub = get_hub(self._find_backend())
         self._pid = current_pid()
@@ -135,14 +142,14 @@ class Watcher(ABC, Generic[T]):
             self._hub.remove(self._buffer)
 
     def __enter__(self) -> Self:
-        drive(self._find_backend(), self._open())
+        drive(self._find_backend(), self._start())
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
 
     async def __aenter__(self) -> Self:
-        await adrive(self._find_backend(), self._open())
+        await adrive(self._find_backend(), self._start())
         return self
 
     async def __aexit__(self, *_: object) -> None:

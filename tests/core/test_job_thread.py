@@ -33,8 +33,7 @@ while Counter("hits").get() < 2:
     time.sleep(0.01)
 
 values = queue.SimpleQueue()
-heard = Counter("heard").on_change(lambda change: values.put(change.value))
-heard.started.result(60)
+Counter("heard").on_change(lambda change: values.put(change.value))
 Counter("heard").increment()
 while "dref-callbacks" not in refused:
     time.sleep(0.01)

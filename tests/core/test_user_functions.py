@@ -75,10 +75,7 @@ def test_callback_that_would_never_run_is_refused(option: str, callback: object)
 
 def test_change_callback_that_returns_a_coroutine_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     counter = Counter("watched")
-    counter.get()
-    with counter.on_change(lambda change: report()) as subscription:
-        assert subscription.started is not None
-        subscription.started.result(PATIENCE)
+    with counter.on_change(lambda change: report()):
         counter.increment()
         wait_until(lambda: "report() was not run" in caplog.text, "the log line", PATIENCE)
 

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
+import importlib.util
 import logging
 import queue
 import threading
+import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -14,10 +17,12 @@ from django.core.signals import request_started
 from dref_django import Change, Counter, DRef, start
 from dref_django.backends.base import Params
 from dref_django.backends.memory import MemoryBackend
+from dref_django.core.commands import Write
 from dref_django.streams import callbacks
 from dref_django.streams.callbacks import Subscription
+from tests.faults.time_limits import time_limit
 from tests.support.kinds import installed
-from tests.support.processes import wait_until
+from tests.support.patience import FOR_EVER
 from tests.support.scripted import PATIENCE, ScriptedBackend, settle
 
 
@@ -68,21 +73,28 @@ def occupied() -> threading.Event:
     return idle
 
 
-def listening(subscription: Subscription[Any]) -> Subscription[Any]:
-    """The subscription once it has its snapshot: what comes now is a change."""
-    subscription.bind()
-    hub = subscription._hub
-    assert hub is not None
-    name = str(subscription._name)
-    wait_until(lambda: name in hub.entries and hub.entries[name].known, "the snapshot", PATIENCE)
-    return subscription
+@pytest.fixture
+def at_import(tmp_path, monkeypatch):
+    """Registers a callback as the body of a module does, in a process that has not used a ref."""
+    path = tmp_path / "declaring.py"
+    path.write_text("subscription = ref.on_change(callback)")
+
+    def register(ref, callback):
+        monkeypatch.setattr(callbacks, "_active", False)
+        spec = importlib.util.spec_from_file_location("declaring", path)
+        module = importlib.util.module_from_spec(spec)
+        module.ref, module.callback = ref, callback
+        spec.loader.exec_module(module)
+        return module.subscription
+
+    return register
 
 
 @pytest.mark.usefixtures("any_backend")
 class TestEveryBackend:
     def test_callback_hears_of_changes_by_any_process(self, heard: Heard, peer: str) -> None:
         here, there = Counter("n"), Counter("n", using=peer)
-        with listening(here.on_change(heard)):
+        with here.on_change(heard):
             there.set(5)
             change = heard.next()
             assert (change.name, change.value, change.deleted, change.gap) == ("n", 5, False, False)
@@ -93,10 +105,34 @@ class TestEveryBackend:
         assert heard.threads == {"dref-callbacks"}
 
     def test_every_change_is_told_when_asked_for(self, heard: Heard, peer: str) -> None:
-        with listening(Counter("n").on_change(heard, every=True)):
+        with Counter("n").on_change(heard, every=True):
             for _ in range(50):
                 Counter("n", using=peer).increment()
             assert heard.until(50) == list(range(1, 51))
+
+    def test_callback_needs_no_other_use_of_a_ref(self, heard: Heard, any_backend, monkeypatch) -> None:
+        monkeypatch.setattr(callbacks, "_active", False)
+        with Counter("n").on_change(heard):
+            any_backend.execute([Write("n", 5)])  # as another process does
+            assert heard.next().value == 5
+
+    def test_async_code_hears_the_change_on_its_next_line(self, heard: Heard) -> None:
+        async def register_and_set(counter):
+            with counter.on_change(heard):
+                await counter.aset(5)
+                return await asyncio.to_thread(heard.next)
+
+        for number in range(20):
+            assert asyncio.run(register_and_set(Counter(f"n{number}"))).value == 5
+
+    def test_change_between_the_import_and_the_start_is_told(self, at_import, heard: Heard, any_backend) -> None:
+        with at_import(Counter("n"), heard), at_import(Counter("never set"), heard):
+            any_backend.execute([Write("n", 5)])
+            start()
+            change = heard.next()
+            assert (change.name, change.value, change.gap) == ("n", 5, True)
+            drained()
+            assert heard.changes.empty()
 
     def test_callback_may_use_refs(self, heard: Heard) -> None:
         source, total = Counter("source"), Counter("total")
@@ -105,7 +141,7 @@ class TestEveryBackend:
             total.update(lambda value: value + change.value)
             heard(change)
 
-        with listening(source.on_change(add, every=True)):
+        with source.on_change(add, every=True):
             for number in (1, 2, 3):
                 source.set(number)
             heard.until(3)
@@ -128,15 +164,31 @@ class TestRules:
     def test_value_of_the_start_is_no_change(self, heard: Heard) -> None:
         counter = Counter("n")
         counter.set(5)
-        with listening(counter.on_change(heard)):
+        with counter.on_change(heard):
             drained()
             assert heard.changes.empty()
+
+    def test_value_from_before_the_import_is_no_change(self, line: ScriptedBackend, at_import, heard: Heard) -> None:
+        line.send([Write("n", 5)], time.time_ns() // 1000 - int(FOR_EVER * 1e6), PATIENCE)
+        with at_import(Counter("n"), heard):
+            start()
+            drained()
+            assert heard.changes.empty()
+
+    def test_change_is_told_though_the_snapshot_came_late(self, line: ScriptedBackend, heard: Heard) -> None:
+        line.confirming.shut()
+        with time_limit(0.05):
+            subscription = Counter("n").on_change(heard)
+        with subscription:
+            Counter("n").set(5)
+            line.confirming.open()
+            assert heard.next().value == 5
 
     def test_change_right_after_the_start_is_not_taken_for_the_start(self, line: ScriptedBackend, heard: Heard) -> None:
         """The callback's thread is busy while snapshot and change arrive: they conflate, and it is a change."""
         counter = Counter("n")
         idle = occupied()
-        with listening(counter.on_change(heard)):
+        with counter.on_change(heard):
             settle()
             counter.set(1)
             settle()
@@ -152,7 +204,7 @@ class TestRules:
             heard(change)
             raise SystemExit if change.value == 1 else ZeroDivisionError
 
-        with listening(counter.on_change(fail, every=True)):
+        with counter.on_change(fail, every=True):
             for number in (1, 2, 3):
                 counter.set(number)
             assert heard.until(3) == [1, 2, 3]
@@ -162,7 +214,7 @@ class TestRules:
 
     def test_closed_subscription_hears_nothing(self, heard: Heard) -> None:
         counter = Counter("n")
-        subscription = listening(counter.on_change(heard))
+        subscription = counter.on_change(heard)
         subscription.close()
         subscription.close()
         counter.set(1)
@@ -176,7 +228,7 @@ class TestRules:
             heard(change)
             subscription.close()
 
-        subscription = listening(counter.on_change(once, every=True))
+        subscription = counter.on_change(once, every=True)
         for number in (1, 2, 3):
             counter.set(number)
         assert heard.next().value == 1
@@ -189,10 +241,10 @@ class TestRules:
 
         def follow(_: Change[int]) -> None:
             if not made:
-                made.append(listening(second.on_change(heard, every=True)))
+                made.append(second.on_change(heard, every=True))
                 second.set(7)
 
-        with listening(first.on_change(follow)):
+        with first.on_change(follow):
             first.set(1)
             assert heard.next().value == 7
         made[0].close()
@@ -204,7 +256,6 @@ class TestRules:
         def report(change: Change[int]) -> None:
             heard(change)
 
-        listening(report)
         counter.set(1)
         change = heard.next()
         report(change)
@@ -224,7 +275,7 @@ class TestRules:
                 busy.increment()
                 settle()
 
-        with listening(busy.on_change(feed_itself, every=True)), listening(other.on_change(heard)):
+        with busy.on_change(feed_itself, every=True), other.on_change(heard):
             busy.increment()
             other.set(1)
             assert heard.next().value == 1
@@ -240,7 +291,7 @@ class TestRules:
             heard(change)
             values.append(change.value)
 
-        with listening(counter.on_change(read, every=True)):
+        with counter.on_change(read, every=True):
             DRef[Any]("n").set("no number")
             counter.set(2)
             heard.next(), heard.next()
@@ -250,35 +301,30 @@ class TestRules:
 
 
 class TestRegistering:
-    def test_registering_touches_no_back_end(self, monkeypatch: pytest.MonkeyPatch, heard: Heard) -> None:
-        monkeypatch.setattr(callbacks, "_active", False)
+    def test_registering_touches_no_back_end(self, at_import, heard: Heard) -> None:
         with installed(ScriptedBackend()) as backend:
             assert isinstance(backend, ScriptedBackend)
-            subscription = Counter("n").on_change(heard)
+            subscription = at_import(Counter("n"), heard)
             assert not backend.feeds
             start()
             settle()
             assert backend.subscribed == ["n"]
             subscription.close()
 
-    def test_first_operation_on_any_ref_starts_what_is_registered(
-        self, monkeypatch: pytest.MonkeyPatch, heard: Heard
-    ) -> None:
-        monkeypatch.setattr(callbacks, "_active", False)
+    def test_first_operation_on_any_ref_starts_what_is_registered(self, at_import, heard: Heard) -> None:
         with installed(ScriptedBackend()) as backend:
             assert isinstance(backend, ScriptedBackend)
-            with Counter("n").on_change(heard):
+            with at_import(Counter("n"), heard):
                 assert not backend.feeds
                 Counter("another").get()
                 settle()
                 assert backend.subscribed == ["n"]
 
     @pytest.mark.django_db  # Django itself looks after its connections when a request starts
-    def test_first_request_starts_what_is_registered(self, monkeypatch: pytest.MonkeyPatch, heard: Heard) -> None:
-        monkeypatch.setattr(callbacks, "_active", False)
+    def test_first_request_starts_what_is_registered(self, at_import, heard: Heard) -> None:
         with installed(ScriptedBackend()) as backend:
             assert isinstance(backend, ScriptedBackend)
-            with Counter("n").on_change(heard):
+            with at_import(Counter("n"), heard):
                 mine = [
                     receiver()
                     for _, receiver, *_ in request_started.receivers
@@ -289,11 +335,17 @@ class TestRegistering:
                 settle()
                 assert backend.subscribed == ["n"]
 
+    def test_first_celery_task_starts_what_is_registered(self, at_import, heard: Heard) -> None:
+        from celery import Celery, signals  # noqa: F401 -- a worker has imported them
+
+        with installed(ScriptedBackend()) as backend, at_import(Counter("n"), heard):
+            Celery(set_as_current=False).task(settle).apply()
+            assert backend.subscribed == ["n"]
+
     def test_failure_to_start_does_not_fail_the_request(
-        self, monkeypatch: pytest.MonkeyPatch, heard: Heard, caplog: pytest.LogCaptureFixture
+        self, at_import, heard: Heard, caplog: pytest.LogCaptureFixture
     ) -> None:
-        monkeypatch.setattr(callbacks, "_active", False)
-        with Counter("n", using="no such alias").on_change(heard):
+        with at_import(Counter("n", using="no such alias"), heard):
             callbacks.start_registered()
         assert "registered callbacks cannot be started" in caplog.text
         assert "no such alias" in caplog.text
@@ -302,12 +354,11 @@ class TestRegistering:
         counter = Counter("n")
         first, second = MemoryBackend(Params()), MemoryBackend(Params())
         with installed(first):
-            subscription = listening(counter.on_change(heard))
+            subscription = counter.on_change(heard)
             counter.set(1)
             assert heard.next().value == 1
             with installed(second):
                 counter.get()
-                listening(subscription)
                 counter.set(2)
                 assert heard.next().value == 2
             subscription.close()
@@ -315,7 +366,7 @@ class TestRegistering:
     def test_change_that_waits_is_dropped_with_its_back_end(self, heard: Heard) -> None:
         counter = Counter("n")
         with installed(MemoryBackend(Params())):
-            subscription = listening(counter.on_change(heard))
+            subscription = counter.on_change(heard)
             idle = occupied()
             counter.set(1)
             settle()

@@ -259,7 +259,7 @@ class TestLostConnections:
         changes(Counter("n"))
         line.cut()
         with time_limit(0.05), pytest.raises(Unavailable, match="cannot be watched"):
-            watch("shop.*").__enter__()
+            watch("shop.*", timeout=FOR_EVER).__enter__()
         line.restore()
         Counter("shop.a").set(1)
         with watch("shop.*", timeout=PATIENCE) as stream:
@@ -507,7 +507,7 @@ class TestComingAndGoing:
         line.params = line.params.__class__(timeout=0.05, heartbeat=3600.0)
         line.answering.shut()
         with pytest.raises(Unavailable, match="'n' cannot be watched"):
-            Counter("n").changes().__enter__()
+            Counter("n").changes(timeout=FOR_EVER).__enter__()
         line.answering.open()
         wait_until(lambda: not line.subscribed, "the subscription to end", PATIENCE)
         assert not get_hub(line).entries
@@ -519,7 +519,7 @@ class TestComingAndGoing:
         line.params = line.params.__class__(timeout=0.05, heartbeat=3600.0)
         line.confirming.shut()
         with pytest.raises(Unavailable):
-            watch(pattern).__enter__()
+            watch(pattern, timeout=FOR_EVER).__enter__()
         line.confirming.open()
         settle()
         wait_until(lambda: not line.subscribed, "the subscription to end", PATIENCE)

@@ -80,8 +80,7 @@ def callback(change):
     if os.getpid() == parent:
         threading.Event().wait()
 ref.get()
-subscription = ref.on_change(callback)
-subscription.started.result(60)
+ref.on_change(callback)
 ref.set(1)
 seen.get(timeout=60)
 with ref.changes() as changes:
@@ -91,7 +90,6 @@ if os.fork():
     os.wait()
 else:
     start()
-    subscription.started.result(60)
     ref.set(3)
     print(seen.get(timeout=60), flush=True)
 os._exit(0)

@@ -36,4 +36,4 @@ def test_step_that_does_not_end_raises(failing):
         else:
             backend.confirming.shut()
         with pytest.raises(Unavailable):
-            next(watch("shop.*"))
+            next(watch("shop.*", timeout=0))

@@ -10,10 +10,7 @@ import pytest
 
 from dref_django import Counter, Flag
 from dref_django.signals import ChangeSignal, dref_changed
-from dref_django.streams import callbacks
-from dref_django.streams.buffer import Buffer
 from tests.streams.test_callbacks import drained
-from tests.support.processes import wait_until
 from tests.support.scripted import PATIENCE
 
 
@@ -41,28 +38,12 @@ def signal() -> Iterator[ChangeSignal]:
             subscription.close()
 
 
-def watched(signal: ChangeSignal, refs: int) -> None:
-    """Returns when the signal listens: its snapshots were read."""
-    callbacks.start()
-    for subscriptions in signal._subscriptions.values():
-        for subscription in subscriptions:
-            hub = subscription._hub
-            assert hub is not None
-            wait_until(lambda hub=hub: hub.status == "READY", "READY", PATIENCE)  # type: ignore[misc]
-            beside = Buffer(False, 1, lambda: None)  # hears of its snapshot after those that came before
-            hub.add(beside, name=subscription._name, prefix=subscription._prefix).result(PATIENCE)
-            hub.remove(beside)
-    drained()
-    assert len(signal._subscriptions) == refs
-
-
 @pytest.mark.usefixtures("any_backend")
 class TestSignal:
     def test_receiver_hears_of_the_ref_it_asked_for(self, signal: ChangeSignal, peer: str) -> None:
         maintenance, other = Flag("maintenance"), Flag("other")
         receiver = Receiver()
         signal.connect(receiver, sender=maintenance)
-        watched(signal, 1)
         Flag("other", using=peer).set(True)
         Flag("maintenance", using=peer).set(True)
         assert receiver.next() == (maintenance, "maintenance", True)
@@ -73,7 +54,6 @@ class TestSignal:
         everything, one = Receiver(), Receiver()
         signal.connect(everything)
         signal.connect(one, sender=declared)
-        watched(signal, 2)
         declared.set(1)
         assert everything.next() == (declared, "declared", 1)
         assert one.next() == (declared, "declared", 1)
@@ -90,7 +70,6 @@ class TestSignal:
         signal.connect(one, sender=first)
         Counter("n")  # declared again elsewhere
         signal.connect(everything)
-        watched(signal, 2)
         first.set(1)
         assert one.next() == (first, "n", 1)
         assert everything.next()[1:] == ("n", 1)
@@ -107,7 +86,6 @@ class TestSignal:
 
         signal.connect(fail, sender=counter)
         signal.connect(receiver, sender=counter)
-        watched(signal, 1)
         counter.set(1)
         assert receiver.next()[2] == 1
         assert "ZeroDivisionError" in caplog.text
@@ -116,7 +94,6 @@ class TestSignal:
         counter, first, second = Counter("n"), Receiver(), Receiver()
         signal.connect(first, sender=counter)
         signal.connect(second, sender=counter)
-        watched(signal, 1)
         assert signal.disconnect(first, sender=counter)
         counter.set(1)
         assert second.next()[2] == 1

@@ -1,0 +1,40 @@
+"""Lets a wait for a lock, a change or an event go on while the back end is away."""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable
+from typing import TypeVar
+
+from dref_django.backends.recipes import Flow, Pause
+from dref_django.core import lifecycle
+from dref_django.core.backoff import RETRY
+from dref_django.core.clock import clock
+from dref_django.core.waker import Waker
+from dref_django.exceptions import Unavailable, Unsupported
+
+logger = logging.getLogger("dref_django")
+
+R = TypeVar("R")
+
+
+def outlasting(attempt: Callable[[], Flow[R]], what: str, waker: Waker, deadline: float = math.inf) -> Flow[R]:
+    """Repeats `attempt` until the back end answers. Raises `Unavailable` if it is still away at the deadline.
+
+    `waker` ends the pause between two attempts early.
+    """
+    is_logged = False
+    while True:
+        try:
+            return (yield from attempt())
+        except Unavailable as error:
+            if isinstance(error, Unsupported) or lifecycle.is_exiting() or clock() >= deadline:
+                raise
+            if not is_logged:
+                logger.warning("dref: still waiting for %r, until the back end answers again: %s", what, error)
+                is_logged = True
+            yield Pause(max(min(RETRY, deadline - clock()), 0), waker)
+            if clock() >= deadline:
+                raise
+            waker.clear()

@@ -223,7 +223,7 @@ def test_a_server_that_speaks_nonsense_is_an_error_in_time(lab_of_kind: Lab, kin
                 lambda: asyncio.run(text.aset("x")),
             ]
         with ThreadPoolExecutor(5) as pool:
-            opened = pool.submit(in_time, counter.changes().__enter__)
+            opened = pool.submit(in_time, counter.changes(timeout=FOR_EVER).__enter__)
             for result in pool.map(in_time, acts):
                 assert isinstance(result, DRefError), repr(result)
             assert isinstance(opened.result(), Unavailable)

@@ -60,7 +60,7 @@ def in_threads(counter: Counter, text: DRef[str]) -> dict[str, Any]:
         "update": lambda: text.update(lambda old: f"{old}!"),
         "delete": DRef("no-such-ref", None, using=counter.using).delete,
         "peek": DRef("never-peeked", None, using=counter.using).peek,
-        "changes": DRef("never-watched", None, using=counter.using).changes().__enter__,
+        "changes": DRef("never-watched", None, using=counter.using).changes(timeout=FOR_EVER).__enter__,
     }
     with time_limit(TIMEOUT, counter.using), ThreadPoolExecutor(len(acts)) as pool:
         return dict(zip(acts, pool.map(in_time, acts.values()), strict=True))
@@ -76,7 +76,7 @@ def on_a_loop(counter: Counter, text: DRef[str], used: bool, trouble: Callable[[
         "aupdate": lambda: text.aupdate(lambda old: f"{old}!"),
         "adelete": DRef("no-such-ref", None, using=counter.using).adelete,
         "apeek": DRef("never-peeked", None, using=counter.using).apeek,
-        "changes": DRef("never-watched", None, using=counter.using).changes().__aenter__,
+        "changes": DRef("never-watched", None, using=counter.using).changes(timeout=FOR_EVER).__aenter__,
     }
 
     async def main() -> dict[str, Any]:

@@ -84,13 +84,7 @@ def instructions(uses: str) -> list[int]:
         env = {**os.environ, "PYTHONHASHSEED": "0", "PYTHONDONTWRITEBYTECODE": ""}
         program = [sys.executable, "-c", SCRIPT, uses]
         subprocess.run(program, env=env, check=True)  # writes the bytecode
-        valgrind = [
-            "valgrind",
-            "-q",
-            "--tool=callgrind",
-            "--dump-before=getppid",
-            f"--callgrind-out-file={folder}/part",
-        ]
-        subprocess.run([*valgrind, *program], env=env, check=True)
+        options = ["-q", "--tool=callgrind", "--dump-before=getppid", f"--callgrind-out-file={folder}/part"]
+        subprocess.run(["valgrind", *options, *program], env=env, check=True)
         start, _warm_up, template, requests = (Path(folder, f"part.{n}").read_text() for n in range(1, 5))
     return [int(re.findall(r"(?m)^totals: (\d+)", part)[0]) for part in (start, template, requests)]

@@ -23,13 +23,13 @@ if TYPE_CHECKING:
 
 @checks.register("dref")
 def check_fields(app_configs: Sequence[AppConfig] | None = None, **_: Any) -> list[checks.CheckMessage]:
-    """Django's own checks of a field, and dref.E080 to dref.E086, which docs/reference/settings.md lists."""
+    """Django's own checks of a field, and dref.E080 to dref.W087, which docs/reference/settings.md lists."""
     chosen = [model for model in apps.get_models() if app_configs is None or model._meta.app_config in app_configs]
     fields = declared_fields(tuple(apps.get_models()))
     messages: list[checks.CheckMessage] = []
     for field in fields:
         if field.owner in chosen:
-            messages += [*field.check(), *_options(field), *_key(field), *_copied(field)]
+            messages += [*field.check(), *_options(field), *_key(field), *_copied(field), *_cascades(field)]
     for one, other in combinations(fields, 2):
         if one.owner in chosen or other.owner in chosen:
             messages += _pair(one, other)
@@ -118,6 +118,15 @@ def _copied(field: DRefField[Any]) -> Iterator[checks.CheckMessage]:
             "Leave fields without a column out of the copy. docs/guide/packages.md shows it for django-simple-history."
         )
         yield _error(86, text, hint, field.owner)
+
+
+def _cascades(field: DRefField[Any]) -> Iterator[checks.CheckMessage]:
+    in_database = getattr(models, "DB_CASCADE", None)  # since Django 6.1
+    for key in field.owner._meta.concrete_fields:
+        if in_database is not None and getattr(key.remote_field, "on_delete", None) is in_database:
+            text = f"{key} has on_delete=DB_CASCADE, which deletes rows without Django: the refs of {field} stay."
+            hint = "Use CASCADE, or run `manage.py dref prune --delete` regularly."
+            yield checks.Warning(text, hint=hint, obj=field.owner, id="dref.W087")
 
 
 # --- sorting and filtering by what has no column ------------------------------------------------------------------

@@ -27,7 +27,7 @@ from dref_django.exceptions import InvalidValue
 from dref_django.refs.base import UNSET, Unset, checked_default
 from dref_django.refs.declared import register_finder
 
-from . import forms, names, saving
+from . import forms, names, saving, snapshots
 from .mirror_columns import Columns, MirroredBoolean, MirroredInteger
 from .plain_values import MISFIT, PlainValues
 from .row_refs import FieldRefs, RowCounter, RowFlag, RowRef
@@ -227,14 +227,21 @@ class DRefField(models.Field, Generic[T]):
         """The inverse of `to_plain`. Raises `InvalidValue` if the value does not fit this field."""
         return cast("T", self.plain_values.of_plain(plain))
 
+    def pre_save(self, model_instance: models.Model, add: bool) -> Any:
+        """Django calls this only for columns, so the caller is a package that takes a snapshot of the row."""
+        vars(model_instance)[snapshots.TAKING] = True
+        return super().pre_save(model_instance, add)
+
     def value_to_string(self, obj: models.Model) -> Any:
         """Returns JSON data, not text. Other packages call this unless the value is None, a number or a date."""
-        return self.plain_values.quoted(self.to_plain(self.value_from_object(obj)))
+        is_snapshot = vars(obj).pop(snapshots.TAKING, False)
+        plain = self.plain_values.quoted(self.to_plain(self.value_from_object(obj)))
+        return snapshots.dumped(self, obj, plain) if is_snapshot else plain
 
     def to_python(self, value: Any) -> T:
         """Converts input from a serializer or a person, given as JSON data, as JSON text or as the value itself."""
         try:
-            return cast("T", self.plain_values.read(value))
+            return cast("T", snapshots.loaded(self, value))
         except MISFIT as error:
             raise ValidationError(str(error), code="invalid") from error
 

@@ -7,12 +7,15 @@ somebody else has changed the value meanwhile; saving compares again, so that no
 from __future__ import annotations
 
 import json
+from copy import copy
 from enum import Enum
+from functools import cache
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from django import forms
 from django.core.exceptions import ValidationError
 from django.db import models
+from django.utils.safestring import SafeString
 from django.utils.translation import gettext_lazy as _
 
 from dref_django.core.commands import INT_MAX, INT_MIN
@@ -20,7 +23,7 @@ from dref_django.exceptions import DRefError
 from dref_django.inputs.scalars import Scalar, scalar_for, with_its_thousands
 
 from . import row_state
-from .row_state import Edited, Staged
+from .row_state import Drafted, Edited, Staged
 
 if TYPE_CHECKING:
     from .definitions import DRefField
@@ -39,6 +42,33 @@ class _Marks(Enum):
 NEW, DONE = _Marks.NEW, _Marks.DONE
 
 
+class _WithShown(forms.BoundField):
+    """Django renders the hidden input only for `{{ field }}`. Wagtail and other packages call `as_widget()`."""
+
+    def as_widget(self, widget: Any = None, attrs: Any = None, only_initial: bool = False) -> SafeString:
+        html = super().as_widget(widget, attrs, only_initial)
+        if only_initial:
+            return html
+        compared = copy(self)
+        row = getattr(self.form, "instance", None)
+        note = row_state.note_of(row, self.name) if isinstance(row, models.Model) else None
+        if isinstance(note, Drafted):  # the form shows the draft's value, but replaces the stored one
+            compared.initial = note.shown
+        return html + compared.as_hidden(only_initial=True)
+
+    def __str__(self) -> str:
+        return self.as_widget()
+
+    __html__ = __str__
+
+
+@cache
+def _with_shown(base: type[forms.BoundField]) -> type[forms.BoundField]:
+    """The form or its renderer may have a bound field class of its own."""
+    bases = (_WithShown,) if base is forms.BoundField else (base, _WithShown)
+    return type(base.__name__, bases, {})
+
+
 class RefFormField(forms.Field):
     """What the form fields of refs share."""
 
@@ -49,7 +79,7 @@ class RefFormField(forms.Field):
 
     def get_bound_field(self, form: forms.BaseForm, field_name: str) -> forms.BoundField:
         self._form = form  # safe: each form has its own copies of its declared fields
-        return super().get_bound_field(form, field_name)
+        return _with_shown(self.bound_field_class or form.bound_field_class or forms.BoundField)(form, self, field_name)
 
     def clean(self, value: Any) -> Any:
         new = super().clean(value)
@@ -238,3 +268,5 @@ def save_edit(field: DRefField[Any], row: models.Model, new: Any) -> None:
             row_state.put(row, field.name, Staged(new))
     elif before is not DONE and new != before:
         row_state.put(row, field.name, Edited(before, new))
+    elif before is not DONE and isinstance(row_state.note_of(row, field.name), Drafted):
+        row_state.drop(row, field.name)

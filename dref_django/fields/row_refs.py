@@ -19,7 +19,7 @@ from dref_django.refs.on_commit import CounterOnCommit, FlagOnCommit, OnCommit
 from dref_django.refs.ref import DRef, expected_version
 from dref_django.rollouts.flag import Flag
 
-from . import early_writes, row_state, saving
+from . import early_writes, row_state, saving, snapshots
 from .row_state import Edited, Loaded, Staged, UnsavedRow
 from .uncommitted import Uncommitted
 
@@ -253,7 +253,7 @@ class FieldRefs(Generic[R_co]):
 
     def __set__(self, row: models.Model, value: Any) -> None:
         """Stages the value. Raises `InvalidValue` at once for one that the field cannot hold."""
-        if isinstance(value, RowRef) and value._row is row and value._field.name == self.field.name:
-            return  # Django's full_clean() assigns the ref back after validating it
-        self.field.check_value(value)
-        row_state.put(row, self.field.name, Staged(value))
+        is_of_field = isinstance(value, RowRef) and value._field.pattern is self.field.pattern
+        # Django's full_clean() assigns the ref back. Packages copy a row by passing its attributes to the constructor.
+        if not (is_of_field and (value._row is row or row._state.adding)):
+            snapshots.assign(self.field, row, value)

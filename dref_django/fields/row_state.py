@@ -44,6 +44,20 @@ class Edited(NamedTuple):
     value: Any
 
 
+class Saved(Staged):
+    """Its row has been saved, and the write waits for the commit."""
+
+
+class Restored(Staged):
+    """Deserialized into a new instance. A fixture writes it; a snapshot, which stands for an existing row, does not."""
+
+
+class Drafted(Edited):
+    """An edit that has come out of a snapshot of the row `pk`. Other rows that are made of the snapshot ignore it."""
+
+    pk: str
+
+
 class Loaded(NamedTuple):
     """Read together with the rows of a page."""
 
@@ -64,7 +78,22 @@ def key_of(row: models.Model) -> Key:
 def note_of(row: models.Model, field: str) -> Note | None:
     found = row.__dict__.get(CACHE)
     note = None if found is None else found.get(field)
-    return note if isinstance(note, (Loaded, Staged, Edited)) else None
+    if type(note) is Loaded:
+        return note
+    return note if isinstance(note, (Staged, Edited)) and not _is_void(row, note) else None
+
+
+def _is_void(row: models.Model, note: object) -> bool:
+    if isinstance(note, Drafted):
+        return note.pk != str(row.pk)
+    return isinstance(note, Restored) and not row._state.adding
+
+
+def drop_void(row: models.Model) -> None:
+    """Forgets the values of a snapshot that are not to be saved."""
+    for field, note in row.__dict__.get(CACHE, {}).items():
+        if _is_void(row, note):
+            drop(row, field)
 
 
 def put(row: models.Model, field: str, note: Note) -> None:

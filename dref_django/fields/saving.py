@@ -24,7 +24,7 @@ from dref_django.refs import in_templates, unit_of_work
 from dref_django.streams.hub import Hub, get_hub
 
 from . import definitions, early_writes, mirror_notes, ownership, row_state
-from .row_state import Edited, Loaded, Staged
+from .row_state import Edited, Loaded, Saved, Staged
 
 logger = logging.getLogger("dref_django")
 
@@ -62,6 +62,7 @@ def _prepared(sender: type[models.Model], **_: object) -> None:
 
 
 def _saving(sender: type[models.Model], instance: models.Model, raw: bool, using: str, **_: object) -> None:
+    row_state.drop_void(instance)
     if raw and instance.pk is not None:
         for field in definitions.ref_fields(sender):
             if field.columns is not None:
@@ -95,17 +96,20 @@ def _stage_edited(row: models.Model) -> None:
         ref = getattr(row, name)
         staged = ref._run(ref._staged_edit(shown, value))
         if staged is None:
-            raise _conflict(ref.name)
+            raise conflict(ref.name)
         row_state.put(row, name, staged)
 
 
-def _conflict(name: str) -> Conflict:
+def conflict(name: str) -> Conflict:
     return Conflict(f"{name!r} was changed by somebody else while it was edited in a form; it was not written")
 
 
 def write_staged(row: models.Model, using: str) -> None:
     """Writes what is staged when the transaction of the database `using` commits."""
     for name, staged in row_state.notes(row, Staged):
+        if not isinstance(staged, Saved):
+            staged = Saved(*staged)
+            row_state.put(row, name, staged)
         field = definitions.ref_field(type(row), name)
         ref = field.pattern.name(row.pk, field.database_of(row))
         ttl = None if staged.expect is None else KEEP
@@ -236,7 +240,7 @@ class _Batch:
                 if reply.status is Status.CONFLICT:
                     refused = task.command.name
         if refused:
-            raise _conflict(refused)
+            raise conflict(refused)
 
 
 def _owned(tasks: list[Task]) -> list[Task]:

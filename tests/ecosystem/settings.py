@@ -18,11 +18,26 @@ INSTALLED_APPS = [
     "simple_history",
     "constance",
     "waffle",
+    "taggit",
+    "wagtail",
+    "wagtail.admin",
+    "wagtail.contrib.simple_translation",
+    "wagtail.documents",
+    "wagtail.images",
+    "wagtail.search",
+    "wagtail.snippets",
+    "wagtail.users",
     "tests.ecosystem.library",
+    "tests.ecosystem.magazine",
 ]
 MIDDLEWARE = ["debug_toolbar.middleware.DebugToolbarMiddleware", *MIDDLEWARE]
 ROOT_URLCONF = "tests.ecosystem.urls"
 DEBUG_TOOLBAR_CONFIG = {"SHOW_TOOLBAR_CALLBACK": lambda request: True, "IS_RUNNING_TESTS": False}
+LANGUAGE_CODE = "en"
+WAGTAIL_SITE_NAME = "Magazine"
+WAGTAILADMIN_BASE_URL = "http://testserver"
+WAGTAIL_I18N_ENABLED = True
+WAGTAIL_CONTENT_LANGUAGES = [("en", "English"), ("fr", "French")]
 CONSTANCE_BACKEND = "constance.backends.database.DatabaseBackend"
 CONSTANCE_CONFIG = {
     "SITE_NAME": ("Shop", "in the title"),

@@ -173,5 +173,5 @@ def test_docs_name_the_versions_that_are_tested() -> None:
     page = (ROOT / "docs/guide/packages.md").read_text()
     rows = re.findall(r"^\| ([\w -]+?) \| ([\d.]+) \|", page, re.MULTILINE)
     names = {"Django REST framework": "djangorestframework"}
-    assert len(rows) == 11
+    assert len(rows) == 12
     assert {name: version(names.get(name, name)) for name, _ in rows} == dict(rows)

@@ -71,6 +71,8 @@ urlpatterns = [
     path("rest/", include(router.urls)),
     path("ninja/", api.urls),
     path("admin/", site.urls),
+    path("cms/", include("wagtail.admin.urls")),
     path("page/", page),
     path("__debug__/", include("debug_toolbar.urls")),
+    path("magazine/", include("wagtail.urls")),
 ]

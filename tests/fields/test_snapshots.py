@@ -1,0 +1,75 @@
+"""Where the rules for copies and snapshots end. tests/ecosystem/test_wagtail.py has the snapshots themselves."""
+
+import pytest
+from django import forms
+from django.core import serializers
+from django.db import models
+from django.test.utils import isolate_apps
+
+from dref_django import InvalidValue
+from dref_django.fields import DRefCounterField
+from dref_django.fields.checks import check_fields
+from tests.fields.shop.models import Article
+
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("memory")]
+
+
+@pytest.fixture
+def article():
+    return Article.objects.create(title="a", views=41)
+
+
+@pytest.fixture
+def registry(monkeypatch):
+    with isolate_apps("tests.fields.shop") as apps:
+        monkeypatch.setattr("dref_django.fields.checks.apps", apps)
+        yield
+
+
+def test_a_new_row_that_is_given_the_refs_of_another_begins_at_the_defaults(article):
+    copy = Article.objects.create(title=article.title, views=article.views, stock=article.stock)
+    assert (copy.views.get(), copy.stock.get()) == (0, 10)
+    with pytest.raises(InvalidValue, match="plain value"):
+        copy.views = article.views
+    with pytest.raises(InvalidValue, match="plain value"):
+        Article(views=article.stock)
+
+
+def test_an_instance_that_a_program_declares_as_existing_writes_its_values(article):
+    same = Article(pk=article.pk, title="b", views=5)
+    same._state.adding = False
+    same.save()
+    assert article.views.get() == 5
+
+
+def test_deserialized_rows_keep_their_values_in_bulk_create():
+    (found,) = serializers.deserialize("python", [{"model": "shop.article", "fields": {"title": "a", "views": 7}}])
+    Article.objects.bulk_create([found.object])
+    assert Article.objects.get().views.get() == 7
+
+
+def test_a_form_has_the_shown_value_once_however_its_field_is_rendered(article):
+    class Own(forms.BoundField):
+        pass
+
+    form = forms.modelform_factory(Article, fields=["views"])(instance=article)
+    form.bound_field_class = Own
+    assert isinstance(form["views"], Own)
+    for html in (str(form), str(form["views"]), form["views"].as_widget(attrs={"class": "wide"})):
+        assert html.count('name="initial-views" value="41"') == 1
+
+
+@pytest.mark.skipif(not hasattr(models, "DB_CASCADE"), reason="since Django 6.1")
+def test_a_cascade_in_the_database_is_reported(registry):
+    class Customer(models.Model):  # noqa: DJ008
+        class Meta:
+            app_label = "shop"
+
+    class Address(models.Model):  # noqa: DJ008
+        customer = models.ForeignKey(Customer, models.DB_CASCADE)
+        parcels = DRefCounterField()
+
+        class Meta:
+            app_label = "shop"
+
+    assert [(each.id, each.obj) for each in check_fields()] == [("dref.W087", Address)]

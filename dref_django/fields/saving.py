@@ -21,6 +21,7 @@ from dref_django.core import transaction_hooks
 from dref_django.core.commands import KEEP, Add, Data, Delete, Reply, Status, Write, in_batches
 from dref_django.exceptions import Conflict, DRefError
 from dref_django.refs import in_templates, unit_of_work
+from dref_django.refs.on_commit import reporting_failure
 from dref_django.streams.hub import Hub, get_hub
 
 from . import definitions, early_writes, mirror_notes, ownership, row_state
@@ -228,7 +229,7 @@ class _Batch:
         """
         refused = ""
         while tasks:
-            done, tasks = apply(tasks), []
+            done, tasks = _apply_saved(tasks), []
             for task, reply in done:
                 if reply.status is Status.ABORTED:
                     tasks.append(task)
@@ -241,6 +242,16 @@ class _Batch:
                     refused = task.command.name
         if refused:
             raise conflict(refused)
+
+
+def _apply_saved(tasks: list[Task]) -> list[tuple[Task, Reply]]:
+    if backends.get_backend(tasks[0].using).is_joined():  # nothing has committed yet
+        return apply(tasks)
+    change = f"saving the value of {tasks[0].command.name!r}"
+    if len(tasks) > 1:
+        change += f" and {len(tasks) - 1} more, or some of them"
+    with reporting_failure(change):
+        return apply(tasks)
 
 
 def _owned(tasks: list[Task]) -> list[Task]:

@@ -189,8 +189,9 @@ class TestStaged:
         article.views = 7
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(backend, "execute", _unavailable)
-            with pytest.raises(Unavailable):
+            with pytest.raises(Unavailable, match="The database has committed, but") as raised:
                 article.save()
+        assert f"was not made: saving the value of {article.views.name!r}." in str(raised.value)
         assert (article.views.loaded, article.views.get()) == (7, 0)
         article.save()
         assert article.views.get() == 7

@@ -27,7 +27,7 @@ class Connections:
 
     def __init__(self) -> None:
         self._loop = asyncio.Runner()  # one for all events, since clients that handlers keep are bound to it
-        self._thread = ThreadSensitiveContext()  # type: ignore[no-untyped-call]
+        self._thread = ThreadSensitiveContext()
         self._context: Context | None = None  # in which `_thread` is entered
 
     def run(self, job: Awaitable[Any]) -> object:

@@ -1,26 +1,32 @@
-"""A rolling deploy: processes of the last release work beside those of this one, and a deploy can be taken back."""
+"""A rolling deploy: processes of an earlier release work beside those of this one, and a deploy can be taken back."""
 
 from contextlib import ExitStack
 
 import pytest
 
-from tests.releases.stores import RELEASES, Shop, ShopError, raft_setting, served, unpack
+from tests.releases.stores import ROLLING, Shop, ShopError, raft_setting, served, unpack
 from tests.support.children import ROOT
 from tests.support.servers import free_port
 
 pytestmark = pytest.mark.heavy
 
 TIMES = 200
+WITHOUT_LOGS = "5c37b41"
+
+
+@pytest.fixture(scope="module", params=ROLLING)
+def release(request):
+    return request.param
 
 
 @pytest.fixture(scope="module")
-def earlier(tmp_path_factory):
-    """The files of the last release."""
-    return unpack(RELEASES[-1], "package", tmp_path_factory.mktemp("release"))
+def earlier(release, tmp_path_factory):
+    """The files of that release."""
+    return unpack(release, "package", tmp_path_factory.mktemp("release"))
 
 
 @pytest.mark.parametrize("kind", ["redis", "postgres", "raft"])
-def test_processes_of_two_releases_share_refs_and_locks(kind, earlier, tmp_path, postgres_server):
+def test_processes_of_two_releases_share_refs_and_locks(kind, release, earlier, tmp_path, postgres_server):
     """On raft the first process that starts hosts the node, and the next one continues with its files."""
     with served(kind, tmp_path, postgres_server.url) as setting, Shop(tmp_path, *setting, tree=earlier) as old:
         old.ask("install")
@@ -28,7 +34,7 @@ def test_processes_of_two_releases_share_refs_and_locks(kind, earlier, tmp_path,
         with Shop(tmp_path, *setting) as new:
             new.ask("join")
             work_together(old, new, total=2 * TIMES)
-            if kind != "redis":
+            if kind != "redis" and release == WITHOUT_LOGS:
                 lacks_logs_and_limits(new, cure={"postgres": "migrate", "raft": "Upgrade dref_django on"}[kind])
             assert old.ask("acquire")
             new.ask("manage", "migrate")
@@ -49,9 +55,11 @@ def test_processes_of_two_releases_share_refs_and_locks(kind, earlier, tmp_path,
                     assert set(taken_back.ask("names_until_order", number)) <= {"hits", "latest order"}
                     taken_back.ask("watch_all")
                 work_together(taken_back, new, times=10, total=6 * TIMES + 20)
+                if release != WITHOUT_LOGS:
+                    share_the_log_and_the_limit(taken_back, new)
 
 
-def test_three_nodes_are_upgraded_one_by_one(earlier, tmp_path):
+def test_three_nodes_are_upgraded_one_by_one(release, earlier, tmp_path):
     ports = [free_port() for _ in range(3)]
 
     def start(number, tree):
@@ -73,7 +81,7 @@ def test_three_nodes_are_upgraded_one_by_one(earlier, tmp_path):
             nodes[number] = start(number, tree)
             nodes[number].answer()
             nodes[number].ask("snapshot_every", 30)
-            if step in (1, 2, 4):
+            if step in (1, 2, 4) and release == WITHOUT_LOGS:
                 lacks_logs_and_limits(nodes[0], cure="Upgrade dref_django on")
         assert [node.ask("count", 0) for node in nodes] == [200] * 3
         assert [node.ask("log", number) for number, node in enumerate(nodes)] == [[0], [0, 1], [0, 1, 2]]
@@ -84,6 +92,13 @@ def lacks_logs_and_limits(worker, *, cure):
     for order in (["log", 7], ["take"]):
         with pytest.raises(ShopError, match=f"Unsupported: .*{cure}"):
             worker.ask(*order)
+
+
+def share_the_log_and_the_limit(old, new):
+    """Each release fills pages of the log, and reads those of the other."""
+    assert not old.ask("take")
+    for worker, first, last in [(old, 3, 400), (new, 400, 800), (old, 800, 900)]:
+        assert worker.ask("log", *range(first, last)) == list(range(1, last))
 
 
 def work_together(one, two, *, total, times=TIMES):

@@ -27,6 +27,8 @@ DATA = Path(__file__).parent / "data"
 INDEX = DATA / "releases.txt"
 RELEASES = INDEX.read_text().split()
 """The oldest first."""
+ROLLING = RELEASES[1:]
+"""Those whose processes work beside ours."""
 KINDS = ("raft", "raft-snapshot", "redis", "postgres")
 """The process that wrote "raft-snapshot" was killed, so part of that store is in SQLite's write-ahead log."""
 SQLITE = {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.sqlite3"}

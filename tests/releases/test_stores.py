@@ -1,15 +1,18 @@
 """What each release has stored is read whole after the upgrade, and its migrations stay as they are."""
 
 import json
+import re
 
 import pytest
 
 from tests.releases.stores import DATA, KINDS, RELEASES, Shop, migration_checksums, served, unpack
 from tests.support.children import ROOT
 
-pytestmark = pytest.mark.parametrize("release", RELEASES)
+WITH_BACKUPS = RELEASES[RELEASES.index("ab02b936") :]
+"""These also have logs, series and limits."""
 
 
+@pytest.mark.parametrize("release", RELEASES)
 @pytest.mark.parametrize("kind", KINDS)
 def test_store_is_read_whole_and_work_goes_on(release, kind, tmp_path, postgres_server):
     recorded = json.loads((unpack(release, kind, tmp_path) / "read.json").read_text())
@@ -22,8 +25,31 @@ def test_store_is_read_whole_and_work_goes_on(release, kind, tmp_path, postgres_
         shop.ask("order", 1)
         assert shop.ask("count", 3) == 3
         assert shop.ask("acquire")
+        if release in WITH_BACKUPS:
+            assert shop.ask("consume") == [298, 299]
 
 
+@pytest.mark.parametrize("release", WITH_BACKUPS)
+@pytest.mark.parametrize("kind", ["raft", "redis"])
+def test_backup_file_is_restored_whole(release, kind, tmp_path):
+    recorded = json.loads((unpack(release, kind, tmp_path) / "read.json").read_text())
+    del recorded["limit"]  # a backup holds no counts of limits
+    (tmp_path / "redis.json").unlink(missing_ok=True)  # the server starts empty
+    with served("redis", tmp_path, None) as setting, Shop(tmp_path, *setting) as shop:
+        shop.ask("manage", "dref", "restore", "shop.dref")
+        found = shop.ask("read")
+        assert {label: without_version(found[label]) for label in recorded} == {
+            label: without_version(text) for label, text in recorded.items()
+        }
+        assert shop.ask("consume") == [298, 299]
+
+
+def without_version(text):
+    """A restored value gets a new one."""
+    return re.sub(r", \d{16}\)$", ")", text)
+
+
+@pytest.mark.parametrize("release", RELEASES)
 def test_released_migrations_are_unchanged(release):
     """A change needs a new migration: databases that have run the old one never see it."""
     recorded = json.loads((DATA / release / "migrations.json").read_text())

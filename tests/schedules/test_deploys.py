@@ -1,4 +1,4 @@
-"""What a schedule keeps when its function moves, when the back end loses its data, and beside the last release."""
+"""What a schedule keeps when its function moves, when the back end loses its data, and beside an old release."""
 
 import json
 import subprocess
@@ -17,7 +17,7 @@ from dref_django.schedules.rules import State
 from dref_django.schedules.states import KnownState, changed_times, interventions, read, state_of, write
 from dref_django.testing import isolate
 from tests.management.conftest import dref
-from tests.releases.stores import RELEASES, unpack
+from tests.releases.stores import unpack
 from tests.schedules.test_queues import has_adopted, until
 from tests.schedules.test_scheduler import schedulers
 from tests.schedules.test_trouble import YEAR, logged
@@ -136,10 +136,10 @@ running.run()
 
 
 @pytest.mark.heavy
-def test_moved_function_with_changed_times_beside_the_last_release(request, tmp_path, monkeypatch):
+def test_moved_function_with_changed_times_beside_a_release_that_cannot_change_them(request, tmp_path, monkeypatch):
     """The old release, both, the new one, and back: each second runs once until the changed times count."""
     monkeypatch.setattr(scheduler, "LIVENESS_CHECK", 0.1)
-    tree, ran = str(unpack(RELEASES[-1], "package", tmp_path)), []
+    tree, ran = str(unpack("5c37b41", "package", tmp_path)), []
     options = {"every": 1, "missed": "all", "overlap": "allow", "formerly": "jobs.charge"}
     deploy("billing.charge", lambda: ran.append(current_run().planned.timestamp()), **options)
 

@@ -17,7 +17,7 @@ from dref_django.backends.recipes import pages
 from dref_django.backends.redis import RedisBackend, listing
 from dref_django.core.commands import Acquire, Delete, Scan, ScanLeases, Write
 from dref_django.locks.presence_publisher import publisher_of
-from tests.releases.stores import RELEASES, unpack
+from tests.releases.stores import ROLLING, unpack
 from tests.support.kinds import installed, make
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
@@ -233,7 +233,8 @@ sys.stdin.read()
 
 
 @pytest.mark.heavy
-def test_members_of_the_last_release_and_ours_see_each_other(backend, client, cluster, tmp_path):
+@pytest.mark.parametrize("release", ROLLING)
+def test_members_of_an_earlier_release_and_ours_see_each_other(release, backend, client, cluster, tmp_path):
     room = join_among_many_lists(backend)
     index = backend.keys.group_index("dref.presence")
     assert (indexed := client.zcard(index)) > OTHERS
@@ -241,12 +242,12 @@ def test_members_of_the_last_release_and_ours_see_each_other(backend, client, cl
     setting = {"BACKEND": "redis", "KEY_PREFIX": backend.params.key_prefix, "TIMEOUT": PATIENCE, "OPTIONS": options}
     with subprocess.Popen(
         [sys.executable, "-c", EARLIER_WORKER, json.dumps(setting)],
-        cwd=unpack(RELEASES[-1], "package", tmp_path),
+        cwd=unpack(release, "package", tmp_path),
         env={name: value for name, value in os.environ.items() if not name.startswith(("DREF_", "DJANGO_"))},
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
     ) as earlier:
         assert earlier.stdout.readline().split() == ["ann", "old"]
-        assert client.zcard(index) == indexed
+        assert (client.zcard(index) == indexed) == (release == "5c37b41"), "only that release keeps no index"
         assert list(room.list()) == ["ann", "old"]

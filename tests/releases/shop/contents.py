@@ -4,7 +4,7 @@ import enum
 import json
 import warnings
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from io import StringIO
@@ -21,6 +21,7 @@ from .models import Article
 DECADES = 60 * 365 * 24 * 3600
 WHEN = datetime(2025, 10, 26, 2, 15, fold=1, tzinfo=ZoneInfo("Europe/Vienna"))
 HAS_SCHEDULES = hasattr(dref_django, "schedule")
+HAS_LOGS = hasattr(dref_django, "Log")  # and series, limits and backups
 HAS_STRIPES = not HAS_SCHEDULES  # only 0.1.0 (a825627)
 
 
@@ -57,6 +58,12 @@ newsletter = once("newsletter", key="first", keep=DECADES)
 throttled = lock("throttled", timeout=0, otherwise="skip", at_least=DECADES)(lambda: "ran")
 if HAS_SCHEDULES:
     dref_django.schedule("0 0 1 1 *", name="stocktaking")(lambda: None)
+if HAS_LOGS:
+    offers = dref_django.Log("offers", type=Offer, keep=1000)
+    mailed = []
+    offers.consumer("mailing")(lambda event: mailed.append(int(event.value.price)))
+    revenue = dref_django.Series("revenue", keep={"4w": DECADES, "1y": DECADES})
+    coupons = dref_django.Limit("coupons", "5/3660d", unavailable="raise")  # the longest period that there is
 
 
 def dref(*arguments):
@@ -96,6 +103,27 @@ def write():
     for _ in range(160):
         counter.increment()
     assert ("clicks#" in dref("list")) == HAS_STRIPES
+    if HAS_LOGS:
+        write_log_series_and_limit()
+        dref("backup", "shop.dref")
+
+
+def write_log_series_and_limit():
+    for number in range(300):  # several pages
+        offers.append(replace(OFFER, price=Decimal(number)))
+        if number == 297:
+            assert consume() == list(range(298))
+    revenue.add(Decimal("19.90"), at=WHEN)
+    revenue.add(Decimal("0.10"))
+    revenue.flush()
+    assert coupons.take("ada", cost=3)
+
+
+def consume():
+    """The events that the consumer had not handled yet."""
+    mailed.clear()
+    dref("consume", "--drain")
+    return mailed
 
 
 def token_rises():
@@ -123,4 +151,10 @@ def read():
         found["rollout"] = "".join(checkout.variant({"key": key}) or "-" for key in range(40))
     if HAS_SCHEDULES:
         found["schedule is paused"] = bool(json.loads(dref("schedules", "--json"))["paused_by"])
+    if HAS_LOGS:
+        found["log"] = [(str(event.position), str(event.value.price)) for event in offers.read(limit=None)]
+        found["newest event"] = [event.value for event in offers.read(last=1)]
+        found["checkpoint"] = [json.loads(line)["position"] for line in dref("consumers", "--json").splitlines()]
+        found["series"] = [revenue.total("50y", of) for of in ("sum", "count", "min", "max")]
+        found["limit"] = [usage.used for usage in coupons.usage("ada")]
     return {label: repr(value) for label, value in found.items()}

@@ -38,7 +38,7 @@ class Orders:
         self.critical = dref_django.lock("critical", timeout=0, ttl=3600)
 
     def manage(self, *arguments):
-        call_command(*arguments, verbosity=0)
+        call_command(*arguments, verbosity=0, stdout=sys.stderr)  # the output is for answers
 
     def install(self):
         """Makes the shop's migrations, of which one depends on the release's last, and runs them."""
@@ -57,6 +57,11 @@ class Orders:
         from . import contents
 
         return contents.read()
+
+    def consume(self):
+        from . import contents
+
+        return contents.consume()
 
     def snapshot_every(self, requests):
         self.hits.get()

@@ -18,13 +18,14 @@ TESTS = [
     "tests/backends/conformance",
     "tests/backends/redis",
     "tests/backends/postgres",
+    "tests/backends/raft/test_host.py::TestSeveralProcesses",
     "tests/fields",
     "tests/tracking",
     "tests/templatetags",
     "tests/rollouts/test_caches.py",
 ]
-"""What speaks to the servers, and what stands closest to Django."""
-CHOICE = ["-m", "not heavy", "-k", "not RaftCluster"]  # its three processes take long, and one node tells as much here
+"""What speaks to the servers or to other processes, and what stands closest to Django."""
+CHOICE = ["-m", "not heavy"]
 
 
 @dataclass(frozen=True)

@@ -123,6 +123,13 @@ class TestPeer:
             process.kill()
             assert await peer.has_ended()
 
+    async def test_python_without_pidfds_knows_nothing(self, visitor, monkeypatch):
+        process, connected = visitor
+        monkeypatch.delattr(os, "pidfd_open", raising=False)
+        with closing(PeerProcess.behind(connected)) as peer:
+            process.kill()
+            assert not await peer.has_ended()
+
     async def test_of_the_network_nothing_is_known(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(peer_process, "DYING", FOR_EVER)
         with socket.create_server(("127.0.0.1", 0)) as door, socket.create_connection(door.getsockname()) as client:

@@ -1,8 +1,8 @@
 """Detects whether the process at the other end of a Unix socket has certainly ended.
 
 A closed connection proves nothing, because the client may be switching hosts. SO_PEERCRED gives the peer's pid, and a
-pidfd signals when this process ends, even if the pid is reused. Where these are missing (outside Linux), or the process
-is in another PID namespace, its end is not detected.
+pidfd signals when this process ends, even if the pid is reused. Its end is not detected outside Linux, on a Python that
+was built without `os.pidfd_open` (as conda-forge's 3.14 is), or if the process is in another PID namespace.
 """
 
 from __future__ import annotations
@@ -27,7 +27,9 @@ class PeerProcess:
 
     @classmethod
     def behind(cls, connected: socket.socket | None) -> Self:
-        if sys.platform != "linux" or connected is None or connected.family != socket.AF_UNIX:
+        if sys.platform != "linux" or not hasattr(os, "pidfd_open"):
+            return cls(None)
+        if connected is None or connected.family != socket.AF_UNIX:
             return cls(None)
         try:
             credentials = connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)

@@ -2,9 +2,11 @@
 #
 #   make demo                   the example project on a cluster of three nodes with no server; prints their addresses
 #   make demo BACKEND=redis     the same on a temporary server (also: postgres, and memory); DEMO_ARGS="--port 9000"
-#   make servers                gets Redis, PostgreSQL, PgBouncer and nginx unless installed, as other targets do
-#   make test                   all tests but the browser's; PYTEST_ARGS="-k lock -x" passes through
-#                               (WORKERS=0 runs them in one process, JOBS=1 the heavy ones after the others)
+#   make servers                gets Redis and PostgreSQL unless installed, as other targets do
+#   make test                   the tests of every package, on real Redis, PostgreSQL and three Raft nodes;
+#                               PYTEST_ARGS="-k lock -x" passes through, WORKERS=0 runs them in one process
+#   make trials                 the long tests: kills, freezes, partitions, deployments, simulations; takes the same
+#                               variables, and gets PgBouncer and nginx unless installed
 #   make check                  lint, and the tests that need no server, while one works
 #   make ecosystem              ref fields beside the packages that projects use most, in their exact versions
 #   make browser                the tests that click in a real chromium; wants chromium and npm on the machine
@@ -24,8 +26,7 @@
 PYTHON ?= python3
 VENV ?= .venv
 BACKEND ?= raft
-WORKERS ?= 3
-JOBS ?= 2
+WORKERS ?= 4
 DEMO_ARGS ?=
 PYTEST_ARGS ?=
 BENCH_ARGS ?=
@@ -41,14 +42,13 @@ NODE_MODULES := tests/browser/node_modules
 export PYTHONDONTWRITEBYTECODE :=
 # The tests with targets of their own, which want more of the machine.
 ELSEWHERE := --ignore=tests/browser --ignore=tests/ecosystem --ignore=tests/example_project/compose --ignore=tests/packaging
-PYTEST := $(BIN)/python -m pytest $(ELSEWHERE) --dist worksteal
-# How pytest ends when PYTEST_ARGS chooses no test of this kind.
-NO_TESTS := 5
+# Many tests wait rather than compute, so more processes than cores share them.
+PYTEST := $(BIN)/python -m pytest $(ELSEWHERE) -n $(WORKERS) --dist worksteal
 # What the demo needs for a back end with a server.
 CLIENT_redis := redis
 CLIENT_postgres := 'psycopg[binary]'
 
-.PHONY: servers demo test light-tests heavy-tests check compatibility ecosystem browser compose docs dist lint format lock bench clean soak
+.PHONY: servers proxies demo test trials check compatibility ecosystem browser compose docs dist lint format lock bench clean soak
 .DEFAULT_GOAL := test
 
 $(VENV)/.made:
@@ -69,31 +69,28 @@ demo: $(VENV)/.demo-$(BACKEND)
 	$(BIN)/python -m example_project.demo --backend $(BACKEND) $(DEMO_ARGS)
 
 servers: $(VENV)/.made
-	@$(BIN)/python -m example_project.servers.programs
+	@$(BIN)/python -m example_project.servers.programs redis postgres
 
-# Most tests wait rather than compute, so several processes share them. Those marked `heavy` run beside the others, two at
-# a time; what they print is shown at the end.
+proxies: $(VENV)/.made
+	@$(BIN)/python -m example_project.servers.programs pgbouncer nginx
+
+# The two variables make a test fail that needs a proxy, also on a machine that has it.
 test: $(STAMP) servers
-	@mkdir -p build
-	@$(MAKE) --no-print-directory --keep-going --jobs $(JOBS) light-tests heavy-tests; status=$$?; \
-	cat build/heavy-tests.txt; exit $$status
+	@DREF_TEST_PGBOUNCER_PROGRAM=only-for-trials DREF_TEST_NGINX_PROGRAM=only-for-trials $(PYTEST) -m "not trial" $(PYTEST_ARGS)
 
-light-tests:
-	@$(PYTEST) -m "not heavy" -n $(WORKERS) $(PYTEST_ARGS) || [ $$? -eq $(NO_TESTS) ]
-
-heavy-tests:
-	@$(PYTEST) -m heavy -n 2 $(PYTEST_ARGS) >build/heavy-tests.txt 2>&1 || [ $$? -eq $(NO_TESTS) ]
+trials: $(STAMP) servers proxies
+	@$(PYTEST) -m trial $(PYTEST_ARGS)
 
 # What needs no server: an answer in under a minute while one works.
 check: lint servers
-	$(BIN)/python -m pytest tests/core tests/streams tests/refs tests/locks tests/project -n 3 --dist worksteal -q \
+	$(BIN)/python -m pytest tests/core tests/streams tests/refs tests/locks tests/project -n 3 --dist worksteal -q -m "not trial" \
 		-k "not redis and not postgres and not raft and not nodes and not cluster and not tutorial" $(PYTEST_ARGS)
 
 ecosystem: $(STAMP) servers
 	$(BIN)/python -m pip install --quiet --editable '.[dev,ecosystem]' --constraint $(CONSTRAINTS)
 	$(BIN)/python -m pytest tests/ecosystem --ds tests.ecosystem.settings $(PYTEST_ARGS)
 
-compatibility: servers
+compatibility: servers proxies
 	$(PYTHON) -m tests.compatibility $(COMPATIBILITY_ARGS)
 
 # An accessibility checker and the TypeScript compiler, for these tests only.
@@ -102,7 +99,7 @@ $(NODE_MODULES)/.installed: tests/browser/package-lock.json
 	npm ci --prefix tests/browser --no-audit --no-fund --ignore-scripts
 	@touch $@
 
-browser: $(STAMP) servers $(NODE_MODULES)/.installed
+browser: $(STAMP) servers proxies $(NODE_MODULES)/.installed
 	@chromium=$${CHROMIUM:-$$(command -v chromium || command -v chromium-browser || command -v google-chrome || true)}; \
 	if [ -z "$$chromium" ] || ! command -v "$$chromium" >/dev/null; then \
 		echo "make browser needs chromium: 'apt-get install chromium' on Debian, or point CHROMIUM at the program." >&2; \
@@ -134,8 +131,8 @@ lock: $(STAMP)
 	$(BIN)/uv pip compile pyproject.toml --extra dev --extra bench --extra ecosystem --extra docs --extra dist --universal --python-version 3.11 --upgrade \
 		--no-annotate --custom-compile-command "make lock" --quiet --output-file $(CONSTRAINTS)
 
-docs: $(STAMP)
-	$(BIN)/python -m pip install --quiet --editable '.[dev,docs]' --constraint $(CONSTRAINTS)
+docs: $(VENV)/.made
+	$(BIN)/python -m pip install --quiet --editable '.[docs]' --constraint $(CONSTRAINTS)
 	$(BIN)/python -m sphinx --quiet --fail-on-warning -b html -d build/doctrees docs build/docs
 	@echo "The site begins at build/docs/index.html."
 
@@ -146,7 +143,7 @@ dist: $(STAMP) servers
 	$(BIN)/python -m twine check --strict dist/*
 	$(BIN)/python -m pytest tests/packaging $(PYTEST_ARGS)
 
-bench: $(STAMP) servers
+bench: $(STAMP) servers proxies
 	$(BIN)/python -m pip install --quiet --editable '.[dev,bench]' --constraint $(CONSTRAINTS)
 	$(BIN)/python -m benchmarks --write docs/internals/benchmarks.md $(BENCH_ARGS)
 

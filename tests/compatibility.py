@@ -25,7 +25,7 @@ TESTS = [
     "tests/rollouts/test_caches.py",
 ]
 """What speaks to the servers or to other processes, and what stands closest to Django."""
-CHOICE = ["-m", "not heavy"]
+CHOICE = ["-k", "not RaftCluster"]  # the conformance suite on three nodes takes long, and tells no more here
 
 
 @dataclass(frozen=True)
@@ -69,7 +69,7 @@ def test(row: Row, environment: Path) -> None:
     programs = environment / "bin"
     redis = programs / f"{row.redis.lower().split()[0]}-server"
     servers = {"DREF_TEST_REDIS_PROGRAM": str(redis), "DREF_TEST_POSTGRES_PROGRAMS": str(programs)}
-    run(str(programs / "python"), "-m", "pytest", *TESTS, *CHOICE, "-n", "2", "--dist", "worksteal", "-q", **servers)
+    run(str(programs / "python"), "-m", "pytest", *TESTS, *CHOICE, "-n", "4", "--dist", "worksteal", "-q", **servers)
 
 
 def main() -> None:

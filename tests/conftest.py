@@ -52,11 +52,17 @@ hypothesis.settings.register_profile("explore", hypothesis.settings.get_profile(
 hypothesis.settings.load_profile("dref")
 
 
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Spares the run of the heavy tests (`-m heavy`) the import of all files that have none."""
-    if config.option.markexpr == "heavy" and collection_path.suffix == ".py":
-        return "pytest.mark.heavy" not in collection_path.read_text() or None
-    return None
+pytest_plugins = ["tests.support.repeating"]
+
+TRIALS = [Path(__file__).with_name(folder) for folder in ("deployments", "faults")]
+"""Every test in these folders is a trial."""
+
+
+@pytest.hookimpl(tryfirst=True)  # before `-m` chooses
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    for item in items:
+        if item.path.parent in TRIALS:
+            item.add_marker("trial")
 
 
 def pytest_collection_finish() -> None:

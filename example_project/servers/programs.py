@@ -1,4 +1,4 @@
-"""Finds the servers' programs, or gets them from a distributor: `python -m example_project.servers.programs`."""
+"""Finds the servers' programs, or gets them: `python -m example_project.servers.programs [NAME ...]`."""
 
 import os
 import re
@@ -156,5 +156,5 @@ def _version(program: Path, option: str) -> tuple[int, ...]:
 
 
 if __name__ == "__main__":
-    for each in PROGRAMS:
+    for each in sys.argv[1:] or PROGRAMS:
         provide(each)

@@ -16,7 +16,7 @@ from dref_django.backends.redis.keys import Keys
 from tests.admin.conftest import ROOT
 from tests.support.patience import PATIENCE
 
-pytestmark = [pytest.mark.django_db, pytest.mark.heavy]
+pytestmark = [pytest.mark.django_db, pytest.mark.trial]
 
 COUNT = 100_000
 

@@ -47,6 +47,7 @@ def url(backend: Backend, request: pytest.FixtureRequest) -> str:
     return server.rpartition("/")[0] + "/" + str(backend.params.options["DATABASE_ALIAS"])
 
 
+@pytest.mark.trial
 class TestManyWriters:
     @pytest.mark.usefixtures("any_backend")
     def test_updates_of_many_threads_are_all_there(self) -> None:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import pytest
-
 from dref_django import Counter, backends, lock
 from dref_django.backends import settings as conf
 from tests.deployments.servers import Worker
@@ -13,8 +11,6 @@ from tests.support.effort import repeats
 from tests.support.kinds import installed
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
-
-pytestmark = pytest.mark.heavy
 
 TASKS = repeats(10)
 LIMITS = repeats(4)

@@ -8,8 +8,6 @@ from tests.releases.stores import ROLLING, Shop, ShopError, raft_setting, served
 from tests.support.children import ROOT
 from tests.support.servers import free_port
 
-pytestmark = pytest.mark.heavy
-
 TIMES = 200
 WITHOUT_LOGS = "5c37b41"
 

@@ -12,6 +12,8 @@ import pytest
 from example_project.demo import PROCESSES, Demo, Visitor
 from tests.support.processes import children, running, wait_until
 
+pytestmark = pytest.mark.trial
+
 ROOT = Path(__file__).resolve().parents[2]
 COMMAND = [sys.executable, "-m", "example_project.demo"]
 TIMEOUT = 50  # seconds

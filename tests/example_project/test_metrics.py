@@ -7,6 +7,7 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from websockets.sync.client import ClientConnection, connect
 from websockets.typing import Origin
@@ -14,6 +15,8 @@ from websockets.typing import Origin
 from example_project.demo import Demo, Visitor
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
+
+pytestmark = pytest.mark.trial
 
 Samples = dict[tuple[str, frozenset[tuple[str, str]]], float]
 

@@ -20,7 +20,7 @@ from tests.support.processes import wait_until
 from tests.support.proxy import TcpProxy
 from tests.support.servers import RedisCluster
 
-pytestmark = pytest.mark.heavy
+pytestmark = pytest.mark.trial
 
 SEED = 20261226
 WRITERS = 3

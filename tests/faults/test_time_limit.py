@@ -28,7 +28,7 @@ from tests.support.callers import Caller
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.heavy
+pytestmark = pytest.mark.trial
 
 TIMEOUT = 0.3
 ENDINGS = (Unavailable, OutcomeUnknown)

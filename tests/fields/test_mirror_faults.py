@@ -26,6 +26,8 @@ from tests.support.kinds import installed, make
 from tests.support.patience import PATIENCE
 from tests.support.processes import send, wait_until
 
+pytestmark = pytest.mark.trial
+
 ROWS = 12
 FLUSHERS = """
 import json, os, signal

@@ -34,7 +34,7 @@ for worker in workers:
 """
 
 
-@pytest.mark.heavy
+@pytest.mark.trial
 @pytest.mark.parametrize("kind", ["redis", "cluster", "postgres", "raft"])
 def test_of_8_processes_exactly_100_calls_pass(kind, request):
     with installed(make(kind, request)) as backend, Child(PROGRAM, backend) as child:

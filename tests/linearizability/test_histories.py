@@ -14,6 +14,8 @@ from tests.linearizability import Operation, Ref, check, load
 from tests.support.crowd import Crowd, play_here
 from tests.support.kinds import installed
 
+pytestmark = pytest.mark.trial
+
 NAMES = ["a", "b"]
 SEEDS = ["one", "two", "three"]
 

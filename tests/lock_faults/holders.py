@@ -75,6 +75,11 @@ class Holder:
         """Begins to wait; the grant is for `expect("acquired", key)`."""
         self.tell("acquire", key, name=name, ttl=ttl, timeout=timeout)
 
+    def wait_and_recheck_often(self, key: str, name: str, *, ttl: float = FOR_EVER) -> None:
+        """As `wait_for`, for a waiter that no wake-up will reach: it asks again five times a second."""
+        self.tell("rechecks", "", seconds=0.2)
+        self.wait_for(key, name, ttl=ttl)
+
     def acquire_and_renew_often(self, key: str, name: str) -> Event:
         """A lease that does not run out, and is renewed twenty times a second."""
         self.tell("renewals", "", per_lease=20 * 10 * PATIENCE)

@@ -13,8 +13,6 @@ from tests.locks.test_entering import until_awaited
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.heavy
-
 
 def freeze_for(holder: Holder, seconds: float) -> None:
     holder.freeze()
@@ -22,6 +20,7 @@ def freeze_for(holder: Holder, seconds: float) -> None:
     wait_until(lambda: time.monotonic() > thawed_at, "the lease to be over", PATIENCE)
 
 
+@pytest.mark.trial
 class TestFrozenHolder:
     def test_learns_its_loss_before_its_next_guarded_statement(self, site: Site) -> None:
         holder = site.holder()
@@ -74,13 +73,14 @@ class TestFrozenHolder:
         assert other.expect("checked", "o")["held"]
 
 
+@pytest.mark.trial
 class TestFrozenWaiter:
     def test_is_passed_over_and_served_when_it_is_back(self, site: Site) -> None:
         holder, frozen, waiter = site.holder(), site.holder(), site.holder()
         holder.acquire("h", "a")
         frozen.wait_for("f", "a", ttl=1)
         until_awaited("a", 1)
-        waiter.wait_for("w", "a")
+        waiter.wait_and_recheck_often("w", "a")
         until_awaited("a", 2)
         frozen.freeze()
         holder.tell("release", "h")
@@ -100,9 +100,11 @@ class TestKilled:
         second = waiter.expect("acquired", "w")
         assert second["token"] > first["token"]
 
+    @pytest.mark.trial
     def test_head_of_the_queue(self, site: Site) -> None:
         self.assert_queue_survives(site, victim=0)
 
+    @pytest.mark.trial
     def test_middle_of_the_queue(self, site: Site) -> None:
         self.assert_queue_survives(site, victim=1)
 
@@ -112,7 +114,7 @@ class TestKilled:
         holder.acquire("h", "a")
         waiters = [site.holder() for _ in range(3)]
         for number, waiter in enumerate(waiters):
-            waiter.wait_for("w", "a", ttl=1 if number == victim else FOR_EVER)
+            waiter.wait_and_recheck_often("w", "a", ttl=1 if number == victim else FOR_EVER)
             until_awaited("a", number + 1)
         waiters.pop(victim).kill()
         holder.tell("release", "h")
@@ -125,6 +127,7 @@ class TestKilled:
             waiters.remove(served)
         assert tokens == sorted(set(tokens))
 
+    @pytest.mark.trial
     def test_everybody(self, site: Site) -> None:
         victims = [site.holder() for _ in range(3)]
         victims[0].acquire("h", "a", ttl=1)

@@ -22,7 +22,7 @@ from tests.support.effort import repeats
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.heavy
+pytestmark = pytest.mark.trial
 
 
 class Passage(NamedTuple):

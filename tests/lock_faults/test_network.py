@@ -14,9 +14,8 @@ from tests.support.processes import wait_until
 from tests.support.proxy import TcpProxy
 from tests.support.servers import HasUrl, PostgresServer, RedisServer
 
-pytestmark = pytest.mark.heavy
 
-
+@pytest.mark.trial
 class TestSilence:
     def test_lock_counts_as_lost_before_the_server_grants_it_again(self, gap: Gap) -> None:
         cut_off, other = gap.site.holder(**gap.through), gap.site.holder()
@@ -45,7 +44,7 @@ class TestSilence:
     def test_waiter_outlives_a_connection_that_is_cut(self, gap: Gap) -> None:
         holder, waiter = gap.site.holder(), gap.site.holder(**gap.through)
         holder.acquire("h", "a")
-        waiter.wait_for("w", "a")
+        waiter.wait_and_recheck_often("w", "a")
         until_awaited("a")
         gap.proxy.cut()
         holder.tell("release", "h")
@@ -57,7 +56,7 @@ class TestSilence:
         """The listener's connection hears nothing; commands go through."""
         holder, waiter = redis_site.holder(), redis_site.holder(URL=redis_proxy.through(redis_server.url))
         holder.acquire("h", "a")
-        waiter.wait_for("w", "a")
+        waiter.wait_and_recheck_often("w", "a")
         until_awaited("a")
         with redis.Redis.from_url(redis_server.url) as client:
             channels = Keys(redis_site.setting["KEY_PREFIX"], 0).wake_channels
@@ -71,6 +70,7 @@ class TestSilence:
 
 
 class TestServer:
+    @pytest.mark.trial
     @pytest.mark.parametrize("own_server", ["redis", "nodes"], indirect=True)
     def test_restart_within_the_window_loses_nothing(self, own_server: OwnServer) -> None:
         server, site = own_server
@@ -85,7 +85,7 @@ class TestServer:
         server, site = own_server
         holder, waiter = site.holder(), site.holder()
         holder.acquire("h", "a")
-        waiter.wait_for("w", "a")
+        waiter.wait_and_recheck_often("w", "a")
         until_awaited("a")
         server.kill()
         server.start()
@@ -93,6 +93,7 @@ class TestServer:
         holder.expect("failed" if isinstance(server, PostgresServer) else "released", "h")
         waiter.expect("acquired", "w")
 
+    @pytest.mark.trial
     def test_tokens_rise_over_crashes(self, own_server: OwnServer) -> None:
         server, site = own_server
         tokens = []
@@ -106,6 +107,7 @@ class TestServer:
             server.start()
         assert tokens == sorted(set(tokens))
 
+    @pytest.mark.trial
     def test_server_that_forgot_everything_is_a_loud_loss_and_tokens_rise_all_the_same(
         self, own_redis: tuple[RedisServer, Site]
     ) -> None:
@@ -118,6 +120,7 @@ class TestServer:
         assert other.acquire("o", "a")["token"] > first["token"]
 
 
+@pytest.mark.trial
 class TestConnections:
     def test_killed_by_the_server(self, redis_site: Site, redis_server: HasUrl) -> None:
         holder = redis_site.holder()
@@ -137,6 +140,7 @@ class TestConnections:
             holder.until_renewed("h")
 
 
+@pytest.mark.trial
 class TestClock:
     @pytest.mark.parametrize("step", [3600, -3600])
     def test_of_one_host_that_steps_by_an_hour_changes_nothing(self, site: Site, step: float) -> None:

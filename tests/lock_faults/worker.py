@@ -28,9 +28,9 @@ from django.db import connections  # noqa: E402
 
 from dref_django import DRefError, LockLost, backends, lock  # noqa: E402
 from dref_django.core.clock import clock  # noqa: E402
-from dref_django.locks import handle  # noqa: E402
+from dref_django.locks import handle, lease  # noqa: E402
 from dref_django.locks.handle import LockHandle  # noqa: E402
-from dref_django.locks.lease import MARGIN  # noqa: E402
+from dref_django.locks.lease import MARGIN, RECHECK  # noqa: E402
 from dref_django.locks.renewal import RENEWALS, renewer_of  # noqa: E402
 from tests.settings import postgres_alias  # noqa: E402
 
@@ -115,6 +115,10 @@ def renewals(key: str, per_lease: float) -> None:
     handle.RENEWALS = per_lease
 
 
+def rechecks(key: str, seconds: float) -> None:
+    lease.RECHECK = seconds
+
+
 def settle(key: str, setting: dict[str, Any]) -> None:
     """From now on locks live there; what was held before is lost. A URL stands for an alias of that database."""
     alias = setting.get("OPTIONS", {}).get("DATABASE_ALIAS", "")
@@ -123,6 +127,7 @@ def settle(key: str, setting: dict[str, Any]) -> None:
     _step[0] = 0
     _running.clear()
     renewals(key, RENEWALS)
+    rechecks(key, RECHECK)
     settings.DREF_BACKEND = setting
     setting_changed.send(sender=None, setting="DREF_BACKEND", value=setting, enter=True)
     _helds.clear()
@@ -146,6 +151,7 @@ COMMANDS: dict[str, Callable[..., None]] = {
     "check": check,
     "rounds": rounds,
     "renewals": renewals,
+    "rechecks": rechecks,
     "end": end,
     "race": race,
     "settle": settle,
@@ -157,7 +163,7 @@ def main() -> None:
     for line in sys.stdin:
         command = json.loads(line)
         function = COMMANDS[command.pop("do")]
-        if function in (check, settle, renewals):  # nothing between the resumption of this process and the answer
+        if function in (check, settle, renewals, rechecks):  # nothing between this process's resumption and the answer
             function(**command)
         else:
             threading.Thread(target=function, kwargs=command, daemon=True).start()

@@ -25,7 +25,7 @@ from tests.support.effort import repeats
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.heavy
+pytestmark = pytest.mark.trial
 
 LIMITS = repeats(300)
 LONGEST = 0.003

@@ -7,7 +7,7 @@ from tests.backends.identity.site import Site
 from tests.support.servers import RedisServer
 
 
-@pytest.mark.heavy
+@pytest.mark.trial
 def test_an_emptied_store_is_reported_and_gives_a_gap(tmp_path):
     with RedisServer(appendonly=False) as server, redis.Redis.from_url(server.url) as client, Site(tmp_path) as site:
         site.use("redis", {"URL": server.url})

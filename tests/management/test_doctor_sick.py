@@ -114,6 +114,7 @@ def test_schedules_that_no_host_starts(request: pytest.FixtureRequest) -> None:
 
 
 class TestPostgres:
+    @pytest.mark.trial
     def test_behind_a_pooler(
         self, request: pytest.FixtureRequest, place: dict[str, Any], monkeypatch: pytest.MonkeyPatch
     ) -> None:

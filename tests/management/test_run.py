@@ -143,7 +143,7 @@ def test_crontab_line_of_the_docs_runs_a_quick_job_once_though_hosts_start_one_a
     assert "It is kept" in ends[1][2]
 
 
-@pytest.mark.heavy
+@pytest.mark.trial
 class TestFailOver:
     def test_killed_and_stopped_holders_never_run_beside_their_successor(
         self, served_backend: Backend, start: Start, tmp_path: Path

@@ -23,6 +23,8 @@ from tests.support.examples import ROOT
 from tests.support.processes import wait_until
 from tests.support.servers import Server
 
+pytestmark = pytest.mark.trial
+
 TIMEOUT: Final = 60.0  # seconds; `runserver` looks for changed files once a second
 PASSWORD: Final = "a long password"
 STEP: Final = re.compile(

@@ -24,6 +24,8 @@ from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 from tests.support.servers import free_port
 
+pytestmark = pytest.mark.trial
+
 FILE, KEPT = "node.sqlite3", "node.sqlite3.a825627"
 
 KILLED_AT_EACH_LINE = """
@@ -156,7 +158,6 @@ def test_folder_that_the_old_release_made_of_a_tilde_stays_in_use(tmp_path, sett
         assert read_options(params, {}).data_dir == tmp_path / folder / "node"
 
 
-@pytest.mark.heavy
 def test_cluster_is_upgraded_and_a_forgotten_node_is_refused_until_then(tmp_path, old_package):
     ports = [free_port() for _ in range(3)]
 

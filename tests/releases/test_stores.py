@@ -33,7 +33,7 @@ def test_store_is_read_whole_and_work_goes_on(release, kind, tmp_path, postgres_
 @pytest.mark.parametrize("kind", ["raft", "redis"])
 def test_backup_file_is_restored_whole(release, kind, tmp_path):
     recorded = json.loads((unpack(release, kind, tmp_path) / "read.json").read_text())
-    del recorded["limit"]  # a backup holds no counts of limits
+    del recorded["limit"], recorded["lock that is kept closed"]  # a backup holds no counts of limits, and no locks
     (tmp_path / "redis.json").unlink(missing_ok=True)  # the server starts empty
     with served("redis", tmp_path, None) as setting, Shop(tmp_path, *setting) as shop:
         shop.ask("manage", "dref", "restore", "shop.dref")

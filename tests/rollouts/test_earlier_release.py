@@ -9,7 +9,7 @@ from tests.releases.stores import Shop, unpack
 from tests.support.patience import PATIENCE
 from tests.support.servers import RedisServer
 
-pytestmark = pytest.mark.heavy
+pytestmark = pytest.mark.trial
 
 RULES = {
     "percent": 100,

@@ -48,7 +48,7 @@ class Command(BaseCommand):
 }
 
 
-@pytest.mark.heavy
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("command", "runs"),
     [

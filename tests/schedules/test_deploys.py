@@ -135,7 +135,7 @@ running.run()
 """
 
 
-@pytest.mark.heavy
+@pytest.mark.trial
 def test_moved_function_with_changed_times_beside_a_release_that_cannot_change_them(request, tmp_path, monkeypatch):
     """The old release, both, the new one, and back: each second runs once until the changed times count."""
     monkeypatch.setattr(scheduler, "LIVENESS_CHECK", 0.1)

@@ -40,7 +40,7 @@ scheduler.run()
 """
 
 
-@pytest.mark.heavy
+@pytest.mark.trial
 @pytest.mark.timeout(SECONDS + 10 * PATIENCE)
 def test_every_second_has_its_run(served_backend: Backend, capsys: pytest.CaptureFixture[str]) -> None:
     ran: dict[str, list[tuple[int, float]]] = {"once": [], "again": []}

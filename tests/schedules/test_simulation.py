@@ -10,6 +10,8 @@ from dref_django.schedules.timetable import Timetable
 from tests.schedules.simulation import Simulation
 from tests.support.effort import IN_CI
 
+pytestmark = pytest.mark.trial
+
 PARTS = 8 if IN_CI else 1
 """Of a year. The first one has clock changes of both kinds."""
 DAYS = 46

@@ -200,7 +200,7 @@ Series("revenue", flush_interval=3600).add(5)
 
 
 class TestProcesses:
-    @pytest.mark.heavy
+    @pytest.mark.trial
     @pytest.mark.parametrize("kind", [*SERVED, "cluster"])
     def test_eight_writers(self, request, kind):
         count = 10 * repeats(50)

@@ -33,7 +33,9 @@ def names(database, backend):
     return {name for (name,) in database.sql("SELECT name FROM dref_entry WHERE space = %s", backend.params.key_prefix)}
 
 
-@pytest.mark.parametrize("way", ["direct", "behind a pooler", "with the documented rights"])
+@pytest.mark.parametrize(
+    "way", ["direct", pytest.param("behind a pooler", marks=pytest.mark.trial), "with the documented rights"]
+)
 def test_callers_at_once_get_each_number_and_each_place_once(make_backend, database, way, request):
     if way == "behind a pooler":
         request.getfixturevalue("behind_pgbouncer")(size=3)

@@ -20,6 +20,8 @@ from tests.support.patience import PATIENCE
 from tests.support.proxy import TcpProxy
 from tests.support.servers import PostgresServer
 
+pytestmark = pytest.mark.trial
+
 
 @pytest.fixture
 def primary() -> Iterator[PostgresServer]:

@@ -11,7 +11,7 @@ from tests.support.children import Child
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.servers import PostgresServer
 
-pytestmark = pytest.mark.heavy
+pytestmark = pytest.mark.trial
 
 WORKERS = 40
 INCREMENTS = 50

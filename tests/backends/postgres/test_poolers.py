@@ -20,6 +20,8 @@ from tests.support.listening import Listening, until
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 
+pytestmark = pytest.mark.trial
+
 SESSIONS = 2
 TTL = 3_600_000_000
 LEFT_BEHIND = """

@@ -19,6 +19,8 @@ from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 from tests.support.servers import PostgresServer
 
+pytestmark = pytest.mark.trial
+
 
 @pytest.fixture(scope="module")
 def server():

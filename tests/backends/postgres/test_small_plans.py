@@ -61,7 +61,7 @@ class TestLimits:
             assert through.accepted >= 1
 
 
-@pytest.mark.parametrize("way", ["direct", "behind a pooler"])
+@pytest.mark.parametrize("way", ["direct", pytest.param("behind a pooler", marks=pytest.mark.trial)])
 class TestBlockedRows:
     @pytest.fixture(autouse=True)
     def _way(self, way, behind_pgbouncer):

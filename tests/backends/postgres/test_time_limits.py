@@ -10,7 +10,7 @@ from tests.support.children import Child
 from tests.support.effort import repeats
 from tests.support.patience import FOR_EVER, PATIENCE
 
-pytestmark = pytest.mark.heavy
+pytestmark = pytest.mark.trial
 
 LIMITS = repeats(300)
 

@@ -20,7 +20,7 @@ from tests.faults.driver import program
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.heavy
+pytestmark = pytest.mark.trial
 
 BUSY = """
 import ctypes, os, sys, threading, time

@@ -13,7 +13,7 @@ from tests.backends.raft.clusters import Cluster, Process
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.heavy
+pytestmark = pytest.mark.trial
 
 ROUNDS = 2
 BURST = 10  # a worker reports every so many

@@ -18,7 +18,7 @@ from tests.support.effort import repeats
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.heavy
+pytestmark = pytest.mark.trial
 
 RESTARTS = repeats(20)
 BURST = 30

@@ -18,7 +18,7 @@ from tests.backends.raft.crews import Crew, client_options
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.heavy
+pytestmark = pytest.mark.trial
 
 BURST = 30
 TIMEOUT = 1.0

@@ -18,12 +18,12 @@ from tests.support.processes import wait_until
 THREE = {"BOOTSTRAP_EXPECT": 3}
 
 
-@pytest.mark.heavy
+@pytest.mark.trial
 def test_all_hosts_are_replaced_under_load(tmp_path):
     replace_all(tmp_path, rounds=2)
 
 
-@pytest.mark.heavy
+@pytest.mark.trial
 def test_scaling_to_five_and_back_leaves_room_for_one_more_failure(tmp_path):
     def has_voters(count):
         return lambda: len(cluster.status()["settled"]) == len(cluster.status()["voters"]) == count

@@ -49,6 +49,7 @@ def at_home(tmp_path: Path, start: Callable[[Cluster, int], Holder]) -> Iterator
         yield lambda: start(cluster, 0)
 
 
+@pytest.mark.trial
 class TestLocksOfTheDead:
     def test_client_is_killed(self, at_home: Callable[[], Holder]) -> None:
         host, holder, waiter = at_home(), at_home(), at_home()

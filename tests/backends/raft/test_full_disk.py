@@ -15,7 +15,7 @@ from tests.backends.raft.crews import Crew
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.heavy
+pytestmark = pytest.mark.trial
 
 BURST = 30
 ROOM = 16 << 20

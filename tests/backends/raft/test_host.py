@@ -171,6 +171,7 @@ class TestOneProcess:
         assert not socket_path(directory).exists()
 
 
+@pytest.mark.trial
 class TestSeveralProcesses:
     def test_host_that_is_killed_is_replaced_by_a_client_with_the_same_data(self, lone: Cluster) -> None:
         host = lone.start(0)
@@ -308,6 +309,7 @@ class TestWhoHosts:
         again.release()
 
 
+@pytest.mark.trial
 class TestCommands:
     def run(self, cluster: Cluster, *arguments: str) -> subprocess.CompletedProcess[str]:
         return run(module("django", "dref", *arguments), env=cluster.environment(0), timeout=PATIENCE)

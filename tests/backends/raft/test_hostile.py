@@ -23,7 +23,7 @@ from tests.settings import SECRET_KEY
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.heavy
+pytestmark = pytest.mark.trial
 
 SEED: Final = 8082
 BURST: Final = 30

@@ -25,7 +25,8 @@ from tests.support.effort import IN_CI
 from .rehearsal.run import rehearse, rehearse_deploy
 from .rehearsal.stage import FAULTS, Stage
 
-pytestmark = pytest.mark.timeout(1200)  # minutes of computing on a busy machine, and never a wait
+# Minutes of computing on a busy machine, and never a wait.
+pytestmark = [pytest.mark.trial, pytest.mark.timeout(1200)]
 
 SEEDS = range(8) if IN_CI else (1, 3, 4)
 """The three meet every fault between them."""

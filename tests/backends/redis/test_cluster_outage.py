@@ -172,7 +172,7 @@ class Site:
         assert {name: self.target.execute([Read(name)])[0].data for name in self.counts} == self.counts
 
 
-@pytest.mark.heavy
+@pytest.mark.trial
 async def test_site_goes_on_while_a_shard_is_added_and_another_is_killed(settings, django_db_blocker):
     settings.ALLOWED_HOSTS, settings.DREF_POLICY = ["testserver"], "tests.live.client.OnlyTest"
     with (

@@ -232,7 +232,7 @@ sys.stdin.read()
 """
 
 
-@pytest.mark.heavy
+@pytest.mark.trial
 @pytest.mark.parametrize("release", ROLLING)
 def test_members_of_an_earlier_release_and_ours_see_each_other(release, backend, client, cluster, tmp_path):
     room = join_among_many_lists(backend)

@@ -10,7 +10,7 @@ import pytest
 from tests.example_project.containers.replicas import PATIENCE, Replica, Stage
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.heavy
+pytestmark = pytest.mark.trial
 
 
 @pytest.fixture

@@ -62,7 +62,7 @@ def test_a_handler_that_hangs_in_an_executor_does_not_keep_the_process(redis, or
     assert state(orders).lag == 1
 
 
-@pytest.mark.heavy
+@pytest.mark.trial
 def test_an_event_that_has_killed_its_host_is_set_aside_by_the_next(served_backend, orders):
     filled(orders, [1, 2, 3])
     with host(served_backend, at_two="import os; os.kill(os.getpid(), 9)", ttl=3) as killed:

@@ -18,14 +18,13 @@
 - `mirror_comparison.py`, `mirror_notes.py`: which of them are written, and which are kept as the last copy;
 - `forms.py`, `admin.py`, `checks.py`, `serializers/`, `rest_framework.py`: what Django and DRF ask of a field;
 - `renames/`: values follow a renamed model, field or class;
-- `operations.py`, `dropped_columns.py`: from an existing column to refs, and back;
+- `operations.py`, `planned_columns.py`: from an existing column to refs, and back, without a loss;
 - `orphans.py`: refs whose row is gone.
 """
 
 from __future__ import annotations
 
 from . import checks as checks  # registers them
-from . import dropped_columns as dropped_columns  # connects to `migrate`
 from .definitions import DRefCounterField, DRefField, DRefFlagField
 from .mirror_flusher import start_mirrors, stop_mirrors
 from .querysets import DRefManager, DRefQuerySet, aprefetch_refs, prefetch_refs

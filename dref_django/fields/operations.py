@@ -7,27 +7,39 @@ the old release has changed since. docs/guide/fields.md shows the migrations of 
 
 from __future__ import annotations
 
+import logging
 import sys
 import time
 from collections.abc import Iterable, Iterator
-from typing import Any, cast
+from typing import Any, Final, Literal, NamedTuple, cast
 
 from django.apps import apps
-from django.db import NotSupportedError, models
+from django.core.exceptions import FieldError
+from django.core.management import CommandError
+from django.db import NotSupportedError, connections, models
 from django.db.migrations.operations.base import Operation
 from django.db.migrations.state import ProjectState
 from django.db.models.functions import Coalesce
 
 from dref_django import backends
 from dref_django.backends.recipes import new_idempotency_key
-from dref_django.core.commands import Add, Delete, Read, Status, Write
+from dref_django.core.commands import Add, Delete, Read, Reply, Status, Write
 from dref_django.core.names import COPIED_SUFFIX
 from dref_django.exceptions import DRefError
+from dref_django.refs.catalog import checked
 
-from .definitions import DRefCounterField, ref_field
+from . import names
+from .definitions import DRefCounterField, DRefField, ref_field
 from .mirror_columns import pages
+from .mirror_comparison import falls_short
+from .ownership import ADVICE, Ownership
+from .records import RECORDS
 from .saving import Task, apply
 
+logger = logging.getLogger("dref_django")
+
+COPIED: Final = "_copied"
+"""Ends the name of the column that keeps what was copied."""
 ROWS = 200
 """Rows per UPDATE when a migration is reversed; the statement lists every row."""
 PROGRESS_EVERY = 2.0
@@ -60,6 +72,43 @@ class RenameRefField(Operation):
     database_backwards = database_forwards
 
 
+class Destination(NamedTuple):
+    """Where the values of a field are while an operation runs; a later migration may rename them."""
+
+    field: DRefField[Any]
+    label: names.Label
+    was_empty: bool
+    """The table had no rows when `migrate` began, so those that it has now come from migrations."""
+
+    def name(self, pk: Any, alias: str) -> str:
+        pattern = names.namespace(self.field.owner, alias) + self.field.pattern.under(self.label)
+        return checked(pattern.replace("{pk}", names.pk_text(self.field.owner, pk)))
+
+    def returned(self, alias: str) -> str:
+        """The name of the entry whose version says when the values were last written back into the column."""
+        return f"{RECORDS}returned/{names.namespace(self.field.owner, alias)}{self.label}"
+
+    def read(self, keys: Iterable[Any], alias: str) -> dict[Any, Reply]:
+        reads = {pk: Read(self.name(pk, alias)) for pk in keys}
+        replies = backends.get_backend(self.field.ref_using).execute(list(reads.values())) if reads else []
+        return dict(zip(reads, replies, strict=True))
+
+    def existing(self, keys: list[Any], alias: str) -> dict[Any, Reply]:
+        """The refs that have a value. In a database from an old dump, they already have the names of today's code."""
+        places = [self._replace(label=label) for label in dict.fromkeys([self.label, self.field.pattern.label])]
+        return {pk: reply for each in places for pk, reply in each.read(keys, alias).items() if reply.data is not None}
+
+    def may_write(self, alias: str) -> bool:
+        """Raises `CommandError` if the values are another database's. A new database goes on without them."""
+        ownership = Ownership(self.field, alias)
+        if not ownership.is_foreign(has_rows=not self.was_empty):
+            return True
+        if not self.was_empty:
+            ownership.require()
+        logger.warning("dref: nothing is copied to %s, whose values belong to another database. %s", self.field, ADVICE)
+        return False
+
+
 class _CopyOperation(Operation):
     """`model_name` as in Django's operations; `column` and `ref` are the names of the two fields."""
 
@@ -70,7 +119,9 @@ class _CopyOperation(Operation):
         self.model_name = model_name
         self.column = column
         self.ref = ref
-        self.copied = f"{column}_copied"
+        self.copied = column + COPIED
+        self.destination: Destination | None = None
+        """Set by `migrate` from its plan; see `planned_columns.py`."""
 
     def state_forwards(self, app_label: str, state: ProjectState) -> None:
         pass
@@ -96,25 +147,38 @@ class _CopyOperation(Operation):
         model = state.apps.get_model(app_label, self.model_name)
         if not self.allow_migrate_model(connection.alias, model):
             return None
-        with connection.cursor() as cursor:
-            known = connection.introspection.get_table_description(cursor, model._meta.db_table)
-        if self.copied not in {each.name for each in known}:  # the column may exist from an interrupted run
+        rows = cast("models.QuerySet[Any]", model._base_manager.using(connection.alias))
+        if self.copied not in column_names(rows):  # the column may exist from an interrupted run
             if not add_column:
                 return None
             schema_editor.add_field(model, model._meta.get_field(self.copied))
-        return cast("models.QuerySet[Any]", model._base_manager.using(connection.alias))
+        return rows
 
-    def _field(self, rows: models.QuerySet[Any]) -> Any:
-        """Returns the ref field of the project's current model."""
-        return ref_field(apps.get_model(rows.model._meta.app_label, self.model_name), self.ref)
+    def _destination(self, rows: models.QuerySet[Any]) -> Destination:
+        if self.destination is not None:
+            return self.destination
+        try:
+            field = ref_field(apps.get_model(rows.model._meta.app_label, self.model_name), self.ref)
+        except (LookupError, FieldError) as error:
+            error.add_note(
+                f"{self.describe()}: if that ref field was renamed, say so with RenameRefField in a later migration. "
+                "If it was removed, remove this operation, too."
+            )
+            raise
+        return Destination(field, field.pattern.label, was_empty=False)
+
+    def _may_write(self, rows: models.QuerySet[Any]) -> bool:
+        """An empty table needs neither the field nor the back end."""
+        return rows.exists() and self._destination(rows).may_write(rows.db)
 
     def _write(self, rows: models.QuerySet[Any], values: Iterable[tuple[Any, Any]]) -> None:
         """Sets the refs of these rows; takes (pk, value) per row."""
-        field = self._field(rows)
+        destination = self._destination(rows)
+        field = destination.field
         default = field.decode(None)
         tasks = []
         for pk, value in values:
-            name = field.pattern.name(pk, rows.db)
+            name = destination.name(pk, rows.db)
             # Without an idempotency key: doing it twice does no harm.
             command = Delete(name) if value is None or value == default else Write(name, field.check_value(value))
             tasks.append(Task(field.ref_using, command))
@@ -128,17 +192,41 @@ class _CopyOperation(Operation):
         if rows is None:
             return
         for page in _pages(rows, self.column):
-            field = self._field(rows)
-            replies = backends.get_backend(field.ref_using).execute(
-                [Read(field.pattern.name(pk, rows.db)) for pk, _ in page]
-            )
-            values = [(pk, old, field.decode(reply.data)) for (pk, old), reply in zip(page, replies, strict=True)]
+            destination = self._destination(rows)
+            replies = destination.read([pk for pk, _ in page], rows.db)
+            values = [(pk, old, destination.field.decode(replies[pk].data)) for pk, old in page]
             changed = [rows.model(pk=pk, **{self.column: new}) for pk, old, new in values if new not in (None, old)]
             rows.bulk_update(changed, [self.column], batch_size=ROWS)
 
 
 class CopyToRefs(_CopyOperation):
-    """Copies the values of a column into the refs of a field, in pages; no lock is held for longer than a page."""
+    """Copies the values of a column into the refs of a field, in pages; no lock is held for longer than a page.
+
+    It stops where a ref has more than its column, as after a dump was restored. `keep` then says which of them stays.
+    """
+
+    def __init__(self, model_name: str, column: str, ref: str, keep: Literal["refs", "column"] | None = None) -> None:
+        if keep not in (None, "refs", "column"):
+            raise ValueError(f'keep must be "refs" or "column", not {keep!r}')
+        super().__init__(model_name, column, ref)
+        self.keep = keep
+
+    def refuse_overwriting(self, rows: models.QuerySet[Any], column: str) -> None:
+        """Raises `CommandError` if the refs have values that the copy would destroy."""
+        if self.keep is not None or self.copied in column_names(rows):  # an interrupted run has written the refs
+            return
+        destination = self._destination(rows)
+        field = destination.field
+        (returned,) = backends.get_backend(field.ref_using).execute([Read(destination.returned(rows.db))])
+        for page in map(dict, pages(rows, column)):
+            for pk, reply in destination.existing(list(page), rows.db).items():
+                value = field.decode(reply.data)
+                if reply.version > returned.version and falls_short(page[pk], value, field.decode(None)):
+                    raise CommandError(
+                        f"{self.describe()}: the ref of the row {pk!r} already has {value!r:.80}, the column only "
+                        f"{page[pk]!r:.80}. Was the database restored from a dump? Give CopyToRefs "
+                        'keep="refs" to copy only where no ref has a value, or keep="column" to overwrite them.'
+                    )
 
     def describe(self) -> str:
         return f"Copy {self.model_name}.{self.column} to the refs of {self.ref}"
@@ -147,18 +235,27 @@ class CopyToRefs(_CopyOperation):
         self, app_label: str, schema_editor: Any, from_state: ProjectState, to_state: ProjectState
     ) -> None:
         rows = self._rows(app_label, schema_editor, to_state)
-        for keys in () if rows is None else _pages(rows):
-            page = cast("models.QuerySet[Any]", rows).filter(pk__gte=keys[0][0], pk__lte=keys[-1][0])
+        if rows is None or not self._may_write(rows):
+            return
+        for keys in _pages(rows):
+            page = rows.filter(pk__gte=keys[0][0], pk__lte=keys[-1][0])
             page.update(**{self.copied: models.F(self.column)})
-            self._write(page, page.values_list("pk", self.copied))
+            values = dict(page.values_list("pk", self.copied))
+            kept = self._destination(rows).existing(list(values), rows.db) if self.keep == "refs" else {}
+            self._write(page, [(pk, value) for pk, value in values.items() if pk not in kept])
 
     def database_backwards(
         self, app_label: str, schema_editor: Any, from_state: ProjectState, to_state: ProjectState
     ) -> None:
         super().database_backwards(app_label, schema_editor, from_state, to_state)
         rows = self._rows(app_label, schema_editor, to_state)
-        if rows is not None:
-            schema_editor.remove_field(rows.model, rows.model._meta.get_field(self.copied))
+        if rows is None:
+            return
+        if rows.exists():
+            destination = self._destination(rows)
+            if Ownership(destination.field, rows.db).foreign_owner() is None:
+                _apply([Task(destination.field.ref_using, Write(destination.returned(rows.db), 1))])
+        schema_editor.remove_field(rows.model, rows.model._meta.get_field(self.copied))
 
 
 class FinishCopyToRefs(_CopyOperation):
@@ -173,14 +270,9 @@ class FinishCopyToRefs(_CopyOperation):
         rows = self._rows(app_label, schema_editor, to_state, add_column=False)
         if rows is None:  # it had finished before
             return
-        column: Any = rows.model._meta.get_field(self.column)
-        before = Coalesce(self.copied, models.Value(column.get_default(), output_field=column))
-        differs = ~models.Q(**{self.column: models.F("before")}) | models.Q(before=None)
-        changed = rows.annotate(before=before).filter(differs)
-        for page in _pages(changed, self.column, "before"):
-            for pk, value, copied in page:
-                if value != copied:  # in SQL, NULL equals nothing
-                    self._finish_row(rows, pk, value, copied)
+        if self._may_write(rows):
+            for pk, value, copied in late_changes(rows, self.column, models.F(self.copied)):
+                self._finish_row(rows, pk, value, copied)
         schema_editor.remove_field(rows.model, rows.model._meta.get_field(self.copied))
 
     def _finish_row(self, rows: models.QuerySet[Any], pk: Any, value: Any, copied: Any) -> None:
@@ -189,18 +281,37 @@ class FinishCopyToRefs(_CopyOperation):
         Back end and database have no common transaction. So a marker is written in one step with the addition, and
         stays until the row has recorded it.
         """
-        field = self._field(rows)
+        destination = self._destination(rows)
+        field = destination.field
         if copied is None or value is None or not isinstance(field, DRefCounterField):
             self._write(rows, [(pk, value)])
             rows.filter(pk=pk).update(**{self.copied: value})
             return
-        backend, name = backends.get_backend(field.ref_using), field.pattern.name(pk, rows.db)
+        backend, name = backends.get_backend(field.ref_using), destination.name(pk, rows.db)
         marker = name + COPIED_SUFFIX
         if backend.execute([Read(marker)])[0].data != value:
             add = Add(name, value - copied, field.decode(None), new_idempotency_key())
             _apply([Task(field.ref_using, add), Task(field.ref_using, Write(marker, value, op=add.op))])
         rows.filter(pk=pk).update(**{self.copied: value})
         backend.execute([Delete(marker, op=new_idempotency_key())])
+
+
+def column_names(rows: models.QuerySet[Any]) -> set[str]:
+    """Those that the table has now, whatever its model says."""
+    connection, table = connections[rows.db], rows.model._meta.db_table
+    with connection.cursor() as cursor:
+        if table not in connection.introspection.table_names(cursor):
+            return set()
+        return {each.name for each in connection.introspection.get_table_description(cursor, table)}
+
+
+def late_changes(rows: models.QuerySet[Any], column: str, copied: Any) -> Iterator[tuple[Any, ...]]:
+    """Key, value and copied value of each row whose column differs from the expression `copied`."""
+    field: Any = rows.model._meta.get_field(column)
+    before = Coalesce(copied, models.Value(field.get_default(), output_field=field))
+    differs = ~models.Q(**{column: models.F("before")}) | models.Q(before=None)
+    for page in _pages(rows.annotate(before=before).filter(differs), column, "before"):
+        yield from (row for row in page if row[1] != row[2])  # in SQL, NULL equals nothing
 
 
 def _pages(rows: models.QuerySet[Any], *fields: str) -> Iterator[list[tuple[Any, ...]]]:

@@ -91,7 +91,11 @@ class Ownership:
     def require(self) -> None:
         """Raises `CommandError` if the values belong to another database."""
         if (owner := self.foreign_owner()) is not None:
-            raise CommandError(f"The values of {self._model._meta.label} stay: they belong to {owner}. {ADVICE}")
+            raise CommandError(f"The values of ref fields were not changed: they belong to {owner}. {ADVICE}")
+
+    def is_foreign(self, *, has_rows: bool) -> bool:
+        """Whether `require` would raise, after a first sight is recorded."""
+        return self.other_owner(lambda: has_rows) is not None and self.foreign_owner() is not None
 
     def main_address(self) -> str:
         """The same for all addresses by which the owner is reached, as with and without a pooler."""

@@ -14,9 +14,9 @@ MIGRATION = """
 import os
 from django.db import migrations, models
 from django.db.migrations import *
-from dref_django.fields.operations import RenameRefField
+from dref_django.fields.operations import CopyToRefs, FinishCopyToRefs, RenameRefField
 class Migration(migrations.Migration):
-    dependencies, operations = {}, [{}]
+    atomic, dependencies, operations = {}, {}, [{}]
 """
 PROGRAM = """
 import django, io, os
@@ -57,9 +57,9 @@ class Site:
     def models(self, text, app="shop"):
         (self.folder / app / "models.py").write_text(MODELS + dedent(text))
 
-    def migration(self, name, after, operations):
+    def migration(self, name, after, operations, atomic=True):
         app, name = name.split(".")
-        text = MIGRATION.format([tuple(after.split("."))], operations)
+        text = MIGRATION.format(atomic, [tuple(after.split("."))], operations)
         (self.folder / app / "migrations" / f"{name}.py").write_text(text)
 
     def run(self, program, **settings):

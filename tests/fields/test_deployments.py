@@ -101,9 +101,13 @@ def test_other_databases_on_the_same_store_leave_the_values_alone(site):
     site.models(POST)
     site.migration("shop.0002", "shop.0001_initial", 'RenameModel("Article", "Post")')
     rehearse = """
-        assert "were not moved" in manage("migrate")
+        for command in ("migrate", "dref rename shop.Article shop.Post", "dref rename shop.Article.views --discard"):
+            assert "FAILED" in (said := manage(command)) and "dref adopt" in said, said
+        assert "[ ] 0002" in manage("showmigrations shop")
         assert Counter("shop.article.1.views").get() == 41
-        manage("dref adopt")
+        assert "not the owner" in manage("dref status")
+        manage("dref adopt"), manage("migrate")
+        assert "not the owner" not in manage("dref status")
         assert Post.views.at(1).get() == 41
         manage("flush --no-input")
         assert Post.objects.create(pk=1).views.get() == 10
@@ -144,6 +148,32 @@ def test_deleting_rows_in_a_copy_of_the_database_keeps_the_live_values(site):
         assert [Article.views.at(pk).get() for pk in (1, 2)] == [10, 10]
     """
     assert "values of deleted rows stay" in site.run(delete, DATABASES={"default": sqlite("copy.db")})
+
+
+def test_flusher_of_a_copy_neither_stops_the_live_columns_nor_changes_the_values(site):
+    shutil.copy(site.folder / "live.db", site.folder / "copy.db")
+    program = """
+        from dref_django import lock
+        from dref_django.fields.mirror_flusher import Flusher
+
+        Article.objects.filter(pk=2).update(score_mirror=5, score_version=1)
+        assert "dref adopt" in manage("dref mirror --once --missing restore")
+        assert "ahead of the store" in manage("dref mirror --once") and "ahead of the store" in manage("dref status")
+        held = lock(Flusher("default").lock_name, ttl=3600).acquire()
+        assert "FAILED" not in manage("dref mirror --status")
+        os._exit(0)
+    """
+    site.run(program, DATABASES={"default": sqlite("copy.db")})
+    site.run("""
+        import time
+        from dref_django.fields import start_mirrors
+
+        assert Article.score.at(2).get() == 0 and "ahead" not in manage("dref status")
+        assert "nobody" in manage("dref mirror --status")
+        Article.score.at(1).set(500), start_mirrors(lag=0.1)
+        while not Article.objects.filter(score=500).exists():
+            time.sleep(0.01)
+    """)
 
 
 def test_replicas_and_second_aliases_are_the_same_database(site):

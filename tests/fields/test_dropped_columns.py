@@ -1,57 +1,110 @@
-"""`migrate` speaks up before it drops a column that a ref field of the same name has replaced."""
+"""A column becomes a ref field: `migrate` stops before a value is lost, and only then."""
 
-import io
-import sys
+import shutil
 
 import pytest
-from django.core.management import CommandError
-from django.core.management.sql import emit_pre_migrate_signal
-from django.db import migrations
-from django.db.migrations.state import ModelState, ProjectState
 
-from dref_django.fields.operations import FinishCopyToRefs
-from tests.fields.shop.models import Magazine
+from tests.fields.site import Site, sqlite
 
-pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("memory")]
-DROP = migrations.RemoveField("magazine", "readers")
+pytestmark = pytest.mark.trial
 
-
-class Terminal(io.StringIO):
-    def isatty(self):
-        return True
-
-
-def announce(*operations, interactive=False, backwards=False):
-    migration = migrations.Migration("0002_refs", "shop")
-    migration.operations = list(operations)
-    state = ProjectState()
-    state.add_model(ModelState.from_model(Magazine))
-    emit_pre_migrate_signal(0, interactive, "default", apps=state.apps, plan=[(migration, backwards)])
+COLUMN = "class Article(models.Model):\n    views = models.IntegerField(default=0)"
+REF = "class Article(models.Model):\n    views = DRefCounterField()"
+DROP = 'RemoveField("article", "views")'
+COPY = 'CopyToRefs("Article", "views", "views")'
+FINISH = 'FinishCopyToRefs("Article", "views", "views")'
+TOOLS = """
+        def sql(text):
+            return django.db.connection.cursor().execute(text).fetchall()
+        def refused(command, *words):
+            before = manage("showmigrations shop")
+            said = manage(command)
+            assert "FAILED" in said and all(word in said for word in words), said
+            assert manage("showmigrations shop") == before
+        def succeeds(command):
+            assert "FAILED" not in (said := manage(command)), said
+"""
 
 
-def test_script_is_warned_once(caplog):
-    Magazine.objects.create()
-    announce(DROP)
-    (warning,) = caplog.messages
-    assert "shop.0002_refs drops the column" in warning
-    assert 'CopyToRefs("magazine", "readers", "readers")' in warning
+@pytest.fixture
+def site(tmp_path, redis_server):
+    """The models have the ref field, and the database has 41 in the column; so has `dump.db`."""
+    made = Site(tmp_path, redis_server.url)
+    made.models(COLUMN)
+    made.run('manage("makemigrations shop"), manage("migrate"), Article.objects.create(views=41)')
+    shutil.copy(tmp_path / "live.db", tmp_path / "dump.db")
+    made.models(REF)
+    return made
 
 
-def test_person_is_asked_unless_noinput_is_given(monkeypatch):
-    Magazine.objects.create()
-    monkeypatch.setattr(sys, "stdin", Terminal("\nyes\n"))
-    monkeypatch.setattr(sys, "stderr", Terminal())
-    announce(DROP, interactive=False)
-    with pytest.raises(CommandError, match="No migration was applied"):
-        announce(DROP, interactive=True)
-    announce(DROP, interactive=True)
-    assert sys.stderr.getvalue().count("[y/N]") == 2
+def test_column_is_dropped_only_when_nothing_is_lost(site):
+    site.models(REF.replace("Article", "Post").replace("views", "hits"))
+    site.migration("shop.0002", "shop.0001_initial", 'RenameModel("Article", "Post")')
+    site.migration("shop.0003", "shop.0002", 'RemoveField("post", "views"), RenameRefField("Post", "views", "hits")')
+    program = """
+        refused("migrate --noinput", 'CopyToRefs("post", "views", "views")', "rename the column first")
+        for harmless in ("UPDATE shop_article SET views = 0", "DELETE FROM shop_article"):
+            sql(harmless), succeeds("migrate"), succeeds("migrate shop 0001")
+        sql("INSERT INTO shop_article VALUES (1, 41)"), Post.hits.at(1).increment()
+        refused("migrate", "in the row 1")
+        Post.hits.at(1).increment(41)  # copied by hand
+        succeeds("migrate")
+    """
+    site.run(TOOLS + program)
 
 
-def test_nothing_is_said_where_nothing_is_lost(caplog):
-    announce(DROP)
-    Magazine.objects.create()
-    announce(DROP, backwards=True)
-    announce(migrations.RemoveField("magazine", "readers_before"))
-    announce(FinishCopyToRefs("Magazine", "readers", "readers"), DROP)
-    assert caplog.messages == []
+def test_migration_may_copy_the_values_by_itself(site):
+    copy = 'RunPython(lambda *_: __import__("shop").models.Article.views.at(1).set(int(os.environ["COPIES"])))'
+    site.migration("shop.0002", "shop.0001_initial", f"{copy}, {DROP}")
+    program = """
+        os.environ["COPIES"] = "0"
+        refused("migrate", "would drop the column article.views")
+        os.environ["COPIES"] = "41"
+        succeeds("migrate")
+    """
+    site.run(TOOLS + program)
+
+
+def test_column_outlives_late_changes_and_a_lost_store(site):
+    site.migration("shop.0002", "shop.0001_initial", COPY, atomic=False)
+    site.migration("shop.0003", "shop.0002", DROP)
+    program = """
+        succeeds("migrate shop 0002"), sql("UPDATE shop_article SET views = 43")
+        refused("migrate", "put FinishCopyToRefs")
+    """
+    site.run(TOOLS + program)
+    site.migration("shop.0003", "shop.0002", f"{FINISH}, {DROP}", atomic=False)
+    program = """
+        refused("migrate", "last copy", "dref accept"), refused("migrate shop 0001", "last copy")
+    """
+    emptied = {"default": site.settings["DREF_BACKENDS"]["default"] | {"KEY_PREFIX": site.folder.name}}
+    site.run(TOOLS + program, DREF_BACKENDS=emptied)
+    site.run('manage("migrate"); assert Article.views.at(1).get() == 43')
+
+
+def test_old_copy_follows_later_renames_and_overwrites_no_live_value(site):
+    site.models(REF.replace("Article", "Post").replace("views", "hits"))
+    seed = 'RunSQL("INSERT INTO shop_article (views) VALUES (7)", "")'
+    site.migration("shop.0002", "shop.0001_initial", f"{seed}, {COPY}, {FINISH}, {DROP}", atomic=False)
+    renames = 'RenameRefField("Article", "views", "hits"), RenameModel("Article", "Post")'
+    site.migration("shop.0003", "shop.0002", renames)
+    program = """
+        succeeds("migrate")
+        assert Post.hits.at(1).increment(900) == 941
+        succeeds("migrate shop 0001")
+        assert sql("SELECT views FROM shop_article") == [(941,), (7,)]
+        sql("UPDATE shop_article SET views = views - 1"), succeeds("migrate")
+        assert Post.hits.at(1).get() == 940
+    """
+    site.run(TOOLS + program)
+    site.run(TOOLS + '        refused("migrate", "live.db", "dref adopt")', DATABASES={"default": sqlite("dump.db")})
+    fresh = '        succeeds("migrate"); assert Post.hits.at(1).get() == 940'
+    assert "nothing is copied" in site.run(TOOLS + fresh, DATABASES={"default": sqlite("fresh.db")})
+    own = {"default": site.settings["DREF_BACKENDS"]["default"] | {"KEY_PREFIX": site.folder.name}}
+    site.run(TOOLS + fresh.replace("940", "7"), DATABASES={"default": sqlite("laptop.db")}, DREF_BACKENDS=own)
+
+    shutil.copy(site.folder / "dump.db", site.folder / "live.db")
+    site.run(TOOLS + '        refused("migrate", "already has 940", "keep=")')
+    keeping = COPY.replace(")", ', keep="refs")')
+    site.migration("shop.0002", "shop.0001_initial", f"{keeping}, {FINISH}, {DROP}", atomic=False)
+    site.run(TOOLS + fresh)

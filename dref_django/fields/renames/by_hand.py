@@ -14,6 +14,7 @@ from dref_django.exceptions import InvalidName
 from dref_django.fields import names
 from dref_django.fields.definitions import DRefCounterField, DRefField, declared_fields
 from dref_django.fields.names import Label
+from dref_django.fields.ownership import Ownership
 from dref_django.refs.base import BaseRef
 from dref_django.refs.counter import BufferedCounter, Counter
 from dref_django.refs.declared import declared_names, known_ref
@@ -90,6 +91,7 @@ def _of_fields(old: str, new: str, group: str | None) -> Iterator[tuple[str, Mov
         for alias in [only] if has_alias else connections:
             space = (names.own_namespace if has_alias else names.namespace)(field.owner, alias)
             database = alias if alias in connections else field.database_of(None)  # an alias that was removed
+            Ownership(field, database).require()
             yield field.ref_using, field_move(field, database, space + former, field.pattern.label)
 
 

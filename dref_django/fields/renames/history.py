@@ -46,14 +46,40 @@ class History:
         in_state = [(key, operation) for key, operation, only_state in operations if only_state]
         self._departures = [each for each in in_state if isinstance(each[1], migrations.DeleteModel)]
         self._events: list[Event] = []
-        for key, operation, only_state in operations:
-            if (paths := self._paths(key[0], operation, only_state)) is not None:
-                self._events.append(Event(key, *paths))
+        self._operations: list[tuple[str, Any]] = []
+        self._positions: dict[int, tuple[int, int]] = {}
+        """By the id of an operation: how many events and how many operations precede it."""
+        for key in keys:
+            for outer in graph.nodes[key].operations:
+                for operation in all_operations([outer]):
+                    self._positions[id(operation)] = len(self._events), len(self._operations)
+                    self._operations.append((key[0], operation))
+                for operation, only_state in _flat([outer]):
+                    if (paths := self._paths(key[0], operation, only_state)) is not None:
+                        self._events.append(Event(key, *paths))
 
-    def renames(self, label: Label) -> list[Rename]:
-        """Of the field that has this label after the last migration, the oldest first."""
+    def operations_before(self, operation: Any) -> list[tuple[str, Any]]:
+        """Each with its app."""
+        return self._operations[: self._position(operation)[1]]
+
+    def later_renames(self, label: Label, operation: Any) -> list[Rename]:
+        """Of the field that has this label at this operation, the oldest first."""
         found: list[Rename] = []
-        for position, (migration, old, new) in reversed(list(enumerate(self._events))):
+        for position, (migration, old, new) in list(enumerate(self._events))[self._position(operation)[0] :]:
+            if old and _begins(label, old):
+                found.append(Rename(position, migration, label, _renamed(label, new)))
+                label = found[-1].new
+            elif _begins(label, new):  # from here on, the name is another's
+                break
+        return found
+
+    def _position(self, operation: Any) -> tuple[int, int]:
+        return self._positions.get(id(operation), (len(self._events), len(self._operations)))
+
+    def renames(self, label: Label, before: Any = None) -> list[Rename]:
+        """Of the field that has this label at the operation `before`, or after the last one; the oldest first."""
+        found: list[Rename] = []
+        for position, (migration, old, new) in reversed(list(enumerate(self._events[: self._position(before)[0]]))):
             if old and _begins(label, new):
                 found.insert(0, Rename(position, migration, _renamed(label, old), label))
                 label = found[0].old
@@ -104,6 +130,15 @@ class History:
                 if isinstance(operation, migrations.AlterModelTable) and operation.name_lower == model:
                     table = operation.table
         return str(table or f"{key[0]}_{model}")
+
+
+def all_operations(operations: Sequence[Any]) -> Iterator[Any]:
+    """The operations that run on the database, also those within `SeparateDatabaseAndState`."""
+    for operation in operations:
+        if hasattr(operation, "database_operations"):
+            yield from all_operations(operation.database_operations)
+        else:
+            yield operation
 
 
 def _flat(operations: Sequence[Any], only_state: bool = False) -> Iterator[tuple[Any, bool]]:

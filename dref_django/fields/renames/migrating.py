@@ -2,36 +2,34 @@
 
 Database and back end have no common transaction. So a migration first notes its moves in a journal in the back end.
 They are carried out when the database has recorded the migration: a migration that fails moves nothing, and the next
-`migrate` finishes one that was interrupted.
+`migrate` finishes one that was interrupted. A plan that would move another database's values does not begin.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeAlias
 
 from django.apps.registry import Apps
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, migrations, router
-from django.db.migrations.loader import MigrationLoader
-from django.db.migrations.operations.base import Operation
 from django.db.migrations.recorder import MigrationRecorder
 
 from dref_django import backends
 from dref_django.exceptions import DRefError
 from dref_django.fields import aliases, names, ownership
 from dref_django.fields.definitions import DRefField
+from dref_django.fields.planned_columns import Plan, Planned, Step
 from dref_django.fields.records import Record
 from dref_django.refs.catalog import label
 
 from . import strays
 from .by_hand import all_fields, field_move
-from .history import History, Key, Rename
+from .history import Key, Rename
 from .moves import Move, Mover
 
-Plan: TypeAlias = Sequence[tuple[migrations.Migration, bool]]
 Report: TypeAlias = Callable[[str], object]
 _Renames: TypeAlias = list[tuple[Rename, DRefField[Any]]]
 
@@ -46,7 +44,6 @@ class Journal:
         self._entries = Record(self.backend, f"moves/{names.namespace(field.owner, alias)}", list)
 
     def note(self, migration: migrations.Migration, backwards: bool, move: Move) -> None:
-        self.ownership.other_owner(lambda: True)  # while the tables have other names, has_rows() cannot see them
         key = migration.replaces[-1] if migration.replaces else (migration.app_label, migration.name)
         entry = {
             "database": aliases.address(self._alias),
@@ -87,84 +84,72 @@ def _fields(alias: str) -> list[DRefField[Any]]:
     return [field for field in all_fields() if router.allow_migrate_model(alias, field.owner)]
 
 
-class _Step(Operation):
-    """Calls a function. Not `RunPython`, which a router may skip, and which renders all models."""
-
-    def __init__(self, function: Callable[[], None]) -> None:
-        self._function = function
-
-    def state_forwards(self, *args: Any, **kwargs: Any) -> None:
-        pass
-
-    def database_forwards(self, *args: Any, **kwargs: Any) -> None:
-        self._function()
-
-    database_backwards = database_forwards
-
-
 def before(plan: Plan, state: Apps, alias: str, report: Report) -> None:
-    """Puts a step in front of each planned migration that renames, and of the one that follows it."""
-    renames = _planned(plan, state, alias)
+    """Raises `CommandError` if the plan would lose values, or change those of another database.
+
+    Else puts a step in front of each planned migration that renames, and of the one that follows it.
+    """
+    planned = Planned(plan, state, alias)
+    renames = _renames(planned)
+    planned.check_columns([rename for each in renames.values() for rename, _ in each])
     follows_rename = False
     for migration, backwards in plan:
         own = sorted(renames[migration.app_label, migration.name], key=lambda each: each[0], reverse=backwards)
         if own or follows_rename:
             step = partial(_begin, migration, backwards, own, alias, report)
-            added, others = _Step(step), migration.operations
+            added, others = Step(step), migration.operations
             migration.operations = [*others, added] if backwards else [added, *others]
         follows_rename = bool(own)
 
 
-def _planned(plan: Plan, state: Apps, alias: str) -> dict[Key, _Renames]:
+def _renames(planned: Planned) -> dict[Key, _Renames]:
+    """The renames whose values are to be moved. Those that an empty table has in the back end are another's."""
     found: dict[Key, _Renames] = defaultdict(list)
-    keys = {(migration.app_label, migration.name) for migration, _ in plan}
-    replaced = {tuple(key) for migration, _ in plan for key in migration.replaces}
-    if (
-        not keys or not _fields(alias) or ("dref_django", "0001_initial") in keys | replaced
-    ):  # then no row has values yet
+    alias, backwards = planned.alias, planned.backwards
+    replaced = {tuple(key) for migration, _ in planned.plan for key in migration.replaces}
+    is_first_use = ("dref_django", "0001_initial") in planned.keys | replaced  # then no row has values yet
+    if not planned.keys or not _fields(alias) or is_first_use:
         return found
-    history, backwards = History(MigrationLoader(connections[alias])), plan[0][1]
     labels = {field.pattern.label: field for field in _fields(alias)}
     if backwards:  # the models may have been taken back already
-        labels = {history.last_label(known): field for known, field in labels.items()} | labels
+        labels = {planned.history.last_label(known): field for known, field in labels.items()} | labels
     for called, field in labels.items():
-        renames = [rename for rename in history.renames(called) if rename.migration in keys]
-        if renames and not _is_empty(renames[-1].new if backwards else renames[0].old, state, alias):
+        renames = [rename for rename in planned.history.renames(called) if rename.migration in planned.keys]
+        if not renames or planned.is_empty(renames[-1].new if backwards else renames[0].old):
+            continue
+        journal = Journal(field, alias)
+        if not journal.ownership.is_foreign(has_rows=True):
             for rename in renames:
                 found[rename.migration].append((rename, field))
+        elif any(next(_move(field, alias, each, backwards).pages(journal.backend), None) for each in renames):
+            journal.ownership.require()
     return found
 
 
-def _is_empty(called: names.Label, state: Apps, alias: str) -> bool:
-    """Values that an empty table has in the back end are another database's. In mid-move, the state lacks the model."""
-    try:
-        model = state.get_model(called.app, called.model)
-    except LookupError:
-        return all(app != called.app for app, _ in MigrationRecorder(connections[alias]).applied_migrations())
-    has_table = model._meta.db_table in connections[alias].introspection.table_names()
-    return has_table and not model._base_manager.using(alias).exists()
+def _move(field: DRefField[Any], alias: str, rename: Rename, backwards: bool) -> Move:
+    old, new = (rename.new, rename.old) if backwards else (rename.old, rename.new)
+    return field_move(field, alias, names.namespace(field.owner, alias) + field.pattern.under(old), new)
 
 
-def _begin(migration: migrations.Migration, backwards: bool, renames: _Renames, alias: str, report: Report) -> None:
+def _begin(
+    migration: migrations.Migration, backwards: bool, renames: _Renames, alias: str, report: Report, _state: object
+) -> None:
     for journal in journals(alias):
         journal.finish(report)
     for rename, field in renames:
-        old, new = (rename.new, rename.old) if backwards else (rename.old, rename.new)
-        source = names.namespace(field.owner, alias) + field.pattern.under(old)
-        Journal(field, alias).note(migration, backwards, field_move(field, alias, source, new))
+        Journal(field, alias).note(migration, backwards, _move(field, alias, rename, backwards))
 
 
 def after(plan: Plan, alias: str, report: Report, warn: Report) -> None:
     """Finishes the moves, and tells of values that nothing names. Only a rename needs the back end to be there."""
-    must_succeed = any(isinstance(each, _Step) for migration, _ in plan for each in migration.operations)
+    must_succeed = any(isinstance(each, Step) for migration, _ in plan for each in migration.operations)
     try:
         for journal in journals(alias):
             if strays.would_found(journal.backend):
                 continue
             owner = journal.ownership.other_owner(partial(ownership.has_rows, alias))
             if owner is not None:
-                what = "were not moved to their new names: they " if journal.due() else ""
-                warn(f"dref: the values of ref fields {what}belong to {owner}. {ownership.ADVICE}")
+                warn(f"dref: the values of ref fields belong to {owner}. {ownership.ADVICE}")
                 return
             must_succeed = must_succeed or bool(journal.due())
             journal.finish(report)

@@ -14,7 +14,7 @@ from dref_django.backends import settings as conf
 from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core.commands import Delete
 from dref_django.core.names import GROUP_SEPARATOR, HISTORY_SUFFIX
-from dref_django.fields import aliases
+from dref_django.fields import aliases, ownership
 from dref_django.fields.renames import by_hand, migrating, strays
 from dref_django.fields.renames.moves import Mover
 from dref_django.rollouts.flag import ROLLOUTS
@@ -83,6 +83,8 @@ class Rename(BaseCommand):
         count = 0
         show_count(self.stderr, lambda: f"{count:,} deleted")
         for using in conf.aliases():
+            for each in ownership.of_all_fields(using):  # the owner's code may still have that name
+                each.require()
             for name, stray in strays.Search(using).names():
                 if stray.group is None and stray.old in (old, by_hand.stored_label(old)):
                     deletions = [Delete(each, op=new_idempotency_key()) for each in (name, name + HISTORY_SUFFIX)]

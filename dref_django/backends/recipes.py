@@ -19,10 +19,11 @@ import inspect
 import itertools
 import os
 import secrets
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Generator, Iterator, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar, cast
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar, cast
 
 from django.core.exceptions import SynchronousOnlyOperation
 
@@ -36,6 +37,9 @@ from dref_django.exceptions import Unavailable
 from .base import Backend, Params
 
 R = TypeVar("R")
+
+AFTER_CANCELLATION: Final = 0.25
+"""Seconds for which a cancelled call waits for the server while it cleans up. The caller's own timeout must hold."""
 
 
 class Call(NamedTuple):
@@ -111,6 +115,17 @@ def drive(backend: Executor, flow: Flow[R], *, in_loop: bool = False) -> R:
 async def adrive(backend: Executor, flow: Flow[R]) -> R:
     """Runs the recipe as part of the current task."""
     return await arun(flow, partial(_aperform, backend))
+
+
+@asynccontextmanager
+async def brief_if_cancelled(error: BaseException | None) -> AsyncIterator[None]:
+    """For cleaning up after `error`. The block must leave the rest to the background when it is cancelled itself."""
+    if isinstance(error, asyncio.CancelledError):
+        with suppress(TimeoutError):
+            async with asyncio.timeout(AFTER_CANCELLATION):
+                yield
+    else:
+        yield
 
 
 def is_in_loop() -> bool:

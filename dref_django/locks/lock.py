@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Literal, ParamSpec, Typed
 from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.base import Backend
-from dref_django.backends.recipes import Flow, adrive, drive, is_in_loop
+from dref_django.backends.recipes import Flow, adrive, brief_if_cancelled, drive, is_in_loop
 from dref_django.core import bridges
 from dref_django.core.clock import Duration, clock, seconds
 from dref_django.core.commands import Release, Reply, check_name
@@ -301,7 +301,8 @@ class Lock(Generic[OtherwiseT]):
         loss = scope.loss()
         try:
             if ends_now:
-                await adrive(scope.owned[0].backend, self._release(scope.owned, strict=False))
+                async with brief_if_cancelled(error):
+                    await adrive(scope.owned[0].backend, self._release(scope.owned, strict=False))
         except LockLost as lost:
             loss = loss or lost
         if ours and loss is not None:

@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar, cast
 
 from dref_django import backends
 from dref_django.backends import settings as conf
-from dref_django.backends.recipes import Call, Flow, drive, is_in_loop, new_idempotency_key
+from dref_django.backends.recipes import Call, Flow, brief_if_cancelled, drive, is_in_loop, new_idempotency_key
 from dref_django.core import names as naming
 from dref_django.core.arguments import as_seconds
 from dref_django.core.clock import MAX_SECONDS, UNDER_MAX, Duration, any_seconds
@@ -225,7 +225,8 @@ class DRef(BaseRef[T]):
             yield edit.draft
             await self._arun(edit.write())
         finally:
-            await self._arun(edit.release(sys.exception()))
+            async with brief_if_cancelled(sys.exception()):
+                await self._arun(edit.release(sys.exception()))
 
     # --- database transactions ----------------------------------------------------------------------------------
 

@@ -2,18 +2,25 @@
 
 from __future__ import annotations
 
+import asyncio
 import select
 import time
 from collections.abc import Generator, Mapping, Sequence
-from typing import Any, TypeVar
+from contextlib import suppress
+from typing import Any, Final, TypeVar
 
 import psycopg
 from psycopg.abc import PQGen
 from psycopg.conninfo import make_conninfo
-from psycopg.pq import ConnStatus, PollingStatus
+from psycopg.pq import ConnStatus, PollingStatus, TransactionStatus
 from psycopg.pq.abc import PGconn
+from psycopg.waiting import wait_async
+
+from dref_django.backends.recipes import AFTER_CANCELLATION
 
 R = TypeVar("R")
+INTERVAL: Final = 0.1
+"""Seconds between two looks at the deadline, as in psycopg."""
 
 
 class Late(psycopg.OperationalError):
@@ -50,8 +57,26 @@ class AsyncConnection(psycopg.AsyncConnection[Any]):
 
     deadline = float("inf")
 
-    async def wait(self, gen: PQGen[R], *args: Any, **kwargs: Any) -> R:
-        return await super().wait(_limited(gen, self.deadline), *args, **kwargs)
+    async def wait(self, gen: PQGen[R], *_: Any, **__: Any) -> R:
+        """Replaces psycopg's, which delays a cancellation for seconds while the server is silent."""
+        steps = _limited(gen, self.deadline)
+        try:
+            return await wait_async(steps, self.pgconn.socket, interval=INTERVAL)
+        except asyncio.CancelledError:
+            if self.pgconn.transaction_status == TransactionStatus.ACTIVE:
+                await self._abort(steps)
+            raise
+
+    async def _abort(self, steps: PQGen[Any]) -> None:
+        """Ends the statement, so that it is not applied after the caller's next one. Else closes the connection."""
+        try:
+            with suppress(psycopg.Error, TimeoutError):
+                async with asyncio.timeout(AFTER_CANCELLATION):
+                    await self.cancel_safe()
+                    await wait_async(steps, self.pgconn.socket, interval=INTERVAL)
+        finally:
+            if self.pgconn.transaction_status == TransactionStatus.ACTIVE:
+                self.pgconn.finish()
 
     def __del__(self, *_: object) -> None:
         """As `Connection`."""

@@ -125,6 +125,11 @@ class Block:
         """Whether code that was started in the block, and has this `call_chain`, still works for it."""
         return self.is_open or any(call.place in chain for call in list(self.calls))
 
+    def is_running_elsewhere(self) -> bool:
+        """Whether a thread other than the caller's may still work for the block."""
+        thread = self.place[0]
+        return bool(self.calls) or (thread is not threading.current_thread() and thread.is_alive())
+
     def check_commit(self) -> None:
         """Raises if the database transactions of the block's work must not commit any more."""
 

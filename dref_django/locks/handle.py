@@ -10,6 +10,7 @@ from typing import Any
 
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Flow
+from dref_django.core.bridges import Block
 from dref_django.core.commands import Release, Reply
 from dref_django.core.lifecycle import current_pid
 from dref_django.core.waker import Waker
@@ -61,6 +62,8 @@ class LockHandle:
         self.renew_at = grant.sent + ttl / RENEWALS
         self.released = False
         self.thread = threading.get_ident()
+        self.block: Callable[[], Block | None] = lambda: None
+        """A weak reference to the `with` block that has taken the lease, if any."""
         self._deadline = grant.sent + ttl * (1 - MARGIN)
         self._reason = ""
         self._forgotten = False  # True if the server has nothing left to release
@@ -115,6 +118,11 @@ class LockHandle:
         else:
             reason = self._reason or self._too_late()
         return LockLost(f"{self.kind} {self.name!r} (token {self.token}) is not held any more: {reason}")
+
+    def is_in_use_elsewhere(self) -> bool:
+        """Whether another thread is in the lease's block, or in a transaction that keeps the lease."""
+        block = self.block()
+        return block is not None and block.is_running_elsewhere()
 
     def _too_late(self) -> str:
         return f"it could not be renewed within its lease of {self.ttl:g} s"

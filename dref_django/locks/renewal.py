@@ -78,7 +78,7 @@ class LeaseRenewer:
         self._called_for = 0.0  # the last requested wake-up time: many short locks in a row wake the thread once
         self._renewing = threading.RLock()  # reentrant: a callback for a lost lock may move a test's clock
         self._lost_at = -math.inf
-        """When the back end last reported that all leases have ended."""
+        """When the back end last reported that all leases have ended, or may have."""
         self._running = threading.Lock()  # held by the thread for as long as it lives
         self._closed = False
         # The pauses do not grow: leases would expire meanwhile.
@@ -128,11 +128,13 @@ class LeaseRenewer:
             self._wake_by(0.0)
 
     def renew_all_now(self) -> None:
-        """Ends the leases of a lost store: its successor refuses to renew them, and renews those that it has given."""
+        """Finds out which leases the server still knows: it refuses to renew the others."""
         self._lost_at = self._clock()
-        for handle in self._live_handles():
+        handles = self._live_handles()
+        for handle in handles:
             handle.renew_at = 0.0
-        self._wake_by(0.0)
+        if handles:
+            self._wake_by(0.0)
 
     def _on_loss(self, *args: Any) -> None:
         if len(args) == 1:
@@ -149,17 +151,21 @@ class LeaseRenewer:
         for handle in handles:
             handle.mark_lost(reason)
 
-    def close(self, reason: str, *, notify: bool) -> None:
-        """Stops the thread. Marks the remaining leases as lost, and releases them within `CLOSE_TIMEOUT`."""
+    def close(self, reason: str, *, at_exit: bool) -> None:
+        """Stops the thread. Marks the remaining leases as lost, and releases them within `CLOSE_TIMEOUT`.
+
+        At exit, daemon threads run on for a while. The leases of their blocks stay, and end as after a crash.
+        """
         self._closed = True
-        handles = self._live_handles()
-        releases = [Release(*key) for key in list(self._handles.values())]
-        self._handles.clear()
+        handles = [handle for handle in self._live_handles() if not (at_exit and handle.is_in_use_elsewhere())]
+        releases = [Release(handle.lease, handle.owner) for handle in handles]
+        for handle in handles:
+            self.remove(handle)
         while self._releases:
             releases.append(self._releases.popleft().release)
         self._calls.put(None)
         for handle in handles:
-            handle.mark_lost(reason, forgotten=True, notify=notify)
+            handle.mark_lost(reason, forgotten=True, notify=not at_exit)
         for _, some in self._by_shard(releases, lambda release: release.name):
             try:
                 self._backend.execute(some, timeout=CLOSE_TIMEOUT)
@@ -190,7 +196,7 @@ class LeaseRenewer:
         self._supervisor.run(self._work)
 
     def _work(self) -> None:
-        while not self._closed or self._releases:
+        while not self._closed or self._releases or self._handles:
             self._round()
 
     def _round(self) -> None:
@@ -328,6 +334,6 @@ renewer_of: Final = lifecycle.PerBackend(
     lifecycle.Stage.LOCKS,
     LeaseRenewer,
     after_fork=LeaseRenewer.forget,
-    at_exit=lambda renewer: renewer.close("the process is exiting", notify=False),
-    on_discard=lambda renewer: renewer.close("its back end was discarded (the settings were changed)", notify=True),
+    at_exit=lambda renewer: renewer.close("the process is exiting", at_exit=True),
+    on_discard=lambda renewer: renewer.close("its back end was discarded (the settings were changed)", at_exit=False),
 )

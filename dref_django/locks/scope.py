@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import functools
 import inspect
+import weakref
 from collections.abc import Callable
 from types import FrameType
 from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
@@ -116,6 +117,11 @@ class Scope(Block):
         """Lets the next task of the same transaction in, see `kept.py`."""
         self.is_reentered = False
         self._pid = current_pid()
+
+    def open(self) -> None:
+        for handle in self.owned:
+            handle.block = weakref.ref(self)
+        super().open()
 
     def handle(self) -> LockHandle:
         """What `with lock as ...` gives."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
@@ -40,6 +41,7 @@ class Edit(Generic[T]):
         self._read = read
         self.draft = Draft(ref._decode_or_fail(read.data))
         self._block = bridges.Block()
+        held.block = weakref.ref(self._block)
         self._block.open()
 
     @classmethod

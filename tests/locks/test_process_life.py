@@ -11,7 +11,7 @@ from collections.abc import Callable
 import pytest
 from pytest_django.fixtures import Settings
 
-from dref_django import LockLost, LockTimeout, backends, lock
+from dref_django import DRef, LockLost, LockTimeout, backends, lock
 from dref_django.backends import Backend
 from dref_django.locks.inspection import break_lock, lock_info
 from dref_django.locks.renewal import renewer_of
@@ -168,6 +168,45 @@ os._exit(0)
         assert child.hears("parent") == [False, True, True]
 
 
+@pytest.mark.trial
+@pytest.mark.parametrize("work", ["lock('a', ttl=3600)", "DRef('a', default=0).edit()", "kept()"])
+def test_lease_of_a_daemon_thread_is_not_given_away_at_exit(served_backend: Backend, work: str) -> None:
+    program = f"""
+import contextlib, threading
+from django.db import connection, transaction
+from dref_django.core.lifecycle import end_process
+connection.settings_dict["NAME"] = ":memory:"
+entered = threading.Event()
+
+@contextlib.contextmanager
+def kept():
+    with transaction.atomic():
+        with lock("a", ttl=3600):
+            pass
+        yield
+
+def work():
+    with {work}:
+        entered.set()
+        threading.Event().wait()
+
+idle = lock("idle", ttl=3600).acquire()
+threading.Thread(target=work, daemon=True).start()
+entered.wait()
+from dref_django.locks import renewal
+renewal.CLOSE_TIMEOUT = {PATIENCE}
+end_process()
+say("later exit hooks run")
+next(orders())
+"""
+    with Child(program, served_backend) as child:
+        child.hears("later exit hooks run")
+        assert is_free("idle")
+        taking = DRef("a", default=0).edit(timeout=0) if "edit" in work else lock("a", timeout=0)
+        with pytest.raises(LockTimeout), taking:
+            pass
+
+
 class TestInterpreterExit:
     @pytest.fixture
     def setting(self, redis_server: HasUrl) -> str:
@@ -185,14 +224,6 @@ class TestInterpreterExit:
             pytest.param(
                 "async def main():\n    return await lock('a', ttl=3600).aacquire()\nheld = asyncio.run(main())",
                 id="async handle",
-            ),
-            pytest.param(
-                "entered = threading.Event()\n"
-                "def hold():\n"
-                "    with lock('a', ttl=3600):\n"
-                "        entered.set(); threading.Event().wait()\n"
-                "threading.Thread(target=hold, daemon=True).start(); entered.wait()",
-                id="daemon thread",
             ),
             pytest.param("held = lock('a', ttl=3600).acquire(); sys.exit(0)", id="sys.exit"),
             pytest.param(

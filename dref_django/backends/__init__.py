@@ -20,6 +20,7 @@ from dref_django.core.deprecation import old_names
 
 from . import settings as conf
 from .base import DEFAULT_ALIAS, Backend, Params
+from .credentials import hiding_locals
 from .identity.guard import guarded
 
 __all__ = ["Backend", "Params", "generation", "get_backend", "in_use", "install", "make_backend", "reset"]
@@ -51,6 +52,7 @@ def in_use() -> list[tuple[str, Backend]]:
     return list(_backends.items())
 
 
+@hiding_locals()
 def make_backend(configuration: conf.Configuration) -> Backend:
     """A new back end with this configuration, bound to no alias."""
     try:

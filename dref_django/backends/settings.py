@@ -22,6 +22,7 @@ from dref_django.core.arguments import as_number, as_seconds, bare, may_be_secre
 
 from . import base, urls
 from .base import Params
+from .credentials import hiding_locals
 
 DEFAULT_ALIAS = base.DEFAULT_ALIAS
 
@@ -72,10 +73,12 @@ def is_replaced_in_tests() -> bool:
     return is_test_run() and getattr(settings, "DREF_TEST_BACKEND", "memory") is not None
 
 
+@hiding_locals()
 def aliases() -> list[str]:
     return list(_configured())
 
 
+@hiding_locals()
 def configuration(alias: str) -> Configuration:
     """The configuration of one alias. Raises ImproperlyConfigured with a message that says what to do."""
     configured = _configured()
@@ -86,6 +89,7 @@ def configuration(alias: str) -> Configuration:
     return parse(alias, configured[alias])
 
 
+@hiding_locals()
 def configuration_in_use(alias: str) -> Configuration:
     """The configuration of an alias, or what replaces it while tests run.
 

@@ -20,6 +20,7 @@ from psycopg.pq.abc import PGresult
 from psycopg.types.array import ListBinaryDumper
 from psycopg.types.numeric import Int8BinaryDumper, Int8Dumper
 
+from dref_django.backends.credentials import hiding_locals
 from dref_django.core.commands import SINCE, Command
 from dref_django.core.threads import in_native_thread
 from dref_django.exceptions import DRefError, Unsupported
@@ -162,7 +163,8 @@ def open_greeted(address: Address, timeout: float, deadline: float, *, direct: b
 
     Raises Unusable when this release cannot work with the tables.
     """
-    connection = Connection(connect_as_django(address, timeout, deadline, direct=direct))
+    with hiding_locals():
+        connection = Connection(connect_as_django(address, timeout, deadline, direct=direct))
     try:
         connection.deadline, connection.autocommit = deadline, True
         may_be_own, pid = direct or not address.pooled, connection.info.backend_pid

@@ -11,7 +11,7 @@ import contextlib
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 from weakref import WeakKeyDictionary
 
 from redis.crc import key_slot
@@ -79,7 +79,8 @@ class RedisBackend(Backend):
         self._mutex = threading.Lock()
         self.operations = Operations(self.keys, self.options, Topology(self.server, self.params.timeout))
         self._nodes = self.operations.nodes
-        self._pools: dict[Address, ThreadPool] = {None: ThreadPool(self.server, None, self.options.max_connections)}
+        self._pools: dict[Address, ThreadPool] = {}
+        self._pool(None)
         self._loops: WeakKeyDictionary[asyncio.AbstractEventLoop, LoopPools] = WeakKeyDictionary()
         self._listeners: WeakKeyDictionary[LoopConnection, asyncio.AbstractEventLoop] = WeakKeyDictionary()
         self._primary = Primary(self.server, self.params, self._leave_old_primary) if self.server.sentinels else None
@@ -103,7 +104,7 @@ class RedisBackend(Backend):
                 return self.run(self.operations.finish(call, answer), deadline)
             return decode(answer)
         except UNREADABLE as error:
-            raise self._explained(commands, error) from error
+            self._explain(commands, error)
 
     async def asend(self, commands: Sequence[Command], now: int | None, timeout: float) -> list[Reply]:
         started = time.monotonic()
@@ -114,18 +115,19 @@ class RedisBackend(Backend):
                 self._next_check = started + self.params.heartbeat
             return await self.arun(self.operations.batch(commands, now, timeout), deadline)
         except UNREADABLE as error:
-            raise self._explained(commands, error) from error
+            self._explain(commands, error)
 
-    def _explained(self, commands: Sequence[Command], error: Exception) -> Exception:
-        """Adds the affected names to a generic error. An unreadable answer to a change becomes ReplyLost."""
+    def _explain(self, commands: Sequence[Command], error: Exception) -> NoReturn:
+        """Raises the error, a generic one with the affected names. An unreadable answer to a change is ReplyLost."""
         if isinstance(error, DRefError) and type(error) is not DRefError:
-            return error
+            raise error
         names = named(commands)
         if isinstance(error, DRefError):
-            return DRefError(f"{names}: {error}")
+            raise DRefError(f"{names}: {error}") from error
         what = f"{self.server.where} sent an unexpected reply ({type(error).__name__}: {error})"
-        changes = any(isinstance(command, CHANGES) for command in commands)
-        return ReplyLost(what) if changes else DRefError(f"{names}: {what}")
+        if any(isinstance(command, CHANGES) for command in commands):
+            raise ReplyLost(what) from error
+        raise DRefError(f"{names}: {what}") from error
 
     # --- running operations -------------------------------------------------------------------------------------
 

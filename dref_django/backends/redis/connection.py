@@ -19,6 +19,7 @@ import redis
 import redis.asyncio
 from redis.exceptions import InvalidResponse, RedisError, ResponseError
 
+from dref_django.backends.credentials import hiding_locals
 from dref_django.core.posix import input_probe
 from dref_django.core.threads import in_native_thread
 
@@ -32,6 +33,8 @@ WORTH_SETTING: Final = 0.05
 """A socket's timeout is updated only if it differs by more than these seconds, because that takes a system call."""
 TOKEN_SECONDS: Final = 300.0
 """How long a connection is used with the credentials of a provider. They are tokens, which expire."""
+TLS_SECONDS: Final = 60
+"""How long the connections of event loops share a TLS context. The next one reads renewed certificates."""
 PING: Final = pack(b"PING")
 """Proves that a new connection executes commands. If it fails before that, the caller's command can be retried."""
 SURPLUS: Final = "the server sent more data than expected"
@@ -133,6 +136,7 @@ class ThreadConnection:
         self.retired = False
         """Whether the pool wants this connection closed after its current exchange."""
 
+    @hiding_locals()
     def open(self, server: Server, address: Address, deadline: float) -> None:
         """Connects and authenticates. Raises what `errors.OPENING_ERRORS` lists."""
         left = max(deadline - time.monotonic(), WORTH_SETTING)
@@ -232,6 +236,14 @@ def _without_blocking(provider: Any) -> Any:
     return provider if provider is None or is_async else _InThread(provider)
 
 
+def _share_tls_context(client: Any, server: Server) -> None:
+    """redis-py before 8.2 reads the system's certificates for each connection, which blocks the event loop."""
+    period = int(time.monotonic() // TLS_SECONDS)
+    if period not in server.tls_contexts:
+        server.tls_contexts.clear()
+    client.ssl_context = server.tls_contexts.setdefault(period, client.ssl_context)
+
+
 class LoopConnection:
     """A connection for one task of one event loop at a time, or for a listener. The caller enforces time limits."""
 
@@ -247,8 +259,15 @@ class LoopConnection:
         """As `ThreadConnection.open`."""
         provider = _without_blocking(server.arguments.get("credential_provider"))
         own = {"socket_timeout": None, "socket_connect_timeout": None, "credential_provider": provider}
-        self._client = _made(redis.asyncio, _with_streams, server, address, **own)
-        await self._client.connect()
+        try:
+            with hiding_locals():
+                self._client = _made(redis.asyncio, _with_streams, server, address, **own)
+                if server.tls and server.path is None:
+                    _share_tls_context(self._client, server)
+                await self._client.connect()
+        except errors.CONNECTION_ERRORS:
+            server.tls_contexts.clear()  # a renewed certificate may be the cure
+            raise
         self._reader, self._writer = self._client.streams
         self._has_input = input_probe(self._writer.get_extra_info("socket"))
         self.expires = _end_of_use(server)

@@ -73,15 +73,17 @@ HOW_TO_SET: Final = (
 class Server:
     """The address and credentials of the Redis server. `arguments` uses redis-py's names."""
 
-    arguments: Mapping[str, Any]
+    arguments: Mapping[str, Any] = field(repr=False)  # error reports would show the password
     tls: bool = False
     cluster: bool = False
     service: str = ""
     """With Sentinel: the name of the primary."""
     sentinels: tuple[tuple[str, int], ...] = ()
-    sentinel_arguments: Mapping[str, Any] = field(default_factory=dict)
+    sentinel_arguments: Mapping[str, Any] = field(default_factory=dict, repr=False)
     further_nodes: tuple[tuple[str, int], ...] = ()
     """The addresses of all URLs but the first."""
+    tls_contexts: dict[int, Any] = field(default_factory=dict, init=False, repr=False, compare=False)
+    """At most one: what the connections of event loops share, by the period of time in which it was made."""
 
     @property
     def database(self) -> int:

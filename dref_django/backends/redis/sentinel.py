@@ -21,6 +21,7 @@ import redis.sentinel
 from redis.exceptions import RedisError
 
 from dref_django.backends.base import Params
+from dref_django.backends.credentials import hiding_locals
 from dref_django.backends.retry import NotSent
 from dref_django.core import event_loop, lifecycle
 from dref_django.core.backoff import Backoff
@@ -99,6 +100,7 @@ class Primary:
                     event_loop.get_loop()  # raises before a coroutine is made
                     self._following = [event_loop.submit(self._follow(node)) for node in self._server.sentinels]
 
+    @hiding_locals()
     def _ask(self, deadline: float) -> Node:
         """With connections of its own: under gevent no other thread could use them."""
         nodes = self._sentinels
@@ -113,6 +115,11 @@ class Primary:
             host, port = sentinel.discover_master(self._server.service)
             self._sentinels = [node_of[client] for client in sentinel.sentinels]
             return host, port
+        except redis.sentinel.MasterNotFoundError as error:
+            # It quotes each client, which in some versions of redis-py includes the password.
+            for client, (host, port) in node_of.items():
+                error.args = (str(error).replace(repr(client), f"{host}:{port}"),)
+            raise
         finally:
             for client in node_of:
                 client.close()

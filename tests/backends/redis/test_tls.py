@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
+from unittest.mock import patch
 from urllib.parse import urlsplit
 
 import pytest
@@ -50,6 +52,31 @@ async def test_certificate_of_another_authority_is_named(
         backend = make_backend(URL=url, CLIENT_KWARGS=THEIRS)
         with two_attempts(), pytest.raises(Unavailable, match="CERTIFICATE_VERIFY_FAILED"):
             await ask(backend, way, Add("n", 1, op=b"12345678"))
+        backend.close()
+
+
+async def test_burst_reads_the_certificates_once(make_backend, redis_server, monkeypatch) -> None:
+    # As redis-py before 8.2, which shares nothing itself.
+    monkeypatch.setattr("redis.asyncio.connection.get_shared_ssl_context", lambda build, *_: build(), raising=False)
+    monkeypatch.setattr("dref_django.backends.redis.connection.TLS_SECONDS", 10**12)
+    async with tls_before(redis_server, strict=False) as url:
+        backend = make_backend(URL=url, CLIENT_KWARGS=OURS)
+        with patch("ssl.create_default_context", wraps=ssl.create_default_context) as making:
+            await asyncio.gather(*(ask(backend, "async", Add("n", 1, op=b"%08d" % n)) for n in range(10)))
+        backend.close()
+    assert making.call_count == 1
+
+
+async def test_renewed_certificate_is_read_after_a_failure(make_backend, redis_server, tmp_path) -> None:
+    authority = tmp_path / "ca.pem"
+    shutil.copy(THEIRS["ssl_ca_certs"], authority)
+    async with tls_before(redis_server, strict=False) as url:
+        backend = make_backend(URL=url, CLIENT_KWARGS={**OURS, "ssl_ca_certs": str(authority)})
+        with two_attempts(), pytest.raises(Unavailable, match="CERTIFICATE_VERIFY_FAILED"):
+            await ask(backend, "async", Add("n", 1, op=b"12345678"))
+        shutil.copy(OURS["ssl_ca_certs"], authority)
+        with two_attempts():
+            assert (await ask(backend, "async", Add("n", 1, op=b"12345678"))).data == 1
         backend.close()
 
 

@@ -1,0 +1,31 @@
+"""Keeps passwords out of error reports, which show the local variables of each frame.
+
+Django's `sensitive_variables` is not enough: it has no effect on the debug page, and other reporters ignore it.
+"""
+
+from __future__ import annotations
+
+import sys
+import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+
+@contextmanager
+def hiding_locals() -> Iterator[None]:
+    """An error that leaves the block keeps its traceback and causes, but not the variables of the functions that the
+    block has called. Also a decorator."""
+    seen = [sys.exception()]  # what the caller is handling is not ours to change
+    try:
+        yield
+    except Exception as raised:
+        errors: list[BaseException | None] = [raised]
+        while errors:
+            error = errors.pop()
+            if error is not None and error not in seen:
+                seen.append(error)
+                traceback.clear_frames(error.__traceback__)
+                errors += [error.__cause__, error.__context__]
+        raise
+    finally:
+        seen.clear()  # else the error and this frame would keep each other alive

@@ -33,13 +33,15 @@ def pytest_collection_finish() -> None:
 
 
 @pytest.fixture(autouse=True)
-def _dref_rolled_back() -> Iterator[None]:
+def _dref_rolled_back(request: pytest.FixtureRequest) -> Iterator[None]:
     """Undoes what a test changes."""
     if not _may_use_refs():
         yield
         return
-    from .rollback import rolled_back
+    from .rollback import is_wanted, rolled_back
 
+    if is_wanted() and "pytest_django" in sys.modules and request.node.get_closest_marker("django_db"):
+        request.getfixturevalue("django_db_setup")  # else the first such test would start without the test database
     with rolled_back():
         yield
 

@@ -1,81 +1,135 @@
 """Isolates the refs and locks of a project's tests from each other, as Django does with the database.
 
 While tests run, `backends.settings` replaces the configured servers by memory (see DREF_TEST_BACKEND). Here each test
-gets a copy of that memory: it finds what its class has set up, and leaves nothing behind. The postgres back end stays,
-on Django's test database. There the logs are set back after each test, or consumers would get earlier tests' events.
+gets a copy of that memory: it finds what its class has set up, and leaves nothing behind. So it is on a server that
+DREF_TEST_BACKEND names, and for the postgres back end, which stays, on Django's test database.
 """
 
 from __future__ import annotations
 
 import functools
 import os
-import sys
+import secrets
 import unittest
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from typing import Any
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import replace
+from typing import Any, NamedTuple
 
 from django.conf import ENVIRONMENT_VARIABLE, settings
+from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.base.creation import TEST_DATABASE_PREFIX
 from django.test import SimpleTestCase
 
 from dref_django import backends
+from dref_django.backends import Backend
 from dref_django.backends import settings as conf
 from dref_django.backends.memory import MemoryBackend
 from dref_django.backends.recipes import new_idempotency_key, pages
 from dref_django.core.arguments import bare
-from dref_django.core.commands import Delete, Row, Scan, Write
-from dref_django.core.names import LOGS
+from dref_django.core.commands import Break, Delete, Row, Scan, ScanLeases, Write
 from dref_django.exceptions import DRefError
 
 _is_installed = False
 
 
+def is_wanted() -> bool:
+    has_settings = settings.configured or os.environ.get(ENVIRONMENT_VARIABLE)
+    return bool(has_settings) and conf.is_replaced_in_tests()
+
+
 @contextmanager
 def rolled_back() -> Iterator[None]:
-    """Undoes the block's changes to memory back ends, and to the logs in a test database, when it ends."""
-    has_settings = settings.configured or os.environ.get(ENVIRONMENT_VARIABLE)
-    if not has_settings or not conf.is_replaced_in_tests():
+    """Undoes the block's changes to values and locks when it ends."""
+    if not is_wanted():
         yield
         return
+    with _memory_copied(), ExitStack() as stack:
+        for alias, backend in _servers():
+            stack.enter_context(_set_back(alias, backend))
+        yield
+
+
+@contextmanager
+def _memory_copied() -> Iterator[None]:
     before = {alias: backend for alias, backend in backends.in_use() if isinstance(backend, MemoryBackend)}
     for alias, outer in before.items():
         backends.install(alias, outer.copy())
-    logs = {alias: _log_entries(backend) for alias, backend in _with_logs_in_test_database()}
     try:
         yield
     finally:
-        for alias, backend in _with_logs_in_test_database():
-            _set_logs_back(backend, logs.get(alias, {}))
         for alias, backend in backends.in_use():
             if isinstance(backend, MemoryBackend):
                 backends.install(alias, before.get(alias))
                 backend.close()
 
 
-def _with_logs_in_test_database() -> Iterator[tuple[str, backends.Backend]]:
-    """Without tests that need a database, Django sets up no test database. The site's own must not be set back."""
-    logs = sys.modules.get("dref_django.logs.log")
-    for alias, backend in backends.in_use():
-        if backend.supports_join and logs is not None and logs.declared_logs(alias):
-            database = connections[bare(backend.params.options.get("DATABASE_ALIAS", DEFAULT_DB_ALIAS))].settings_dict
-            if str(database["NAME"]).startswith(database["TEST"]["NAME"] or TEST_DATABASE_PREFIX):
-                yield alias, backend
+def _servers() -> list[tuple[str, Backend]]:
+    """The other back ends. Not postgres on the site's own database, which Django keeps if no test needs a database."""
+    found = []
+    with suppress(ImproperlyConfigured):  # a test that uses the back end says so
+        for alias in conf.aliases():
+            if conf.configuration_in_use(alias).path == conf.SHORT_NAMES["memory"]:
+                continue
+            backend = backends.get_backend(alias)
+            if not isinstance(backend, MemoryBackend) and (not backend.supports_join or _has_test_database(backend)):
+                found.append((alias, backend))
+    return found
 
 
-def _log_entries(backend: backends.Backend) -> dict[str, Row]:
-    with suppress(DRefError):  # the tables may be missing; a test that needs them says so
-        return {row.name: row for rows in pages(backend, Scan(LOGS, limit=1000, values=True)) for row in rows}
-    return {}
+def _has_test_database(backend: Backend) -> bool:
+    database = connections[bare(backend.params.options.get("DATABASE_ALIAS", DEFAULT_DB_ALIAS))].settings_dict
+    return str(database["NAME"]).startswith(database["TEST"]["NAME"] or TEST_DATABASE_PREFIX)
 
 
-def _set_logs_back(backend: backends.Backend, before: dict[str, Row]) -> None:
-    now = _log_entries(backend)
-    for name in now.keys() - before.keys():
+@contextmanager
+def _set_back(alias: str, outer: Backend) -> Iterator[None]:
+    """The block gets a new back end object, so that nothing which this process has cached or buffered outlives it."""
+    before = None
+    with suppress(DRefError, ImproperlyConfigured):  # the tables may be missing; a test that needs them says so
+        before = _contents(outer)
+    if before is None:
+        yield
+        return
+    params = outer.params
+    if outer.supports_join:  # a copy would lack what the class has written in its open transaction
+        inner = type(outer)(params)
+    else:  # the server may also serve other test processes, or a site
+        inner = type(outer)(replace(params, key_prefix=f"{params.key_prefix}-{secrets.token_hex(4)}"))
+        _restore(inner, before)
+        before = _Contents({}, set())
+    backends.install(alias, inner)
+    try:
+        yield
+    finally:
+        last = backends.install(alias, outer)  # not `inner` if the block has changed the settings
+        if last is not None and last is not inner:
+            last.close()
+        with closing(inner):
+            _restore(inner, before)
+
+
+class _Contents(NamedTuple):
+    rows: dict[str, Row]
+    leases: set[tuple[str, int]]
+    """Their names and tokens."""
+
+
+def _contents(backend: Backend) -> _Contents:
+    rows = {row.name: row for page in pages(backend, Scan(limit=1000, values=True)) for row in page}
+    leases = {(lease.name, lease.token) for page in pages(backend, ScanLeases()) for lease in page}
+    return _Contents(rows, leases)
+
+
+def _restore(backend: Backend, before: _Contents) -> None:
+    now = _contents(backend)
+    for name, _ in now.leases - before.leases:
+        backend.execute([Break(name)])
+    for name in now.rows.keys() - before.rows.keys():
         backend.execute([Delete(name, op=new_idempotency_key())])
-    for name, row in before.items():
-        if row.data is not None and (name not in now or now[name].data != row.data):
+    for name, row in before.rows.items():
+        if row.data is not None and (name not in now.rows or now.rows[name].version != row.version):
             backend.execute([Write(name, row.data, None, row.left, new_idempotency_key())])
 
 

@@ -37,3 +37,21 @@ def test_live_values_are_left_alone(runner: list[str], redis_server: HasUrl) -> 
         assert " 7 passed" in done.stdout or "Ran 5 tests" in done.stderr
         assert Counter("visits").get() == 777
         assert not Flag("maintenance").get()
+
+
+@pytest.mark.trial
+@pytest.mark.parametrize(
+    ("kind", "runner"),
+    [
+        ("postgres", ["django", "test", "--pattern", "cases.py", "--parallel", "2", "tests.testing.project"]),
+        ("postgres", ["pytest", "-p", "no:randomly", f"{CASES}::test_function_starts_from_nothing", CASES]),
+        ("redis", ["django", "test", "--pattern", "cases.py", "--parallel", "2", "tests.testing.project"]),
+    ],
+)
+def test_tests_on_a_server_are_isolated_as_in_memory(kind, runner, request, monkeypatch):
+    request.getfixturevalue(f"{kind}_server")
+    monkeypatch.setenv("TESTS_USE", kind)
+    monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "tests.testing.project.on_servers")
+    done = subprocess.run([sys.executable, "-m", *runner], cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert " 7 passed" in done.stdout or "Ran 5 tests" in done.stderr

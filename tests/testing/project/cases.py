@@ -5,11 +5,13 @@ from __future__ import annotations
 import pytest
 from django.test import SimpleTestCase, TestCase
 
-from dref_django import Counter, Flag, lock
+from dref_django import Counter, Flag, Limit, Log, lock
 from tests.fields.shop.models import Article
 
 visits = Counter("visits")
 maintenance = Flag("maintenance")
+logins = Limit("logins", "1/d")
+orders = Log("orders", type=int)
 
 
 class ArticleTests(TestCase):
@@ -35,8 +37,13 @@ class OtherArticleTests(TestCase):
 
 class FlagTests(SimpleTestCase):
     def test_switches_a_flag(self) -> None:
-        assert not maintenance.get()
+        assert not maintenance.peek()
         assert visits.increment() == 1
+        assert orders.read() == []
+        orders.append(1)
+        assert logins.take()
+        assert not logins.take()
+        assert lock("left", timeout=0).acquire()
         maintenance.set(True)
         with lock("report", timeout=0):
             assert maintenance.peek()
@@ -44,6 +51,7 @@ class FlagTests(SimpleTestCase):
     test_switches_it_again = test_switches_a_flag
 
 
+@pytest.mark.django_db
 @pytest.mark.parametrize("times", [1, 2])
 def test_function_starts_from_nothing(times: int) -> None:
     assert visits.increment() == 1

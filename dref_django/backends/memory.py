@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 
+from dref_django.core.clock import microseconds
 from dref_django.core.commands import Command, Reply, Wake
 from dref_django.core.store import Event, Store
 
@@ -31,7 +32,7 @@ class MemoryBackend(Backend):
         self._feeds: list[MemoryFeed] = []
         self.epoch = secrets.token_hex(8)
         # The wall clock at the start, then a monotonic one: setting the clock must not end a lease.
-        self._began = time.time_ns() - time.monotonic_ns()
+        self._began = time.time_ns() // 1000 - microseconds()
 
     def send(self, commands: Sequence[Command], now: int | None, timeout: float) -> list[Reply]:
         with self._mutex:
@@ -46,7 +47,7 @@ class MemoryBackend(Backend):
         return replies
 
     def _clock_us(self) -> int:
-        return (self._began + time.monotonic_ns()) // 1000
+        return self._began + microseconds()
 
     async def asend(self, commands: Sequence[Command], now: int | None, timeout: float) -> list[Reply]:
         return self.send(commands, now, timeout)

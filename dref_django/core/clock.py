@@ -39,6 +39,12 @@ SYSTEM: Final = Clock()
 clock: Final = SYSTEM.monotonic
 """The clock for timeouts. Leases use the clock of their back end instead, which tests may move by hand."""
 
+
+def microseconds() -> int:
+    """`clock` in whole microseconds, for the back ends that keep their own time."""
+    return round(clock() * 1e6)
+
+
 Duration: TypeAlias = float | timedelta
 MAX_SECONDS: Final = 2**31
 UNDER_MAX: Final = f"under {MAX_SECONDS:,} (68 years)"

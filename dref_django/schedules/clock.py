@@ -31,9 +31,11 @@ class BackendClock:
         return self._monotonic() - self._measured > MEASURE_EVERY
 
     def measure(self) -> None:
-        """The token of a new lease is the server's time, at some moment between the request and the reply."""
+        """The token of a new lease is the server's time, at some moment between the request and the reply.
+
+        Taking it for the time of the reply makes this clock a little late, and never early.
+        """
         name, owner = f"clock:{secrets.token_hex(8)}", f"{self._backend.node_id()}/clock"
-        sent = self._monotonic()
         reply, _ = self._backend.execute([Acquire(name, owner, TTL), Release(name, owner)])
         self._measured = self._monotonic()
-        self._offset = reply.token / 1e6 - (sent + self._measured) / 2
+        self._offset = reply.token / 1e6 - self._measured

@@ -23,7 +23,7 @@ from dref_django.backends.redis.backend import RedisBackend
 from dref_django.exceptions import OutcomeUnknown, Unavailable
 from dref_django.locks.inspection import break_lock
 from dref_django.schedules import records, scheduler, states
-from dref_django.schedules.clock import MEASURE_EVERY
+from dref_django.schedules.clock import MEASURE_EVERY, BackendClock
 from dref_django.schedules.declared import Schedule, schedules
 from dref_django.schedules.rules import Claimant, Outcome, State, claim
 from dref_django.schedules.scheduler import Scheduler
@@ -49,6 +49,17 @@ def quick_to_find_the_dead(no_idle_looks: None, monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(scheduler, "REACQUIRE_GRACE", 0.2)
 
 
+@pytest.fixture
+def quick_to_retry(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(scheduler, "RETRY", 0.01)
+
+
+@pytest.fixture
+def clock(any_backend: Backend) -> ManualClock:
+    any_backend.clock = manual = ManualClock()
+    return manual
+
+
 @contextmanager
 def schedulers(count: int = 1, **options: Any) -> Iterator[list[Scheduler]]:
     running = [Scheduler("default", **options) for _ in range(count)]
@@ -64,8 +75,24 @@ def schedulers(count: int = 1, **options: Any) -> Iterator[list[Scheduler]]:
             thread.join()
 
 
-def test_each_second_starts_once_on_one_of_several(any_backend: Backend) -> None:
-    any_backend.clock = clock = ManualClock()
+@contextmanager
+def one_second_later(clock: ManualClock, **options: Any) -> Iterator[None]:
+    """Starts a scheduler, and lets a second pass once it knows its schedules."""
+    with schedulers(**options) as (running,):
+        wait_until(lambda: bool(running._known), "the schedules to be known", PATIENCE)
+        clock.advance(1)
+        yield
+
+
+def test_clock_is_never_ahead_of_the_server_after_a_slow_connect(
+    any_backend: Backend, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    execute = any_backend.execute
+    monkeypatch.setattr(any_backend, "execute", lambda commands: clock.advance(0.1) or execute(commands))
+    assert BackendClock(any_backend).now().timestamp() == pytest.approx(clock.now() / 1e6, abs=1e-5)
+
+
+def test_each_second_starts_once_on_one_of_several(clock: ManualClock) -> None:
     clock.advance(1.5 - clock.now() % 10**6 / 1e6)  # to the middle of a second
     started: list[tuple[datetime, float]] = []
 
@@ -109,7 +136,7 @@ class Unreadable(Exception):
     ids=["text", "surrogate", "unreadable"],
 )
 def test_what_a_function_raises_is_kept(
-    any_backend: Backend, error: Exception, text: str, caplog: pytest.LogCaptureFixture
+    clock: ManualClock, error: Exception, text: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.CRITICAL, "dref_django")  # xdist cannot send a log with a surrogate
 
@@ -117,24 +144,24 @@ def test_what_a_function_raises_is_kept(
     async def broken() -> None:
         raise error
 
-    with schedulers():
+    with one_second_later(clock):
         wait_until(lambda: any(run.error for run in records.statuses()[0].state.runs), "a failure", PATIENCE)
     failed = next(run for run in records.statuses()[0].state.runs if run.error)
     assert (failed.outcome, failed.error) == (Outcome.FAILED, text)
 
 
-def test_database_connections_of_an_async_function_are_closed(any_backend: Backend) -> None:
+def test_database_connections_of_an_async_function_are_closed(clock: ManualClock) -> None:
     closed = threading.Event()
 
     @schedule(every=1, name="orders")
     async def orders() -> None:
         await sync_to_async(lambda: setattr(connections["default"], "close", closed.set))()
 
-    with schedulers():
+    with one_second_later(clock):
         assert closed.wait(PATIENCE)
 
 
-def test_async_function_behind_a_plain_decorator_is_awaited(any_backend: Backend) -> None:
+def test_async_function_behind_a_plain_decorator_is_awaited(clock: ManualClock) -> None:
     ran = threading.Event()
 
     async def refresh() -> None:
@@ -144,7 +171,7 @@ def test_async_function_behind_a_plain_decorator_is_awaited(any_backend: Backend
     def wrapper() -> object:
         return refresh()
 
-    with schedulers():
+    with one_second_later(clock):
         assert ran.wait(PATIENCE)
 
 
@@ -172,7 +199,7 @@ def test_run_now_pause_and_resume(any_backend: Backend) -> None:
 
 
 @pytest.mark.parametrize("was_applied", [True, False])
-@pytest.mark.usefixtures("no_idle_looks")
+@pytest.mark.usefixtures("no_idle_looks", "quick_to_retry")
 def test_claim_whose_reply_is_lost_is_made_again_and_starts_once(
     any_backend: Backend, monkeypatch: pytest.MonkeyPatch, was_applied: bool
 ) -> None:
@@ -198,20 +225,23 @@ def test_claim_whose_reply_is_lost_is_made_again_and_starts_once(
     assert [run.outcome for run in records.statuses()[0].state.runs] == [Outcome.OK]
 
 
-def test_all_that_is_due_starts_though_threads_are_few(any_backend: Backend) -> None:
+def test_all_that_is_due_starts_though_threads_are_few(clock: ManualClock) -> None:
     ran: Counter[str] = Counter()
     for name in "abcdef":
         schedule(every=1, name=name)(partial(ran.update, [name]))
-    with schedulers(threads=2):
-        wait_until(lambda: len(ran) == 6 and min(ran.values()) > 1, "two runs of each", PATIENCE)
+    with one_second_later(clock, threads=2):
+        wait_until(lambda: ran == Counter("abcdef"), "a run of each", PATIENCE)
+        wait_until(lambda: not any(each.state.running for each in records.statuses()), "their ends", PATIENCE)
+        clock.advance(1)
+        wait_until(lambda: ran == Counter("abcdef" * 2), "two runs of each", PATIENCE)
 
 
-def test_one_damaged_state_stops_no_other_schedule(any_backend: Backend) -> None:
+def test_one_damaged_state_stops_no_other_schedule(clock: ManualClock) -> None:
     ran = threading.Event()
     schedule(every=1, name="damaged")(print)
     schedule(every=1, name="sound")(ran.set)
     DRef[Any]("damaged", group="dref.schedules").set("no state")
-    with schedulers():
+    with one_second_later(clock):
         assert ran.wait(PATIENCE)
 
 
@@ -225,11 +255,12 @@ def test_entry_that_another_program_has_overwritten_stops_no_other_schedule(
     schedule(every=1, name="sound")(ran.set)
     with installed(make("redis", request)) as backend:
         assert isinstance(backend, RedisBackend)
+        backend.clock = clock = ManualClock()
         with redis.Redis.from_url(backend.params.options["URL"]) as client:
             state = states.stored_under("overwritten", "default")
             state.set(State())
             client.set(backend.keys.entry(state.name), "garbage")
-        with schedulers():
+        with one_second_later(clock):
             assert ran.wait(PATIENCE)
 
 
@@ -241,7 +272,7 @@ def test_clock_is_measured_again_however_long_nothing_is_due(any_backend: Backen
     idle._leave()
 
 
-@pytest.mark.usefixtures("no_idle_looks")
+@pytest.mark.usefixtures("no_idle_looks", "quick_to_retry")
 def test_request_that_could_not_be_read_at_once_is_not_forgotten(
     any_backend: Backend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -276,7 +307,7 @@ def test_schedule_is_known_again_after_the_back_end_has_lost_everything(any_back
         wait_until(lambda: state.get().timetable != "", "the schedule to be known again", PATIENCE)
 
 
-def test_state_that_is_damaged_during_a_run_costs_no_thread(any_backend: Backend) -> None:
+def test_state_that_is_damaged_during_a_run_costs_no_thread(clock: ManualClock) -> None:
     damaged, ran = threading.Event(), threading.Event()
 
     @schedule(every=1, name="damaged")
@@ -289,11 +320,13 @@ def test_state_that_is_damaged_during_a_run_costs_no_thread(any_backend: Backend
         if damaged.is_set():
             ran.set()
 
-    with schedulers(threads=1):
+    with one_second_later(clock, threads=1):
+        assert damaged.wait(PATIENCE)
+        clock.advance(1)
         assert ran.wait(PATIENCE)
 
 
-def test_function_that_still_runs_is_not_lost_with_the_lease(any_backend: Backend) -> None:
+def test_function_that_still_runs_is_not_lost_with_the_lease(clock: ManualClock) -> None:
     began: list[datetime] = []
     end = threading.Event()
 
@@ -305,12 +338,14 @@ def test_function_that_still_runs_is_not_lost_with_the_lease(any_backend: Backen
     def skipped() -> bool:
         return any(run.outcome is Outcome.OVERLAPPED and run.planned > lost for run in records.statuses()[0].state.runs)
 
-    with schedulers():
+    with one_second_later(clock):
         wait_until(lambda: bool(began), "the run", PATIENCE)
         (session,) = records.schedulers("default")
         assert break_lock(session.name, kind=records.SESSION)
+        clock.advance(scheduler.TTL / 2)  # the next renewal finds out
         wait_until(lambda: any(info.token > session.token for info in records.schedulers("default")), "it", PATIENCE)
-        lost = datetime.now(UTC)
+        lost = EPOCH + timedelta(microseconds=clock.now())
+        clock.advance(1)
         wait_until(lambda: len(began) > 1 or skipped(), "the next occurrence", PATIENCE)
         starts = len(began)
         end.set()

@@ -2,7 +2,8 @@
 
 The cluster's time never goes back, so a clock that starts ahead cannot be corrected. A leader therefore does not
 trust its own wall clock. It starts at the time that the wall clocks of a majority of the voters have reached, or at the
-state machine's time if that is later, and then follows its monotonic clock. All times here are microseconds.
+state machine's time if that is later, and then follows its monotonic clock, which also runs during a suspend. All
+times here are microseconds.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from dref_django.backends.raft.core.membership import quorum
+from dref_django.core.clock import microseconds
 
 TOLERANCE: Final = 1_000_000
 """Clocks agree if they differ by no more than this."""
@@ -24,7 +26,7 @@ def wall() -> int:
 
 
 def monotonic() -> int:
-    return time.monotonic_ns() // 1000
+    return microseconds()
 
 
 class LeaderClock:

@@ -141,6 +141,7 @@ def virtual_time(make_disk: Callable[[str], object]) -> Iterator[tuple[VirtualLo
             patch.object(driver, "time", clock),
             patch.object(caller, "time", clock),
             patch.object(node_clock, "time", clock),
+            patch.object(node_clock, "microseconds", lambda: clock.monotonic_ns() // 1000),
             patch.object(driver, "Disk", make_disk),
             patch.object(driver, "SNAPSHOT_REQUESTS", 60),
         ):

@@ -17,7 +17,7 @@ from dref_django.schedules.clock import BackendClock
 from dref_django.schedules.declared import Schedule, find_schedule
 from dref_django.schedules.sessions import older_schedulers
 from dref_django.schedules.states import changed_times
-from dref_django.schedules.times import Times, last_change, read_times, upcoming
+from dref_django.schedules.times import Times, last_change, read_times, upcoming, zone_of
 from dref_django.schedules.timetable import Timetable
 
 from . import rights
@@ -92,7 +92,7 @@ def _initial(schedule: Schedule, times: Times | None) -> dict[str, str]:
         return {"expression": f"@every {schedule.every:.15g}s"}
     # A crontab() of Celery is not shown as a line, which would mean other days.
     line = schedule.expression if isinstance(schedule.expression, str) else ""
-    return {"expression": line, "timezone": str(schedule.timezone or "")}
+    return {"expression": line, "timezone": zone_of(schedule)}
 
 
 def _preview(timetable: Timetable, now: datetime) -> dict[str, Any]:

@@ -13,13 +13,15 @@ from dref_django.refs.transactions import transaction
 
 from . import rules
 from .clock import BackendClock
+from .cron_line import read_line
 from .declared import Schedule, find_schedule, schedules
 from .rules import Outcome, Request, Run, State, is_late, stuck_run, wake_at
 from .sessions import SESSION as SESSION
 from .sessions import older_schedulers
 from .sessions import schedulers as schedulers
 from .states import changed_times, copies_of, newest, state_of
-from .times import Times, read_times, times_of, with_times
+from .times import Times, read_times, times_of, with_times, zone_of
+from .timetable import Every
 from .wakeups import announce
 
 logger = logging.getLogger("dref_django")
@@ -115,14 +117,22 @@ def holding_up(name: str) -> Run | None:
     return state.running[0] if state.requests and state.running and schedule.overlap != "allow" else None
 
 
-def change_times(name: str, actor: str, expression: str, timezone: str = "") -> bool:
+def change_times(name: str, actor: str, expression: str, timezone: str | None = None) -> bool:
     """From now on the schedule is due at these times, on all hosts, until `reset_times`.
 
-    `timezone` is by default the setting TIME_ZONE. Returns False if it has these times already. Raises ValueError if
-    they cannot be read, or are never due.
+    The schedule keeps its time zone, unless the expression or `timezone` names another; "" is the setting TIME_ZONE.
+    Returns False if it has these times already. Raises ValueError if they cannot be read, or are never due.
     """
+    if timezone is None:
+        timezone = _zone_to_keep(_declared(name), expression)
     words = read_times(expression, timezone).words
     return _set_times(name, actor, expression, timezone, f"given the times {words!r}")
+
+
+def _zone_to_keep(schedule: Schedule, expression: str) -> str:
+    if isinstance(read_times(expression), Every) or read_line(expression).zone:
+        return ""
+    return zone_of(with_times(schedule, times_of(schedule, changed_times(schedule.using).get())))
 
 
 def reset_times(name: str, actor: str) -> bool:

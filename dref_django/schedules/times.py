@@ -7,11 +7,12 @@ declared times, and the job would run at both.
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import TypeAlias
 
+from .cron_line import read_line
 from .declared import Schedule
-from .timetable import Every, Timetable, read_timetable
+from .timetable import Cron, Every, Timetable, read_timetable
 
 
 @dataclass(frozen=True)
@@ -51,6 +52,22 @@ def with_times(schedule: Schedule, times: Times | None) -> Schedule:
         return declared
     zone = times.timezone or None
     return replace(declared, expression=times.expression, every=None, timezone=zone, declared=declared)
+
+
+def zone_of(schedule: Schedule) -> str:
+    """The name of the zone that the schedule was given; empty for the site's. A period has the declared one."""
+    try:
+        timetable, line = schedule.timetable, schedule.expression
+    except (ImportError, ValueError):  # times that cannot be read must not block better ones
+        return ""
+    if not isinstance(timetable, Cron):
+        return zone_of(schedule.declared) if schedule.declared else ""
+    if isinstance(line, str) and not schedule.timezone and not read_line(line).zone:
+        return ""
+    offset = timetable.zone.utcoffset(None)
+    if offset and not offset % timedelta(hours=1) and not hasattr(timetable.zone, "key"):
+        return f"Etc/GMT{-offset // timedelta(hours=1):+d}"  # the name of a fixed offset, whose sign is reversed
+    return str(timetable.zone)
 
 
 def read_times(expression: str, timezone: str = "") -> Timetable:

@@ -86,7 +86,7 @@ class Cron:
         self.doubts = doubts(expression)
         """Where the fields probably do not mean what their author thinks."""
         self._expression = expression
-        self._zone = zone
+        self.zone = zone
         self._every_hour = len(read.hours) == 24
 
     def next(self, after: datetime) -> datetime | None:
@@ -124,15 +124,15 @@ class Cron:
         return times
 
     def _local(self, moment: datetime) -> datetime:
-        return moment.astimezone(self._zone).replace(tzinfo=None)
+        return moment.astimezone(self.zone).replace(tzinfo=None)
 
     def _is_set_back(self, start: datetime, end: datetime) -> bool:
-        before, after = (moment.astimezone(self._zone).utcoffset() for moment in (start, end))
+        before, after = (moment.astimezone(self.zone).utcoffset() for moment in (start, end))
         return before is not None and after is not None and after < before
 
     def _moments(self, local: datetime) -> list[datetime]:
         """Returns the occurrences, in UTC, for this local time: none, one or two."""
-        first, second = (local.replace(tzinfo=self._zone, fold=fold).astimezone(UTC) for fold in (0, 1))
+        first, second = (local.replace(tzinfo=self.zone, fold=fold).astimezone(UTC) for fold in (0, 1))
         if first == second:
             return [first]
         if first < second:  # the clock is set back
@@ -141,10 +141,10 @@ class Cron:
 
     def _end_of_gap(self, before: datetime, after: datetime) -> datetime:
         """The moment between these two at which the clock is set forward; to the second."""
-        offset = before.astimezone(self._zone).utcoffset()
+        offset = before.astimezone(self.zone).utcoffset()
         while after - before > timedelta(seconds=1):
             middle = before + (after - before) / 2
-            if middle.astimezone(self._zone).utcoffset() == offset:
+            if middle.astimezone(self.zone).utcoffset() == offset:
                 before = middle
             else:
                 after = middle

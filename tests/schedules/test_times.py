@@ -1,7 +1,8 @@
 """Times that an operator has changed."""
 
 from dataclasses import replace
-from datetime import timedelta
+from datetime import timedelta, timezone
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -10,7 +11,7 @@ from dref_django.schedules import records
 from dref_django.schedules.declared import Schedule
 from dref_django.schedules.rules import State, adopt, leave_times
 from dref_django.schedules.times import Times, with_times
-from dref_django.testing import ManualClock
+from dref_django.testing import ManualClock, isolate
 from tests.management.conftest import dref
 from tests.schedules.test_queues import has_adopted, until
 from tests.schedules.test_rules import START, World
@@ -96,6 +97,32 @@ def test_shell_warns_of_a_line_that_is_probably_misread(any_backend):
     schedule(every=YEAR, name="billing")(print)
     outcome = dref("schedules", "--change-times", "billing", "*/90 * * * *")
     assert (outcome.code, "a step cannot be longer than its field" in outcome.err) == (0, True)
+
+
+def changed_to(times):
+    assert dref("schedules", "--change-times", "billing", times).code == 0
+    return records.statuses()[0].schedule.timetable.key
+
+
+@pytest.mark.parametrize(
+    ("line", "zone", "kept"),
+    [
+        ("0 3 * * *", "Europe/Berlin", "Europe/Berlin"),
+        ("0 3 * * *", ZoneInfo("Europe/Berlin"), "Europe/Berlin"),
+        ("CRON_TZ=Europe/Berlin 0 3 * * *", None, "Europe/Berlin"),
+        ("0 3 * * *", timezone(2 * HOUR), "Etc/GMT-2"),
+        ("0 3 * * *", None, "America/Lima"),
+    ],
+)
+def test_change_of_times_keeps_the_time_zone(settings, line, zone, kept):
+    settings.TIME_ZONE = "America/Lima"
+    schedule(line, timezone=zone, name="billing")(print)
+    with isolate():
+        assert changed_to("0 5 * * *") == f"0 5 * * * {kept}"
+        assert changed_to("CRON_TZ=Asia/Tokyo 0 6 * * *") == "0 6 * * * Asia/Tokyo"
+        assert changed_to("0 7 * * *") == "0 7 * * * Asia/Tokyo"
+        assert changed_to("@every 1h") == "every 3600 s"
+        assert changed_to("0 8 * * *") == f"0 8 * * * {kept}"
 
 
 def test_time_zone_of_a_period_is_refused_not_ignored(any_backend):

@@ -93,6 +93,10 @@ class Options:
     tls: Tls | None
     has_default_dir: bool = False
     """Whether the data lies beside the code because no DATA_DIR is given."""
+    has_spare_nodes: bool = False
+    """Whether the settings name more hosts than founders on purpose, which says that some of them start later."""
+    is_one_off: bool = False
+    """Whether this process is a command or a shell, whose host may end with it. Not a setting."""
 
     @property
     def listen_tls(self) -> ssl.SSLContext | None:
@@ -147,6 +151,8 @@ class _Reader:
         secrets = self._secrets()
         voters = self._number("VOTERS", DEFAULT_VOTERS, 1, MAX_VOTERS)
         expect = _founders(len(nodes), voters) if nodes else DEFAULT_EXPECT if services else 1
+        expect = self._number("BOOTSTRAP_EXPECT", expect, 1, MAX_FOUNDERS)
+        is_derived = bool(nodes) and "BOOTSTRAP_EXPECT" not in self._given
         options = Options(
             data_dir=self._data_dir(),
             cluster=cluster,
@@ -156,11 +162,12 @@ class _Reader:
             port=port,
             bind=bare(self._text("BIND", "127.0.0.1" if near else "0.0.0.0")),  # noqa: S104 -- authenticated, and refused without a secret
             advertise=self._address("ADVERTISE", self._given["ADVERTISE"], port) if "ADVERTISE" in self._given else "",
-            bootstrap_expect=self._number("BOOTSTRAP_EXPECT", expect, 1, MAX_FOUNDERS),
+            bootstrap_expect=expect,
             voters=voters,
             role=self._role(),
             tls=self._tls(),
             has_default_dir="DATA_DIR" not in self._given and self._role() is not Role.CLIENT,
+            has_spare_nodes=expect < len(nodes + services) and not is_derived,
         )
         if not secrets and not (near and is_loopback(options.bind)):
             raise self._wrong(

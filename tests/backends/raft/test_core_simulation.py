@@ -2,12 +2,15 @@
 
 import pytest
 
+from dref_django.backends.raft.cluster.identity import Identity
 from dref_django.backends.raft.cluster.membership import Situation
 from tests.support.effort import IN_CI, repeats
 
+from .simulation import newcomers
 from .simulation.checkers import Violation
-from .simulation.deploys import ENDS, sweep_deploys
+from .simulation.deploys import ENDS, Commands, sweep_deploys
 from .simulation.mutations import MUTATIONS, first_caught, focused
+from .simulation.newcomers import Newcomers
 from .simulation.sweep import missed, report, sweep
 from .simulation.world import World
 
@@ -34,6 +37,38 @@ def test_deploys_end_a_cluster_whose_dead_voters_keep_their_votes(monkeypatch: p
     monkeypatch.setattr(Situation, "_demotion", lambda situation: None)
     with pytest.raises(Violation, match="is stuck"):
         sweep_deploys(range(5))
+
+
+def test_one_off_commands_never_take_the_majority_with_them() -> None:
+    met = sweep_deploys(range(repeats(60)), Commands)
+    assert all(met[end] for end in ENDS), met
+
+
+@pytest.mark.parametrize(
+    ("rule", "mistake"), [("_eligible", lambda _, candidates: candidates), ("_hand_over", lambda _: None)]
+)
+def test_commands_end_a_cluster_without_the_rule(monkeypatch: pytest.MonkeyPatch, rule: str, mistake: object) -> None:
+    monkeypatch.setattr(Situation, rule, mistake)
+    with pytest.raises(Violation, match="progress"):
+        sweep_deploys(range(5), Commands)
+
+
+def test_empty_hosts_neither_found_beside_a_listed_cluster_nor_displace_one() -> None:
+    founded = [Newcomers(seed).run() for seed in range(repeats(200))]
+    assert set(founded) == {False, True}
+
+
+def test_empty_hosts_found_a_second_cluster_if_they_ignore_silent_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
+    decide = newcomers.decide
+    monkeypatch.setattr(newcomers, "decide", lambda *arguments: decide(*arguments[:-1]))
+    with pytest.raises(Violation, match="a second cluster"):
+        [Newcomers(seed).run() for seed in range(20)]
+
+
+def test_empty_hosts_displace_a_cluster_if_only_size_counts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Identity, "_is_empty", lambda identity: False)
+    with pytest.raises(Violation, match="with the values"):
+        [Newcomers(seed).run() for seed in range(20)]
 
 
 def test_a_seed_replays_its_run() -> None:

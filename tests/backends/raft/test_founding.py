@@ -62,6 +62,14 @@ class TestFounding:
         others = {node: News(False, frozenset("abcd")) for node in "abc"}
         assert decide("d", 3, 5, NOBODY, others).step is Step.WAIT
 
+    @pytest.mark.parametrize("promised", [NOBODY, ABC])
+    def test_nobody_promises_or_founds_while_an_address_has_not_answered(self, promised: frozenset[str]) -> None:
+        others = {node: News(False, ABC, ABC, 5) for node in "bc"}
+        decision = decide("a", 3, 5, promised, others, {"old:1": "timed out"})
+        assert decision.step is Step.WAIT
+        assert "for an answer from old:1 (timed out)" in decision.why
+        assert decide("a", 3, 5, promised, {"b": News(True)}, {"old:1": "timed out"}).step is Step.JOIN
+
     def test_torn_promises_are_told(self) -> None:
         decision = decide("a", 2, 5, frozenset("ab"), {"b": News(False, ABC, frozenset("bc"), 5)})
         assert decision.step is Step.WAIT

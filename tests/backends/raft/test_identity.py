@@ -70,6 +70,30 @@ def test_a_new_node_joins_the_larger_cluster():
     assert new.cluster == "A"
 
 
+def empty(name: str, cluster: str, voters: str, since: int = 0) -> Identity:
+    identity = node(name, cluster, voters, since)
+    identity.has_values = lambda: False
+    return identity
+
+
+def test_a_cluster_without_values_stops_for_a_smaller_and_later_one_that_has_some():
+    many = [empty(name, "E", "wxyz", 1) for name in "wxyz"]
+    assert stopping(node("a", "A", "a", 2), *many) == [False, True, True, True, True]
+
+
+def test_a_node_that_is_catching_up_does_not_make_its_cluster_look_empty():
+    cluster = node("a", "A", "ab", 2), empty("b", "A", "ab", 2)
+    assert stopping(*cluster, node("s", "S", "s", 1)) == [False, False, True]
+
+
+def test_a_new_node_joins_the_cluster_that_has_values():
+    new = empty("n", "", "")
+    meet(node("a", "A", "a", 2), empty("x", "E", "xy", 1), empty("y", "E", "xy", 1), new)
+    assert not new.why_wait()
+    new.begin(3)
+    assert new.cluster == "A"
+
+
 def test_a_founder_learns_the_id_of_its_cluster_from_founders_only():
     founder = node("a", "", "abc")
     assert founder.kinship(Peer("b", "life", "A")) is Kinship.OWN

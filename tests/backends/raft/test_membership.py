@@ -19,8 +19,8 @@ def leader(voters, learners="", pending=False, **peers):
     return Status("a", Role.LEADER, 1, "a", 1, 1, 1, 1, 0, members, pending, None, everybody)
 
 
-def situation(status, reachable, *, preferred="", leaving="", voters=5):
-    return Situation(status, Rules(voters, AWAY, LOST), set(reachable), set(preferred), set(leaving))
+def situation(status, reachable, *, preferred="", leaving="", one_off="", voters=5):
+    return Situation(status, Rules(voters, AWAY, LOST), set(reachable), set(preferred), set(leaving), set(one_off))
 
 
 def change(status, reachable, **more):
@@ -98,6 +98,55 @@ class TestLeaving:
         assert situation(leader("acd", "b", pending=True), "bcd", leaving="b").should_wait("b")
         assert not situation(leader("acd", "b"), "bcd", leaving="b").should_wait("b")
         assert not situation(leader("abc", "d"), "bc", leaving="b").should_wait("b")
+
+
+class TestSingleVoter:
+    def test_stays_alone_until_there_can_be_three(self):
+        assert change(leader("a", "b"), "b") is None
+        assert change(leader("a", "b"), "b", preferred="ab") is None
+        assert change(leader("a", "bc", c=peer(caught_up=False)), "bc") is None
+        assert change(leader("a", "bc"), "bc") == Promote("b")
+        assert change(leader("ab", "c"), "bc") == Promote("c")
+
+    def test_gets_a_second_one_if_two_are_asked_for(self):
+        assert change(leader("a", "b"), "b", voters=2) == Promote("b")
+
+    def test_second_host_is_ready_as_a_learner(self):
+        assert situation(leader("a", "b"), "b").settled() == set("ab")
+
+    def test_does_not_wait_for_a_successor_that_gets_no_vote(self):
+        assert not situation(leader("a", "b"), "b", leaving="a").should_wait("a")
+
+
+class TestOneOffCommands:
+    def test_add_no_vote(self):
+        assert change(leader("a", "bc"), "bc", one_off="bc", preferred="abc") is None
+        assert change(leader("a", "bc"), "bc", one_off="c") is None
+        assert change(leader("a", "b"), "b", one_off="b", leaving="a", voters=2) is None
+        assert change(leader("abc", "d"), "bcd", one_off="d") is None
+
+    def test_stand_in_for_a_missing_voter_if_nobody_else_can(self):
+        """So hosts that run nothing but a command of their own can still be replaced one by one."""
+        assert change(leader("abc", "d"), "bd", one_off="abd") == Promote("d")
+        assert change(leader("abc", "de"), "bde", one_off="d") == Promote("e")
+
+    def test_give_the_vote_back_when_a_host_can_take_it(self):
+        assert change(leader("abd", "c"), "bcd", one_off="d", voters=3) == Promote("c")
+        assert change(leader("abcd"), "bcd", one_off="d") == Demote("d")
+
+    def test_only_founder_hands_its_vote_over(self):
+        ending = {"one_off": "a", "leaving": "a"}
+        assert situation(leader("a"), "b", **ending).should_wait("a")
+        assert change(leader("a", "b"), "b", **ending) == Promote("b")
+        assert situation(leader("ab"), "b", **ending).should_wait("a")
+        assert change(leader("ab"), "b", **ending) == Demote("a")
+
+    def test_go_below_three_voters_only_to_save_the_majority_of_a_site(self):
+        assert change(leader("abc"), "bc", one_off="c", leaving="c") is None
+        assert change(leader("abc"), "b", one_off="b", leaving="b") == Demote("c")
+        assert change(leader("abc", "d"), "bd", one_off="b", leaving="b") == Promote("d")
+        assert change(leader("abc"), "b", one_off="ab", leaving="b") is None
+        assert change(leader("abc"), "b", leaving="b") is None
 
 
 class TestPreferred:

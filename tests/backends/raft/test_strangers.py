@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -11,12 +12,15 @@ import msgpack
 import pytest
 
 from dref_django.backends import Params
+from dref_django.backends.identity import marks
 from dref_django.backends.raft.backend import RaftBackend
 from dref_django.backends.raft.client.attachment import Attachment
 from dref_django.backends.raft.cluster import network
 from dref_django.backends.raft.cluster.diagnosis import leader_status
 from dref_django.backends.raft.cluster.recovery import recover
+from dref_django.backends.raft.disk.storage import Storage
 from dref_django.backends.raft.node import admission
+from dref_django.backends.raft.node.host import DATABASE
 from dref_django.backends.raft.node.waiting import why_waiting
 from dref_django.backends.raft.requests import Answer, Ask, Question
 from dref_django.core.commands import Read, Write
@@ -161,6 +165,28 @@ def test_a_stray_node_that_started_first_gives_way_to_a_majority(hosts):
     hosts.start(1)
     hosts.expect_refusal(2, FOREIGN)
     assert [hosts.read(0), hosts.read(1)] == [1, 1]
+
+
+@pytest.mark.trial
+@pytest.mark.parametrize("listed", [(0, 1, 2), (0, 1, 2, 3)], ids=["which does not list it", "which lists it"])
+def test_one_host_with_values_displaces_an_empty_majority(hosts, listed):
+    hosts.run_alone(3, 7)
+    hosts.start(0, 1, 2, nodes=listed, BOOTSTRAP_EXPECT=3)
+    hosts.running[0].execute([Write(marks.ID, 1)])  # as every site does
+    assert [hosts.read(number) for number in range(3)] == [None] * 3
+    hosts.start(3, nodes=(0, 1, 2, 3))
+    assert hosts.read(3) == 7
+    for number in range(3):
+        hosts.expect_refusal(number, FOREIGN)
+    (_, _, preceded_by) = msgpack.unpackb(note_of(hosts, 0))
+    assert [len(peer) for peer in preceded_by.values()] == [6], "0.2.0 reads six fields"
+    assert hosts.read(3) == 7
+
+
+def note_of(hosts: Hosts, number: int) -> bytes:
+    hosts.stop(number)
+    with closing(Storage.open(hosts.folders[number] / DATABASE, "dref")) as storage:
+        return storage.noted(admission.NOTE)
 
 
 def test_a_copy_of_a_member_is_refused_also_while_the_member_is_down(hosts):

@@ -19,6 +19,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
+from dataclasses import replace
 from typing import Final
 
 from dref_django.backends.raft.disk.directory import give_to_owner
@@ -49,9 +50,10 @@ CLAIM_PAUSE: Final = 30.0
 STOP_TIMEOUT: Final = 5.0
 """Seconds that handing leadership over and closing the database may take."""
 
-LONG_LIVED_COMMANDS: Final = frozenset(
-    ("runserver", "runserver_plus", "rundaphne", "rungunicorn", "runworker", "qcluster", "rqworker", "dref node")
-)
+LONG_LIVED_COMMANDS: Final = frozenset((
+    "runserver", "runserver_plus", "rundaphne", "rungunicorn", "runworker", "qcluster", "rqworker", "db_worker",
+    "run_huey", "rundramatiq", "procrastinate worker", "dref node", "dref schedule", "dref consume",
+))  # fmt: skip
 """Management commands that run until they are stopped."""
 
 
@@ -59,7 +61,7 @@ class Attachment:
     """Started by `acquire`. Methods run on the attachment's own loop, except those "from any thread"."""
 
     def __init__(self, options: Options) -> None:
-        self.options = options
+        self.options = replace(options, is_one_off=is_short_lived())
         self.trouble = ""
         """Why no node serves this process; used in error messages."""
         self.users = 0
@@ -71,7 +73,7 @@ class Attachment:
         self._last_place = ""  # address of the node that this client was last connected to
         self._last_node = ""
         self._subscribers: list[Subscriber] = []
-        self._may_host_at = time.monotonic() + (SHORT_LIVED_WAIT if is_short_lived() else 0)
+        self._may_host_at = time.monotonic() + (SHORT_LIVED_WAIT if self.options.is_one_off else 0)
         self._outdated = ""  # why this process cannot host any more
         self._is_dedicated = asyncio.Event()
         self._may_claim_at = 0.0

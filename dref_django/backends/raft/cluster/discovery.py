@@ -19,14 +19,21 @@ MAX_ADDRESSES: Final = 1000
 async def find_places(options: Options) -> frozenset[str]:
     """Returns possible node addresses, as "host:port": NODES unchanged (a name is resolved at each dial), and all
     current addresses of SERVICES. This node's own address may be among them."""
-    found = set(options.nodes)
+    places, _ = await look_up_places(options)
+    return places
+
+
+async def look_up_places(options: Options) -> tuple[frozenset[str], dict[str, OSError]]:
+    """As `find_places`, and the error of each service that could not be looked up."""
+    found, errors = set(options.nodes), dict[str, OSError]()
     for service in options.services:
         host, port = split_address(service)
         try:
             found.update(join_address(address, port) for address in (await resolve(host))[:MAX_ADDRESSES])
         except OSError as error:
             logger.debug("dref: the service %s cannot be looked up: %s", host, error)
-    return frozenset(found)
+            errors[service] = error
+    return frozenset(found), errors
 
 
 def own_address(options: Options, port: int, places: Iterable[str] = ()) -> str:

@@ -5,6 +5,8 @@ the cluster with exactly this set of nodes. It stores the promise on disk, never
 has received the same promise from all of them. So no node founds two clusters, and all founders begin with the same
 first entry. A node that reaches a node with state joins instead. If there are more founders than voters, the lowest ids
 vote and the others begin as learners; so all founders need the same VOTERS setting.
+
+Nobody founds while an address has not answered: the cluster may be there, stopped or out of reach.
 """
 
 from __future__ import annotations
@@ -18,6 +20,8 @@ import msgpack
 from dref_django.backends.raft.core.messages import Members, node_ids
 
 NOBODY: frozenset[str] = frozenset()
+MAX_NAMED = 5
+"""Addresses that a reason for waiting names."""
 
 
 class News(NamedTuple):
@@ -66,10 +70,36 @@ def first_members(founders: frozenset[str], voters: int) -> Members:
     return Members(frozenset(ordered[:voters]), frozenset(ordered[voters:]))
 
 
-def decide(me: str, expect: int, voters: int, promised: frozenset[str], others: Mapping[str, News]) -> Decision:
-    """`others`: the latest news of each reachable node. `promised`: this node's promise; empty if it has made none."""
+def decide(
+    me: str,
+    expect: int,
+    voters: int,
+    promised: frozenset[str],
+    others: Mapping[str, News],
+    unanswered: Mapping[str, str] | None = None,
+) -> Decision:
+    """`others`: the latest news of each reachable node. `promised`: this node's promise; empty if it has made none.
+
+    `unanswered`: the addresses from which there is no news, each with the reason.
+    """
     if any(news.has_state for news in others.values()):
         return Decision(Step.JOIN)
+    decision = _among_empty_nodes(me, expect, voters, promised, others)
+    if not unanswered:
+        return decision
+    places = ", ".join(f"{address} ({reason})" for address, reason in sorted(unanswered.items())[:MAX_NAMED])
+    if decision.step is Step.WAIT:
+        return decision._replace(why=f"{decision.why}, and for an answer from {places}")
+    why = (
+        f"for an answer from {places}, which may have the cluster's values. Start the node there, or let this host "
+        "reach it. If there is none, take the address out of NODES or SERVICES"
+    )
+    return Decision(Step.WAIT, decision.nodes, why)
+
+
+def _among_empty_nodes(
+    me: str, expect: int, voters: int, promised: frozenset[str], others: Mapping[str, News]
+) -> Decision:
     if promised:
         return _with_promise(me, voters, promised, others)
     for news in others.values():

@@ -4,10 +4,11 @@ Each hello names the node, its cluster, and a random id of this start of the nod
 no frames, and neither do twins: two nodes with one id. But each side could still grant the same lock, so one must stop.
 
 - A node serves only after it has probed its addresses. Until then it answers nothing but probes.
-- A cluster that has more nodes at these addresses than the other one goes on. So a stray node stops no majority.
+- A cluster without values gives way to one that has values, whatever their sizes.
+- Else the one that has more nodes at these addresses goes on. So a stray node stops no majority.
 - Otherwise a starting node waits for as long as the other cluster could serve. It also waits for a twin, and for a
   former member that serves under a new cluster id (`recovery.py`).
-- A node that has given way to a serving node remembers that, so it does not serve while the other one is down.
+- A node that has given way to another node remembers that, so it does not serve while the other one is down.
 - If both serve when they meet, the one with fewer voters in contact stops; among equals, the one that started later.
 
 Nodes of 5c37b41 send no cluster id, and count as nodes of the own cluster.
@@ -47,6 +48,8 @@ class Peer(NamedTuple):
     strength: int = 0
     """The voters that it is in contact with, including itself; 0 if they are no majority."""
     gave_way: bool = False
+    is_empty: bool = False
+    """Whether it knows of no value in its cluster. Earlier releases do not say."""
 
     @classmethod
     def of(cls, hello: Hello) -> Peer:
@@ -83,14 +86,15 @@ class Identity:
         self.found: dict[str, Peer] = {}
         """The answer to the last probe, by address."""
         self.preceded_by: dict[str, Peer] = {}
-        """The strangers that served while this node waited, by address. Kept on disk."""
+        """By address, the strangers that served while this node waited, or have the values it lacks. Kept on disk."""
         self.connected: Callable[[], Collection[str]] = tuple
+        self.has_values: Callable[[], bool] = lambda: True
 
     def describe(self) -> Peer:
         voters = self.members.voters
         in_contact = len(voters & self._own_nodes())
         strength = in_contact if in_contact >= quorum(voters) else 0
-        return Peer(self.node, self.life, self.cluster, self.since, strength, bool(self.preceded_by))
+        return Peer(self.node, self.life, self.cluster, self.since, strength, bool(self.preceded_by), self._is_empty())
 
     def kinship(self, peer: Peer) -> Kinship:
         if self.cluster and peer.cluster and peer.cluster != self.cluster:
@@ -107,9 +111,10 @@ class Identity:
             self.found.pop(address, None)
             return
         self.found[address] = peer
+        came_first = not self.since and peer.since and (peer.strength or self.kinship(peer) is Kinship.TWIN)
         if self.kinship(peer) not in STRANGERS:
             self.preceded_by.pop(address, None)
-        elif not self.since and peer.since and (peer.strength or self.kinship(peer) is Kinship.TWIN):
+        elif came_first or self._lacks_values_of(peer):
             self.preceded_by.setdefault(address, peer)
 
     def begin(self, now: int) -> None:
@@ -123,11 +128,12 @@ class Identity:
     def why_wait(self) -> str:
         """Why this node must not begin to serve; empty if it may."""
         for address, peer in sorted(self.preceded_by.items()):
-            if peer.node in self.members or peer.node == self.node or not self._outnumbers(peer.cluster):
+            if peer.node in self.members or peer.node == self.node or not self._outranks(peer.cluster):
                 return f"refused: {self.problem(address, peer)} {STEPS} {TAKE_OVER}"
         for address, peer in sorted(self.strangers().items()):
             is_twin = self.kinship(peer) is Kinship.TWIN
-            if not peer.gave_way and (is_twin or (peer.strength and not self._outnumbers(peer.cluster))):
+            could_win = is_twin or (peer.strength and not self._outranks(peer.cluster))
+            if self._lacks_values_of(peer) or (could_win and not peer.gave_way):
                 return f"refused: {self.problem(address, peer)} {STEPS}"
         if not self.cluster and (offered := self._offered()) and not self._cluster_to_join():
             places = ", ".join(sorted(offered))
@@ -140,11 +146,13 @@ class Identity:
         """Why this node must stop serving; empty if it may go on."""
         me = self.describe()
         for address, peer in sorted(self.strangers().items()):
-            if not peer.since:
-                continue
-            if self.kinship(peer) is Kinship.TWIN:
+            if self._lacks_values_of(peer):
+                has_lost = True
+            elif not peer.since:
+                has_lost = False
+            elif self.kinship(peer) is Kinship.TWIN:
                 has_lost = (bool(peer.strength), -peer.since) >= (bool(me.strength), -me.since)
-            elif not peer.strength or self._outnumbers(peer.cluster):
+            elif not peer.strength or self._outranks(peer.cluster):
                 has_lost = False
             else:
                 is_outnumbered = self._count(peer.cluster) > len(self._own_nodes())
@@ -177,15 +185,30 @@ class Identity:
             {peer.node for peer in (*self.found.values(), *self.preceded_by.values()) if peer.cluster == cluster}
         )
 
-    def _outnumbers(self, cluster: str) -> bool:
-        return len(self._own_nodes()) > self._count(cluster)
+    def _outranks(self, cluster: str) -> bool:
+        return (not self._is_empty(), len(self._own_nodes())) > (self._has_values(cluster), self._count(cluster))
+
+    def _is_empty(self) -> bool:
+        """A node that is catching up has no values yet, though its cluster has."""
+        own = (peer for peer in self.found.values() if peer.cluster and peer.cluster == self.cluster)
+        return not self.has_values() and all(peer.is_empty for peer in own)
+
+    def _has_values(self, cluster: str) -> bool:
+        """Of another cluster. One that does not answer now may have got some."""
+        peers = [peer for peer in self.found.values() if peer.cluster == cluster]
+        return not peers or not all(peer.is_empty for peer in peers)
+
+    def _lacks_values_of(self, peer: Peer) -> bool:
+        return self.kinship(peer) is Kinship.FOREIGN and self._is_empty() and not peer.is_empty
 
     def _offered(self) -> dict[str, Peer]:
         return {at: peer for at, peer in self.found.items() if peer.cluster and self.kinship(peer) is Kinship.OWN}
 
     def _cluster_to_join(self) -> str:
-        """The serving cluster that has more nodes here than any other that could serve; empty if there is none."""
-        rivals = [peer for peer in self._offered().values() if peer.since or (peer.strength and not peer.gave_way)]
+        """The serving cluster that outranks any other that could serve; empty if there is none."""
+        offered = list(self._offered().values())
+        offered = [peer for peer in offered if self._has_values(peer.cluster)] or offered
+        rivals = [peer for peer in offered if peer.since or (peer.strength and not peer.gave_way)]
         counts = {peer.cluster: self._count(peer.cluster) for peer in rivals}
         largest = [cluster for cluster, count in counts.items() if count == max(counts.values())]
         is_clear = len(largest) == 1 and any(peer.since for peer in rivals if peer.cluster in largest)

@@ -4,6 +4,9 @@ A voter that is away counts against the majority, so it loses its vote as soon a
 stays a member, as a learner. So a wrong guess costs little: a node that was only restarting gets the log as before, and
 votes again once it has caught up.
 
+A node in a one-off command will not come back. So it only stands in for a missing voter, and when it stops, it leaves
+the others a majority.
+
 No change risks an acknowledged write. Each adds or takes away one vote, and is committed by a majority of the new
 voters, who then have all earlier entries too.
 """
@@ -41,7 +44,7 @@ class Situation:
     """What a leader knows of the nodes, and what follows from it.
 
     `reachable`: the connected nodes. `preferred`: nodes whose ROLE is "voter". `leaving`: nodes that are about to stop.
-    The last two may include the leader.
+    `one_off`: nodes that run in a one-off command. The last three may include the leader.
     """
 
     def __init__(
@@ -51,9 +54,11 @@ class Situation:
         reachable: Collection[str],
         preferred: Collection[str] = (),
         leaving: Collection[str] = (),
+        one_off: Collection[str] = (),
     ) -> None:
         self._status, self._rules = status, rules
         self._reachable, self._preferred, self._leaving = set(reachable), set(preferred), set(leaving)
+        self._one_off = set(one_off)
         self._voters, self._learners = status.members.voters, status.members.learners
         answering = {node for node, peer in status.peers.items() if peer.silent_ticks < rules.away_ticks}
         self._present = (answering & self._reachable) | {status.node_id}
@@ -65,16 +70,16 @@ class Situation:
         status = self._status
         if status.role is not Role.LEADER or status.pending_change or status.transferring_to is not None:
             return None
-        return self._demotion() or self._admission() or self._promotion() or self._removal()
+        return self._demotion() or self._admission() or self._promotion() or self._hand_over() or self._removal()
 
     def should_wait(self, node: str) -> bool:
         """Whether a node that is about to stop should wait, since its vote can be dropped or go to another node."""
-        has_successor = bool(self._reachable - self._voters - self._leaving)
-        can_be_spared = len(self._voters) > self._rules.floor or has_successor
+        has_successor = bool(self._eligible(self._reachable - self._voters - self._leaving))
+        can_be_spared = len(self._voters) > self._rules.floor or has_successor or bool(self._hand_over())
         return self._status.pending_change or (node in self._voters and can_be_spared)
 
     def settled(self) -> frozenset[str]:
-        """The members that have their place: the voters, and the learners that have caught up if no vote is free.
+        """The members that have their place: the voters, and the learners that have caught up and get no vote.
 
         Nobody has while votes are about to change, since a deploy must not stop another voter then.
         """
@@ -82,14 +87,25 @@ class Situation:
         may_be_away = any(not peer.match or peer.silent_ticks > self._rules.away_ticks // 4 for peer in peers)
         if self._status.pending_change or may_be_away or self._demotion() or self._promotion():
             return frozenset()
-        is_full = len(self._voters & self._staying) >= self._rules.voters
-        return self._voters | self._ready if is_full else self._voters
+        return self._voters | self._ready if self._has_majority(self._voters) else self._voters
 
     def _demotion(self) -> Change | None:
-        spare = self._displaced()
+        spare, living = self._displaced(), self._voters & self._staying
+        if len(living) > self._rules.floor:
+            spare = [*self._leader_last(living & self._one_off), *spare]
         if len(self._voters) > self._rules.floor:
             spare = [*sorted(self._voters - self._present), *self._leader_last(self._voters & self._leaving), *spare]
-        return next((Demote(node) for node in spare if self._has_majority(self._voters - {node})), None)
+        return self._demote_one_of(spare)
+
+    def _hand_over(self) -> Change | None:
+        """Goes below the floor, if a one-off command would otherwise take the majority with it."""
+        living, ending = self._voters & self._staying, self._voters & self._leaving & self._one_off
+        if ending and living - self._one_off and len(living) < quorum(self._voters):
+            return self._demote_one_of([*sorted(self._voters - self._present), *self._leader_last(ending)])
+        return None
+
+    def _demote_one_of(self, nodes: list[str]) -> Change | None:
+        return next((Demote(node) for node in nodes if self._has_majority(self._voters - {node})), None)
 
     def _displaced(self) -> list[str]:
         """The voters that may make room, after a preferred node was promoted beyond the number that should vote."""
@@ -103,13 +119,23 @@ class Situation:
         return AddLearner(min(newcomers)) if newcomers else None
 
     def _promotion(self) -> Change | None:
-        if not self._ready:
+        eligible = self._eligible(self._ready)
+        if not eligible:
             return None
-        node = min(self._ready & self._preferred or self._ready)
+        node = min(eligible & self._preferred or eligible)
         living = self._voters & self._staying
-        free = self._rules.voters - len(living)
+        free = self._rules.voters - len(living - self._one_off)
         displaces = free == 0 and node in self._preferred and bool(living - self._preferred)
         return Promote(node) if (free > 0 or displaces) and self._has_majority(self._voters | {node}) else None
+
+    def _eligible(self, candidates: set[str]) -> set[str]:
+        """Those that may get a vote. A single voter stays alone until there can be three: two need each other."""
+        living, lasting = self._voters & self._staying, candidates - self._one_off
+        if len(self._voters) == 1:
+            is_ending = self._voters <= self._leaving & self._one_off
+            return lasting if is_ending or len(living | lasting) >= self._rules.floor else set()
+        is_voter_missing = len(living) < min(len(self._voters), self._rules.floor)
+        return lasting or (candidates if is_voter_missing else set())
 
     def _removal(self) -> Change | None:
         silence = {node: self._status.peers[node].silent_ticks for node in sorted(self._learners - self._reachable)}

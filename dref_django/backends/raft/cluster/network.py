@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import secrets
 import time
 from collections.abc import Awaitable, Callable, Collection
@@ -37,8 +38,8 @@ NODE, CLIENT = "node", "client"
 """The roles that an end of a connection can declare in its hello, beside `PROBE`."""
 ROUND: Final = 0.1
 """Seconds between two rounds of news while the cluster is founded."""
-GRACE: Final = 2.0
-"""Seconds to wait for news from every discovered node before founding proceeds without it."""
+WARN_AFTER: Final = 10.0
+"""Seconds after which a node warns that it has enough founders, and still waits for an address."""
 FOUNDERS: Final = "founders"
 NEWS: Final = 3
 """The first byte of a frame with news; see `node.py` for the others."""
@@ -105,6 +106,7 @@ class Network:
                 raise TransportError(f"Another process of this host still runs a node. {FOLDER_LOST}") from error
             raise
         self._here = own_address(self._options, port, places)
+        self.survey.own_places.add(self._here)
         self._finding = asyncio.ensure_future(Supervisor("looking for other Raft nodes").arun(self.survey.run))
 
     async def _port_has_node_without_folder(self) -> bool:
@@ -171,8 +173,15 @@ class Network:
 
     def preferred(self) -> set[str]:
         """The nodes whose ROLE is "voter", among this node and the connected nodes."""
+        return self._saying("has_priority")
+
+    def one_off(self) -> set[str]:
+        """The nodes that run in a command or a shell, among this node and the connected nodes."""
+        return self._saying("is_one_off")
+
+    def _saying(self, key: str) -> set[str]:
         hellos = {node: self._connections.hello(node) for node in self._connections.addresses()}
-        return {node for node, hello in [*hellos.items(), (self.node_id, self._hello())] if hello.get("has_priority")}
+        return {node for node, hello in [*hellos.items(), (self.node_id, self._hello())] if hello.get(key)}
 
     def status(self) -> dict[str, Any]:
         """The network's part of `Node.status`, counted since the start. `refused`: refused connections by reason."""
@@ -210,6 +219,7 @@ class Network:
             "role": NODE,
             "address": self._here,
             "has_priority": self._options.has_priority,
+            "is_one_off": self._options.is_one_off,
             "has_lost_folder": self.has_lost_folder,
             "version": VERSION,
         }
@@ -247,7 +257,11 @@ class Network:
         elif kinship in STRANGERS:
             self._visitors[address] = peer, asyncio.get_running_loop().time()
             self._acceptor.refusals.note(kinship.value, address, self.identity.problem(address, peer))
+            if address and self.identity.describe().is_empty:  # it must give way also to a host that it does not list
+                self.survey.include(address)
         elif role != NODE:
+            if dialled := channel.peer.get("dialled"):
+                self.survey.own_places.add(str(dialled))
             up = {node: at for node, at in self._connections.addresses().items() if self._connections.is_up(node)}
             await answer_probe(channel, up)
         elif self._admit(channel.peer):
@@ -270,10 +284,14 @@ class Network:
         voters = self._options.voters
         noted = storage.noted(FOUNDERS)
         promised = frozenset(msgpack.unpackb(noted)) if noted else NOBODY
-        await self._wait_for_everybody(promised)
+        await self.survey.has_probed.wait()
+        expect, loop = self._options.bootstrap_expect, asyncio.get_running_loop()
+        warn_at = loop.time() + WARN_AFTER
         while not self.identity.cluster:
             others = {node: news for node, news in self._news.items() if self._connections.is_up(node)}
-            decision = decide(self.node_id, self._options.bootstrap_expect, voters, promised, others)
+            sees = frozenset((self.node_id, *others))
+            unanswered = self.survey.unanswered(sees)
+            decision = decide(self.node_id, expect, voters, promised, others, unanswered)
             match decision.step:
                 case Step.JOIN:
                     return Members()
@@ -283,21 +301,14 @@ class Network:
                     continue
                 case Step.WAIT:
                     report(f"waiting {decision.why}")
-            sees = frozenset((self.node_id, *others))
+                    if unanswered and len(sees) >= expect and loop.time() >= warn_at:
+                        logger.warning("dref: the Raft node in %s is waiting %s.", self._options.data_dir, decision.why)
+                        warn_at = math.inf
             self._send_all(News(False, sees, promised, voters))
             if decision.step is Step.FOUND:
                 return first_members(decision.nodes, voters)
             await self._next_news()
         return Members()
-
-    async def _wait_for_everybody(self, promised: frozenset[str]) -> None:
-        """Waits for news from all discovered nodes. Otherwise a few founders could overlook an existing cluster."""
-        await self.survey.has_probed.wait()
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(GRACE):
-                while not (self.identity.cluster or self._news.keys() >= self.identity.others()):
-                    self._send_all(News(False, frozenset({self.node_id}), promised, self._options.voters))
-                    await self._next_news()
 
     def _send_all(self, news: News) -> None:
         """Sends unchanged news at most once per `ROUND`, because each node sends whenever it receives."""

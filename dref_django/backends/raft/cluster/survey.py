@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import logging
 import math
+import socket
 from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
@@ -19,7 +20,7 @@ from dref_django.backends.raft.options import Options
 from dref_django.backends.raft.transport import Channel, Hello, TransportError, dial
 from dref_django.core.backoff import Backoff
 
-from .discovery import MAX_ADDRESSES, find_places
+from .discovery import MAX_ADDRESSES, look_up_places
 from .identity import Identity, Kinship, Peer
 
 logger = logging.getLogger("dref_django")
@@ -30,6 +31,9 @@ ASK_AGAIN: Final = 2.0
 """Seconds after which a node without a leader asks the connected nodes for addresses again."""
 ADDRESSES_TIMEOUT: Final = 1.0
 """Seconds to wait for the addresses that follow a hello."""
+MAX_DIALLED: Final = 120
+"""Characters of the dialled address that fit into a hello."""
+NO_ADDRESS: Final = (socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME))
 
 
 class Survey:
@@ -41,18 +45,51 @@ class Survey:
         self.has_probed = asyncio.Event()
         """Set once every address has been probed."""
         self.has_leader: Callable[[], bool] = lambda: False
+        self.own_places: set[str] = set()
+        """Addresses at which others reach this node. It may be unable to dial them itself, behind a NAT for example."""
         self._options = options
         self._tls = options.dial_tls
         self._identity = identity
         self._hello = hello
         self._answered = answered
         self._told: set[str] = set()  # addresses from other nodes, each until a probe of it fails
+        self._listed: frozenset[str] = frozenset()  # the addresses that the settings lead to
+        self._unresolved: dict[str, OSError] = {}  # by service
+        self._errors: dict[str, Exception] = {}  # of the last probe, by listed address
+
+    def unanswered(self, heard: Collection[str]) -> dict[str, str]:
+        """The addresses that may have a cluster, each with the reason. `heard`: the nodes that have sent their news."""
+        found = self._identity.found
+        may_be_empty = (
+            bool(self._listed) or not self._options.is_one_off
+        )  # else the site is stopped, and has the values
+        reasons = {
+            at: str(error) for at, error in self._unresolved.items() if not (may_be_empty and _is_unknown(error))
+        }
+        for address in self._listed - found.keys() - self.own_places:
+            if not self._is_vacant(address):
+                reasons[address] = str(self._errors.get(address, "")) or "no answer"
+        return reasons | {at: "its node is not connected yet" for at, peer in found.items() if peer.node not in heard}
+
+    def _is_vacant(self, address: str) -> bool:
+        """Whether the settings explain why no node answers there."""
+        options, error = self._options, self._errors.get(address)
+        if address in options.nodes + options.services:  # written there, while DNS lists only hosts that exist
+            return options.has_spare_nodes and (isinstance(error, ConnectionRefusedError) or _is_unknown(error))
+        # A service may list each host by IPv4 and by IPv6, while nodes listen only on the kind that BIND has.
+        return options.bind != "::" and address.startswith("[") != (":" in options.bind)
+
+    def include(self, address: str) -> None:
+        """Probes this address too, for as long as it answers."""
+        self._told.add(address)
 
     async def run(self) -> None:
         identity, backoff, loop = self._identity, Backoff(0.1), asyncio.get_running_loop()
         asked_at = -math.inf
         while True:
-            places = {*await find_places(self._options), *self._told, *identity.preceded_by}
+            self._listed, self._unresolved = await look_up_places(self._options)
+            self._errors = {at: error for at, error in self._errors.items() if at in self._listed}
+            places = {*self._listed, *self._told, *identity.preceded_by}
             for address in identity.found.keys() - places:
                 identity.note(address, None)
             connected = identity.connected()
@@ -75,10 +112,14 @@ class Survey:
         await asyncio.gather(*(self._probe(address, places) for address in addresses))
 
     async def _probe(self, address: str, places: set[str]) -> None:
+        hello = {**self._hello(), "role": PROBE}
+        if not self._identity.cluster:
+            hello["dialled"] = address[:MAX_DIALLED]
         try:
-            channel = await dial(address, self._options.secrets, {**self._hello(), "role": PROBE}, tls=self._tls)
+            channel = await dial(address, self._options.secrets, hello, tls=self._tls)
         except (OSError, TransportError) as error:
             logger.debug("dref: no node answers at %s: %s", address, error)
+            self._errors[address] = error
             self._told.discard(address)
             self._identity.note(address, None)
             return
@@ -96,6 +137,11 @@ class Survey:
         places |= new
         self._told |= new
         await self._probe_all(new, places)
+
+
+def _is_unknown(error: Exception | None) -> bool:
+    """Whether the name server has answered that the name has no address."""
+    return isinstance(error, socket.gaierror) and error.errno in NO_ADDRESS
 
 
 async def answer_probe(channel: Channel, addresses: Mapping[str, str]) -> None:

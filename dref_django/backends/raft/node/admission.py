@@ -15,20 +15,26 @@ from typing import Final
 import msgpack
 
 from dref_django.backends.raft.cluster.identity import Identity, Peer
-from dref_django.backends.raft.cluster.network import GRACE, ROUND, Network
+from dref_django.backends.raft.cluster.network import ROUND, Network
 from dref_django.backends.raft.core.messages import Entry, EntryKind, Members
 from dref_django.backends.raft.disk.disk_thread import Disk
 from dref_django.backends.raft.disk.storage import Storage
+from dref_django.backends.raft.encoding import decode_commands
 from dref_django.backends.raft.options import Options
+from dref_django.backends.raft.requests import Request
 from dref_django.core.supervisor import Supervisor
 from dref_django.exceptions import DRefError
 
 from .driver import Driver
-from .state_machine import Kind
+from .state_machine import Kind, StateMachine, stores_value
 
 logger = logging.getLogger("dref_django")
 
 NOTE: Final = "identity"
+NOTED_FIELDS: Final = 6
+"""Of a `Peer` in the note: as many as 0.2.0 can read."""
+GRACE: Final = 2.0
+"""Seconds before a refusal is logged, and between two such lines."""
 CHECK: Final = 0.5
 """Seconds between two checks of a running node."""
 JOINING: Final = 10.0
@@ -42,18 +48,20 @@ SHORT_ARRAY: Final = range(0x90, 0xA0)
 
 
 class Admission:
-    """Reads the disk, so make it on the disk's thread. `cluster`: the id in the storage's snapshot, if any."""
+    """Reads the disk, so make it on the disk's thread. `machine`: the state in the storage's snapshot."""
 
-    def __init__(self, options: Options, storage: Storage, disk: Disk, cluster: str) -> None:
+    def __init__(self, options: Options, storage: Storage, disk: Disk, machine: StateMachine) -> None:
         self._storage = storage
         self._disk = disk
         self._places = sorted([*options.nodes, *options.services])
         self._noted = storage.noted(NOTE)
         noted, places, preceded_by = msgpack.unpackb(self._noted) if self._noted else ("", [], {})
-        cluster, members = _read_log(storage, cluster)
+        cluster, members = _read_log(storage, machine.cluster_id)
         if storage.last_index and noted and (not cluster or storage.node_id not in members):
             cluster = noted  # a new node's log may end before a recovery that gave the cluster this id
         self.identity = Identity(storage.node_id, secrets.token_hex(8), cluster, members)
+        self._had_values = machine.has_values or any(map(_stores_value, storage.entries()))
+        self.identity.has_values = lambda: self._had_values
         if (noted, places) == (cluster, self._places):  # a recovery, or other addresses, end the matter
             self.identity.preceded_by = {address: Peer(*peer) for address, peer in preceded_by.items()}
 
@@ -63,18 +71,19 @@ class Admission:
         loop = asyncio.get_running_loop()
         log_at, logged = loop.time() + GRACE, ""  # the other nodes of this cluster may be starting, too
         while reason := self.identity.why_wait():
-            await self._save()
+            await self.save()
             report(reason)
             if reason != logged and loop.time() >= log_at:
                 logger.error("dref: the Raft node in %s is %s", self._storage.path.parent, reason)
                 log_at, logged = loop.time() + GRACE, reason
             await asyncio.sleep(ROUND)
         network.begin()
-        await self._save()
+        await self.save()
 
     async def watch(self, network: Network, driver: Driver) -> None:
         """Shows the running node's concerns in the log and the health check. Raises `StorageError`."""
         network.applied = partial(_applied, driver)
+        self.identity.has_values = lambda: self._had_values or driver.machine.has_values
         network.survey.has_leader = lambda: bool(driver.leader)
         supervisor = Supervisor("checking the data and the peers of the Raft node", expected=(DRefError,))
         loop = asyncio.get_running_loop()
@@ -82,7 +91,7 @@ class Admission:
         try:
             while True:
                 network.refresh()
-                await self._save()
+                await self.save()
                 if driver.leader or self.identity.node in self.identity.members:
                     joined_at = loop.time()
                 if concerns := [*network.concerns(), *([NOT_ADDED] if loop.time() - joined_at >= JOINING else [])]:
@@ -93,9 +102,10 @@ class Admission:
         finally:
             supervisor.recovered()
 
-    async def _save(self) -> None:
+    async def save(self) -> None:
         """Writes the note if it has changed. Raises `StorageError`."""
-        note = msgpack.packb((self.identity.cluster, self._places, self.identity.preceded_by))
+        preceded_by = {address: peer[:NOTED_FIELDS] for address, peer in self.identity.preceded_by.items()}
+        note = msgpack.packb((self.identity.cluster, self._places, preceded_by))
         if note != self._noted and (self.identity.cluster or self._noted):
             await self._disk.run(self._storage.note, NOTE, note)
             self._noted = note
@@ -123,6 +133,16 @@ def _read_log(storage: Storage, cluster: str) -> tuple[str, Members]:
             is_committed = entry.index <= storage.hard_state.commit or members.voters == {storage.node_id}
             cluster = str(msgpack.unpackb(entry.data)[2]) if is_committed else ""
     return cluster, members
+
+
+def _stores_value(entry: Entry) -> bool:
+    if entry.kind is not EntryKind.COMMAND:
+        return False
+    try:
+        kind, _, *requests = msgpack.unpackb(entry.data)
+        return kind == Kind.BATCH and any(stores_value(decode_commands(Request(*each).commands)) for each in requests)
+    except (ValueError, TypeError):  # of a later release; the node says so when it comes to apply the entry
+        return True
 
 
 def _is(kind: Kind, entry: Entry) -> bool:

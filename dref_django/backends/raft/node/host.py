@@ -77,7 +77,8 @@ class Host:
             opened.push_async_callback(_close_storage, disk, opening)
             storage = await asyncio.shield(opening)
             machine = await disk.run(_restore, storage)
-            admission = await disk.run(Admission, options, storage, disk, machine.cluster_id)
+            admission = await disk.run(Admission, options, storage, disk, machine)
+            opened.push_async_callback(admission.save)  # a node that is displaced must remember by whom
             network = Network(options, storage.node_id, admission.identity)
             opened.push_async_callback(network.close)
             await network.open()

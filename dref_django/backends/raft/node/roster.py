@@ -39,6 +39,7 @@ class Roster:
         self._driver = driver
         self._network = network
         self._rules = Rules(options.voters, round(AWAY_AFTER / tick), round(REMOVE_AFTER / tick))
+        self._is_one_off = options.is_one_off
         self._loop = asyncio.get_running_loop()
         self._leaving: dict[str, float] = {}  # nodes that are about to stop, and when their request ends
         status = driver.raft.status()
@@ -73,7 +74,8 @@ class Roster:
         now, known = self._loop.time(), self._network.versions()
         self._leaving = {node: until for node, until in self._leaving.items() if until > now}
         reachable = {node for node in known if known[node] >= self._driver.machine.version}
-        return Situation(self._driver.raft.status(), self._rules, reachable, self._network.preferred(), self._leaving)
+        preferred, one_off = self._network.preferred(), self._network.one_off()
+        return Situation(self._driver.raft.status(), self._rules, reachable, preferred, self._leaving, one_off)
 
     def _note_place(self, answer: Answer, body: bytes) -> None:
         if answer is Answer.DONE:
@@ -89,7 +91,7 @@ class Roster:
     async def leave(self) -> None:
         """Gives this node's vote away, if the cluster can do without it. So several nodes may stop at the same time."""
         members = self._driver.raft.status().members
-        if len(members.voters) <= self._rules.floor and not members.learners:
+        if len(members.voters) <= self._rules.floor and not members.learners and not self._is_one_off:
             return
         answers: asyncio.Queue[Answer] = asyncio.Queue()
         with contextlib.suppress(TimeoutError):

@@ -32,8 +32,9 @@ import msgpack
 
 from dref_django.backends.raft.encoding import UnknownKind, decode_commands, encode_replies
 from dref_django.backends.raft.requests import Answer, Request
-from dref_django.core.commands import RETENTION, Command, Reply, Scan, ScanLeases, check_batch
+from dref_django.core.commands import RETENTION, Add, Append, Command, Reply, Scan, ScanLeases, Write, check_batch
 from dref_django.core.leases import Lease, Waiter
+from dref_django.core.names import grouped
 from dref_django.core.store import READS, VERSION, Entry, Event, Image, Mark, Store, needed_version
 from dref_django.exceptions import DRefError
 
@@ -43,6 +44,11 @@ SWEEP: Final = 1000
 """Maximum deleted and expired rows that one TIME entry checks per space."""
 PIECE: Final = 256 << 10
 """Approximate bytes of a snapshot that are encoded in one step."""
+BOOKKEEPING: Final = tuple(
+    grouped("", f"dref.{group}")
+    for group in ("store", "doctor", "election", "partitions", "presence", "schedules", "fields", "mirror")
+)
+"""Prefixes of the entries that a site writes just by running. They do not count as values."""
 
 
 class Kind(IntEnum):
@@ -99,6 +105,10 @@ def only_reads(commands: Sequence[Command]) -> bool:
     return all(isinstance(command, READS) for command in commands)
 
 
+def stores_value(commands: Sequence[Command]) -> bool:
+    return any(isinstance(each, (Write, Add, Append)) and not each.name.startswith(BOOKKEEPING) for each in commands)
+
+
 class Capture(NamedTuple):
     """A copy of the state at one entry. It can be encoded while the machine applies further entries."""
 
@@ -144,6 +154,8 @@ class StateMachine:
         self.now = 0
         """Microseconds: the latest stamp of an entry."""
         self.cluster_id = ""
+        self.has_values = False
+        """Whether a value was stored since the last restore, or was in that snapshot. Not replicated."""
         self._spaces: dict[str, Store] = {}
         self._sessions = Sessions()
         self._led_at = 0  # the time of the last LEAD; not replicated, so after a restore it is the snapshot's time
@@ -209,6 +221,7 @@ class StateMachine:
         store.take_retention = 0 if request.now is None else RETENTION  # TIME sweeps by the real clock, not a test's
         replies, events = store.apply(commands, self.now if request.now is None else request.now)
         self._spaces.setdefault(request.space, store)
+        self.has_values = self.has_values or stores_value(commands)
         result = encode_replies(replies)
         session.record(request.number, result)
         session.note_holders(request.space, commands)
@@ -291,7 +304,9 @@ class StateMachine:
                 machine._sessions.load(*unpacker.unpack())
             for _ in range(spaces):
                 space, *counts = unpacker.unpack()
-                machine._spaces[space] = Store.load(_image(unpacker, *counts), machine.version)
+                image = _image(unpacker, *counts)
+                machine._spaces[space] = Store.load(image, machine.version)
+                machine.has_values |= any(not name.startswith(BOOKKEEPING) for name in image.entries)
         except (ValueError, TypeError, msgpack.UnpackException) as error:
             raise SnapshotError(f"damaged: {error}") from error
         return machine

@@ -105,6 +105,9 @@ class Wires:
     def preferred(self) -> set[str]:
         return set()
 
+    def one_off(self) -> set[str]:
+        return set()
+
     def status(self) -> dict[str, Any]:
         return {}
 

@@ -41,14 +41,14 @@ Steps = Iterator[Callable[[], bool]]
 
 
 class Deploy(World):
-    def __init__(self, seed: int, tracer: Tracer | None = None) -> None:
+    def __init__(self, seed: int, tracer: Tracer | None = None, nodes: int = 3) -> None:
         random = Random(seed)
         self.plan = PLANS[seed % len(PLANS)]
         self.has_faults = self.plan != "all at once" and random.random() < 0.5
         self.rules = Rules(voters=random.choice((3, 5, 5)), away_ticks=5, lost_ticks=60)
         drawn = Scenario.draw(random)
         faults = tuple(kind for kind in drawn.faults if kind != "change members") or ("crash",)
-        scenario = replace(drawn, nodes=3, clients=2, think=15.0, faults=faults, fault_every=80.0)
+        scenario = replace(drawn, nodes=nodes, clients=2, think=15.0, faults=faults, fault_every=80.0)
         scenario = replace(scenario, max_batch_bytes=1000, max_inflight=4)  # or no new host ever catches up
         if not self.has_faults:
             scenario = replace(scenario, faults=("compact",), loss=0.0, stragglers=0.0, jitter=min(4.0, drawn.jitter))
@@ -56,6 +56,7 @@ class Deploy(World):
         self._leaving: dict[str, set[str]] = {}
         """Of each leader, the nodes that have asked it to leave."""
         self._connected_until: dict[str, float] = {}
+        self._one_off: set[str] = set()
 
     def run(self) -> Counter[str]:
         for client in self.clients:
@@ -96,7 +97,8 @@ class Deploy(World):
 
     def _situation(self, status: Status) -> Situation:
         leader = status.node_id
-        return Situation(status, self.rules, self._reachable(leader), leaving=self._leaving.get(leader, ()))
+        leaving = self._leaving.get(leader, ())
+        return Situation(status, self.rules, self._reachable(leader), leaving=leaving, one_off=self._one_off)
 
     def _keep_members(self) -> None:
         self.after(ROUND, None, self._keep_members)
@@ -214,13 +216,44 @@ class Deploy(World):
         return [host for host in super()._members() if not host.is_retired]
 
 
-def sweep_deploys(seeds: Iterable[int]) -> Counter[str]:
+class Commands(Deploy):
+    """A site of one or three hosts, and commands in containers of their own, which end in any way and all at once.
+
+    In some runs a command came first and has founded the cluster.
+    """
+
+    def __init__(self, seed: int, tracer: Tracer | None = None) -> None:
+        super().__init__(seed, tracer, nodes=(1, 1, 3)[seed % 3])
+        self.plan = "a command founds" if seed % 3 == 0 else "commands"
+
+    def _steps(self) -> Steps:
+        if self.plan == "a command founds":
+            self._one_off.add("n1")
+            yield from self._start(1)
+            yield lambda: self.nemesis.is_stopped  # a crash at its end is a crash of the only voter
+            yield lambda: self._may_leave("n1")
+            self._retire(self.hosts["n1"], "in order")
+        for _ in range(2):
+            first = len(self.hosts) + 1
+            names = [f"n{first + number}" for number in range(self.random.randint(1, 4))]
+            self._one_off.update(names)
+            yield from self._start(len(names))
+            if self.has_faults and self.scenario.nodes > 1:  # a command may stand in for a host that has crashed
+                yield lambda: self.nemesis.is_stopped
+                yield from self._wait_until_ready(*self._living())
+            self.has_faults = False  # nobody looks at the cluster before a command ends
+            yield from self._stop(*names)
+
+
+def sweep_deploys(seeds: Iterable[int], kind: type[Deploy] = Deploy) -> Counter[str]:
     """What happened in all runs together. Raises Violation with the command that replays the failing seed."""
     met: Counter[str] = Counter()
     for seed in seeds:
         try:
-            met += Deploy(seed).run()
+            met += kind(seed).run()
         except Exception as error:
             again = f"python -m tests.backends.raft.simulation --deploy --seed {seed} --trace"
+            if kind is not Deploy:
+                again = f"{kind.__name__}({seed}, print).run()"
             raise Violation(f"seed {seed}: {error}\nagain: {again}") from error
     return met

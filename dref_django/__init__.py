@@ -107,7 +107,6 @@ _HOMES = {
     "schedules.running": ("current_run",),
 }
 _HOME_OF = {name: home for home, names in _HOMES.items() for name in names}
-_REF_CLASSES = ("BufferedCounter", "Counter", "DRef", "Flag")
 
 __all__ = [
     "BufferedCounter",
@@ -165,8 +164,7 @@ def __getattr__(name: str) -> Any:
     home = _HOME_OF.get(name)
     if home is None:
         return _old_modules.old_name(__name__, name)
-    if name in _REF_CLASSES:  # a property may make the first ref while a template looks it up, which is too late
-        import_module(".compat.templates", __name__).install()
+    _old_modules.prepare_templates(name)
     value = globals()[name] = getattr(import_module(f".{home}", __name__), name)
     return value
 

@@ -110,8 +110,8 @@ def _parts(tracked: Any) -> Iterator[type[Model]]:
     yield from _with_children(tracked)
     yield from tracked._meta.all_parents
     for field in tracked._meta.get_fields(include_hidden=True):
-        link = getattr(field, "through", None) or getattr(field.remote_field, "through", None)
-        if field.many_to_many and isinstance(link, ModelBase):
+        link: Any = getattr(field, "through", None) or getattr(field.remote_field, "through", None)
+        if field.many_to_many and hasattr(link, "_meta"):
             yield from (link, *link._meta.all_parents)
 
 

@@ -22,6 +22,7 @@ ROWS_OF = {
     "lock": ["the first locked block", "a connection's first locked block or tracked transaction"],
     "ref": [REF],
     "ref_made_by_a_template": [REF],
+    "ref_of_an_old_path": [REF],
     "unpickled_ref": [REF],
     "ref_field": [REF, FIELD],
     "rest_framework": [REF, FIELD, "a ref field and Django REST framework"],

@@ -56,7 +56,7 @@ class _WithShown(forms.BoundField):
             compared.initial = note.shown
         return html + compared.as_hidden(only_initial=True)
 
-    def __str__(self) -> str:
+    def __str__(self) -> SafeString:
         return self.as_widget()
 
     __html__ = __str__
@@ -79,7 +79,8 @@ class RefFormField(forms.Field):
 
     def get_bound_field(self, form: forms.BaseForm, field_name: str) -> forms.BoundField:
         self._form = form  # safe: each form has its own copies of its declared fields
-        return _with_shown(self.bound_field_class or form.bound_field_class or forms.BoundField)(form, self, field_name)
+        base: Any = self.bound_field_class or form.bound_field_class or forms.BoundField
+        return _with_shown(base)(form, self, field_name)
 
     def clean(self, value: Any) -> Any:
         new = super().clean(value)

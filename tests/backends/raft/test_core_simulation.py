@@ -14,6 +14,8 @@ from .simulation.newcomers import Newcomers
 from .simulation.sweep import missed, report, sweep
 from .simulation.world import World
 
+pytestmark = pytest.mark.trial
+
 SEEDS = 2000 if IN_CI else 100
 BATCH = min(SEEDS, 250)
 CAUGHT_WITHIN = 200

@@ -293,7 +293,7 @@ def test_a_new_node_that_nobody_adds_reports_it(hosts, monkeypatch, caplog):
     wait_until(lambda: "No leader has added this node" in caplog.text, "the warning", PATIENCE)
 
 
-@pytest.mark.heavy
+@pytest.mark.trial
 def test_doctor_on_a_refused_host_names_the_cause_and_a_backup_saves_its_values(hosts, tmp_path):
     cluster = Cluster(tmp_path)
     cluster.ports, cluster.prefix, cluster.timeout = hosts.ports[:3], "space", 2.0
@@ -316,7 +316,7 @@ def test_doctor_on_a_refused_host_names_the_cause_and_a_backup_saves_its_values(
     assert msgpack.packb(["n", 11, None]) in (tmp_path / "saved").read_bytes()
 
 
-@pytest.mark.heavy
+@pytest.mark.trial
 def test_values_outlive_the_loss_of_all_folders_by_a_backup(hosts, tmp_path):
     cluster = Cluster(tmp_path)
     cluster.ports, cluster.prefix = hosts.ports[:3], "space"

@@ -237,12 +237,14 @@ class CopyToRefs(_CopyOperation):
         rows = self._rows(app_label, schema_editor, to_state)
         if rows is None or not self._may_write(rows):
             return
+        destination = self._destination(rows)
         for keys in _pages(rows):
             page = rows.filter(pk__gte=keys[0][0], pk__lte=keys[-1][0])
             page.update(**{self.copied: models.F(self.column)})
             values = dict(page.values_list("pk", self.copied))
-            kept = self._destination(rows).existing(list(values), rows.db) if self.keep == "refs" else {}
+            kept = destination.existing(list(values), rows.db) if self.keep == "refs" else {}
             self._write(page, [(pk, value) for pk, value in values.items() if pk not in kept])
+        _apply([Task(destination.field.ref_using, Delete(destination.returned(rows.db)))])
 
     def database_backwards(
         self, app_label: str, schema_editor: Any, from_state: ProjectState, to_state: ProjectState

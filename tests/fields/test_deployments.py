@@ -6,6 +6,8 @@ import pytest
 
 from tests.fields.site import Site, sqlite
 
+pytestmark = pytest.mark.trial
+
 ARTICLE = """
 class Article(models.Model):
     views = DRefCounterField(default=10)

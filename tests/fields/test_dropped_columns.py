@@ -3,10 +3,14 @@
 import shutil
 
 import pytest
+from django.core.management import CommandError
+from django.core.management.sql import emit_pre_migrate_signal
+from django.db import migrations
+from django.db.migrations.state import ModelState, ProjectState
 
+from dref_django.fields.operations import CopyToRefs
+from tests.fields.shop.models import Magazine
 from tests.fields.site import Site, sqlite
-
-pytestmark = pytest.mark.trial
 
 COLUMN = "class Article(models.Model):\n    views = models.IntegerField(default=0)"
 REF = "class Article(models.Model):\n    views = DRefCounterField()"
@@ -26,6 +30,29 @@ TOOLS = """
 """
 
 
+def announce(*operations, backwards=False):
+    """As `migrate` does, while `readers` is still a column."""
+    migration = migrations.Migration("0002_refs", "shop")
+    migration.operations = list(operations)
+    state = ProjectState()
+    state.add_model(ModelState.from_model(Magazine))
+    state.rename_field("shop", "magazine", "readers_before", "readers")
+    emit_pre_migrate_signal(0, False, "default", apps=state.apps, plan=[(migration, backwards)])
+
+
+@pytest.mark.django_db
+@pytest.mark.usefixtures("memory")
+def test_only_a_plan_that_would_lose_values_is_refused():
+    drop = migrations.RemoveField("magazine", "readers")
+    announce(drop)
+    Magazine.objects.create(readers_before=41, note_before="a")
+    with pytest.raises(CommandError, match=r"shop\.0002_refs would drop the column magazine\.readers"):
+        announce(drop)
+    announce(drop, backwards=True)
+    announce(migrations.RemoveField("magazine", "note_before"))
+    announce(CopyToRefs("Magazine", "readers", "readers"), drop)
+
+
 @pytest.fixture
 def site(tmp_path, redis_server):
     """The models have the ref field, and the database has 41 in the column; so has `dump.db`."""
@@ -37,6 +64,7 @@ def site(tmp_path, redis_server):
     return made
 
 
+@pytest.mark.trial
 def test_column_is_dropped_only_when_nothing_is_lost(site):
     site.models(REF.replace("Article", "Post").replace("views", "hits"))
     site.migration("shop.0002", "shop.0001_initial", 'RenameModel("Article", "Post")')
@@ -53,6 +81,7 @@ def test_column_is_dropped_only_when_nothing_is_lost(site):
     site.run(TOOLS + program)
 
 
+@pytest.mark.trial
 def test_migration_may_copy_the_values_by_itself(site):
     copy = 'RunPython(lambda *_: __import__("shop").models.Article.views.at(1).set(int(os.environ["COPIES"])))'
     site.migration("shop.0002", "shop.0001_initial", f"{copy}, {DROP}")
@@ -65,6 +94,7 @@ def test_migration_may_copy_the_values_by_itself(site):
     site.run(TOOLS + program)
 
 
+@pytest.mark.trial
 def test_column_outlives_late_changes_and_a_lost_store(site):
     site.migration("shop.0002", "shop.0001_initial", COPY, atomic=False)
     site.migration("shop.0003", "shop.0002", DROP)
@@ -82,6 +112,7 @@ def test_column_outlives_late_changes_and_a_lost_store(site):
     site.run('manage("migrate"); assert Article.views.at(1).get() == 43')
 
 
+@pytest.mark.trial
 def test_old_copy_follows_later_renames_and_overwrites_no_live_value(site):
     site.models(REF.replace("Article", "Post").replace("views", "hits"))
     seed = 'RunSQL("INSERT INTO shop_article (views) VALUES (7)", "")'

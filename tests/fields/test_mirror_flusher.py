@@ -220,14 +220,31 @@ class TestLastCopy:
         assert columns() == [10, 20, 30]
         assert (once("--missing=reset").err, columns()) == ("", [1, 1, 1])
 
-    def test_nothing_is_written_while_the_store_is_lost(self, backend, rows, monkeypatch):
+    @pytest.fixture
+    def lose(self, backend, monkeypatch):
+        def lose():
+            marks.note_replaced(backend, marks.identify(backend).id, 7)
+            monkeypatch.setattr(conf, "is_test_run", lambda: False)
+            monkeypatch.setattr(comparison, "database_in_use", lambda: None)
+            monkeypatch.setattr(guard.Guard, "check_soon", lambda _: None)
+            guard.guarded(backend)
+
+        return lose
+
+    def test_running_flusher_waits_until_a_loss_is_accepted(self, backend, rows, lose):
+        with flushing():
+            lose()
+            rows[0].score.set(2)
+            rows[1].score.increment()
+            wait_until(lambda: "last copies" in str(reported_trouble(backend)), "the report", PATIENCE)
+            assert columns() == [10, 20, 30]
+            comparison.accept(backend)
+            soon(10, 21, 30)
+
+    def test_nothing_is_written_while_the_store_is_lost(self, backend, rows, lose):
         once()
         rows[0].score.set(2)
-        marks.note_replaced(backend, marks.identify(backend).id, 7)
-        monkeypatch.setattr(conf, "is_test_run", lambda: False)
-        monkeypatch.setattr(comparison, "database_in_use", lambda: None)
-        monkeypatch.setattr(guard.Guard, "check_soon", lambda _: None)
-        guard.guarded(backend)
+        lose()
         assert ("emptied or exchanged" in once().err, columns()) == (True, [10, 20, 30])
         comparison.accept(backend)
         rows[1].score.increment()

@@ -89,6 +89,8 @@ def before(plan: Plan, state: Apps, alias: str, report: Report) -> None:
 
     Else puts a step in front of each planned migration that renames, and of the one that follows it.
     """
+    if not _fields(alias):
+        return
     planned = Planned(plan, state, alias)
     renames = _renames(planned)
     planned.check_columns([rename for each in renames.values() for rename, _ in each])
@@ -108,7 +110,7 @@ def _renames(planned: Planned) -> dict[Key, _Renames]:
     alias, backwards = planned.alias, planned.backwards
     replaced = {tuple(key) for migration, _ in planned.plan for key in migration.replaces}
     is_first_use = ("dref_django", "0001_initial") in planned.keys | replaced  # then no row has values yet
-    if not planned.keys or not _fields(alias) or is_first_use:
+    if not planned.keys or is_first_use:
         return found
     labels = {field.pattern.label: field for field in _fields(alias)}
     if backwards:  # the models may have been taken back already

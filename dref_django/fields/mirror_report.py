@@ -88,7 +88,8 @@ class Report:
 
     def __init__(self, backend: Backend, flusher: Reply, finding: Reply) -> None:
         decode = get_codec(backend.params.codec).decode
-        self._record: Any = decode(flusher.data) if isinstance(flusher.data, bytes) else {}
+        record = decode(flusher.data) if isinstance(flusher.data, bytes) else None
+        self._record: dict[str, Any] = record if isinstance(record, dict) else {}
         self._at = flusher.version / 1e6
         self._age = max(0.0, (backend.clock.now() or time.time() * 1e6) / 1e6 - self._at)
         self.lock: str | None = self._record.get("lock")

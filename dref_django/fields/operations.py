@@ -218,7 +218,8 @@ class CopyToRefs(_CopyOperation):
         destination = self._destination(rows)
         field = destination.field
         (returned,) = backends.get_backend(field.ref_using).execute([Read(destination.returned(rows.db))])
-        for page in map(dict, pages(rows, column)):
+        for listed in pages(rows, column):
+            page: dict[Any, Any] = dict(listed)
             for pk, reply in destination.existing(list(page), rows.db).items():
                 value = field.decode(reply.data)
                 if reply.version > returned.version and falls_short(page[pk], value, field.decode(None)):

@@ -34,7 +34,8 @@ from dref_django.schedules import records
 from dref_django.schedules.declared import schedules
 from dref_django.streams.hub import FeedStatus, get_hub
 
-from .health import ping
+from . import probes
+from .health import State, check_all, ping
 from .logs import consumer_metrics, is_event
 from .workers import Workers
 
@@ -136,6 +137,7 @@ class Metrics:
 
     def collect(self) -> Iterator[Metric]:
         yield from self._of_process()
+        yield _problems()
         yield from _schedules()
         yield from consumer_metrics()
 
@@ -200,6 +202,17 @@ def _mirror() -> Metric:
         for alias, seconds in flusher.Flusher.lags().items():
             lag.add_metric([alias], seconds)
     return lag
+
+
+def _problems() -> Metric:
+    """What health reports. The probe "down" stands for a back end that does not answer; no other runs then."""
+    problems = GaugeMetricFamily("dref_problems", "Findings of each probe of health.", labels=["alias", "probe"])
+    for health in check_all():
+        problems.add_metric([health.alias, "down"], health.state is State.DOWN)
+        if health.state is not State.DOWN:
+            for probe in probes.PROBES:
+                problems.add_metric([health.alias, probe.name], sum(each.probe is probe for each in health.findings))
+    return problems
 
 
 def _schedules() -> Iterator[Metric]:

@@ -1,9 +1,10 @@
 """Whatever a probe finds, health, `status`, `doctor` and the admin report."""
 
 import pytest
+from prometheus_client import CollectorRegistry
 
 from dref_django.exceptions import Unavailable
-from dref_django.monitoring import health, probes
+from dref_django.monitoring import health, metrics, probes
 from tests.management.conftest import dref
 
 
@@ -29,3 +30,15 @@ def test_a_probe_without_an_answer_says_so_and_the_others_run(monkeypatch):
     silent = probes.Probe("silent", probes.State.LATE, "dref.W076", fail)
     monkeypatch.setattr(probes, "PROBES", (silent, silent._replace(find=lambda backend, timeout: ["late"])))
     assert health.check().reasons == ("the probe 'silent' got no answer: no reply", "late")
+
+
+def test_the_metrics_count_the_findings_of_each_probe(monkeypatch):
+    first, second, *_ = probes.PROBES
+    monkeypatch.setattr(probes, "PROBES", (first, second._replace(find=lambda backend, timeout: ["one", "two"])))
+    registry = CollectorRegistry()
+    metrics.enable(registry)
+    try:
+        (family,) = (each for each in registry.collect() if each.name == "dref_problems")
+    finally:
+        metrics.disable()
+    assert {each.labels["probe"]: each.value for each in family.samples} == {"down": 0, first.name: 0, second.name: 2}

@@ -140,7 +140,7 @@ class Backend(ABC):
     observers: ClassVar[tuple[Observer, ...]] = ()
     """Called with every batch. Empty unless metrics or tracing are on (`observing.py`)."""
     guard: Guard | None = None
-    """Notices a lost or exchanged store. Only the back ends of the settings have one."""
+    """Notices a store that has lost values. Only the back ends of the settings have one."""
 
     observer = OldMember()
 
@@ -249,6 +249,13 @@ class Backend(ABC):
         """Dangers that do not change the health state, such as a thin majority. Each health check calls it."""
         return ()
 
+    def evictions(self) -> Mapping[str, int]:
+        """How many keys that may have been lasting values the server has dropped, by an id of its run. May connect."""
+        return {}
+
+    def repair_listing(self) -> None:  # noqa: B027 (optional)
+        """After evictions: makes `Scan` find every entry that is left."""
+
     def outliving(self) -> Mapping[str, Any]:
         """OPTIONS with which a lease is kept until its deadline even if the process that holds it dies.
 
@@ -288,8 +295,8 @@ class Backend(ABC):
             raise
         if self.observers:
             self._observe(commands, started, replies, None)
-        if self.guard is not None and started >= self.guard.due:
-            self.guard.note_use()
+        if self.guard is not None:
+            self.guard.note_use(commands, replies, started)
         return replies
 
     async def aexecute(
@@ -310,8 +317,8 @@ class Backend(ABC):
             raise
         if self.observers:
             self._observe(commands, started, replies, None)
-        if self.guard is not None and started >= self.guard.due:
-            self.guard.note_use()
+        if self.guard is not None:
+            self.guard.note_use(commands, replies, started)
         return replies
 
     def _begin(self, commands: Sequence[Command], now: int | None) -> int | None:

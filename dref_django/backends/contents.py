@@ -6,12 +6,14 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple, cast
 
 from dref_django.core.commands import Command, Reply, Row, Scan
-from dref_django.core.names import RESERVED
+from dref_django.core.names import RESERVED, grouped
 
 PAGE: Final = 1000
 """Rows per request. Each request has a time limit of its own."""
 MARKERS: Final = RESERVED + "backup"
 """The group of the entries that a backup, restore or copy writes for its own use."""
+MOVE: Final = grouped("move.1", MARKERS)
+"""Describes a move into this store, in format 1. The receipts of `copy` are valid only while it exists."""
 
 
 class Contents(NamedTuple):

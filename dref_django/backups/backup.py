@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 from typing import cast
 
@@ -10,20 +12,24 @@ from dref_django.backends import Backend
 from dref_django.core.commands import Data
 
 from .clocks import highest_token
-from .entries import EmptySource, Progress, portable_contents
+from .entries import EmptySource, Progress, Refused, portable_contents
 from .file import Entry, Footer, Header, Reader, Writer, replacing
 from .source import Source
 
 
-def back_up(backend: Backend, path: Path, progress: Progress, *, allow_empty: bool = False) -> tuple[Header, Footer]:
+def back_up(
+    backend: Backend, path: Path, progress: Progress, warn: Callable[[str], None], *, allow_empty: bool = False
+) -> tuple[Header, Footer]:
     """Raises `Refused`, `Unavailable` or `OSError`; an earlier file at `path` is then as it was."""
-    params, source = backend.params, Source(backend)
+    params, source = backend.params, Source(backend, warn)
     if not allow_empty and not source.has_refs():
         raise EmptySource(f"{params.setting} holds no refs. If that is as it should be, add --allow-empty.")
     with replacing(path) as file:
         writer, count, highest = Writer(file), 0, 0
         with portable_contents(backend) as contents:
-            header = Header(contents.time, params.alias, params.codec, contents.is_one_moment, source.lineage)
+            header = Header(
+                contents.time, params.alias, params.codec, contents.is_one_moment, source.lineage, source.tally
+            )
             writer.write(header)
             for count, row in enumerate(contents.rows, 1):
                 deadline = None if row.left is None else contents.time + row.left
@@ -34,4 +40,18 @@ def back_up(backend: Backend, path: Path, progress: Progress, *, allow_empty: bo
         footer = Footer(count, max(highest, highest_token(backend)))
         writer.finish(footer)
         deque(Reader(file).entries(), maxlen=0)  # a file that `restore` would refuse must not replace a good one
+        _check_earlier(path, source, count, allow_empty)
     return header, footer
+
+
+def _check_earlier(path: Path, source: Source, count: int, allow_empty: bool) -> None:
+    """The file may be the only witness of a loss, as when store and database were lost or set back together."""
+    with ExitStack() as stack:
+        try:
+            earlier = Reader(stack.enter_context(path.open("rb")))
+        except (FileNotFoundError, Refused):  # none that could be restored
+            return
+        source.check_against(earlier.header)
+        is_related = not earlier.header.stores or earlier.header.stores[0] in source.lineage
+        if not (is_related or allow_empty) and sum(1 for _ in earlier.entries()) > count:
+            raise Refused(f"{path} is of another store, and has more refs than this one. Choose another name.")

@@ -9,13 +9,13 @@ from dref_django.backends import Backend
 from dref_django.core.codecs import get_codec
 from dref_django.core.commands import Data
 from dref_django.core.names import HISTORY_SUFFIX
+from dref_django.core.reserved import group_of
 from dref_django.exceptions import InvalidValue
 from dref_django.logs.log import known_log
 from dref_django.logs.pages import CODECS, Page, entry_name, log_of, open_name
 from dref_django.refs.catalog import label
-from dref_django.series.pages import series_of
 
-from .entries import FIELD_RECORDS, Refused, declaration
+from .entries import Refused, declaration
 
 
 class CodecCheck:
@@ -29,7 +29,7 @@ class CodecCheck:
         """Raises `Refused`. Integers need no codec, and refs with a `codec=` of their own ignore the setting."""
         if not self.is_needed or not isinstance(data, bytes):
             return
-        if name.startswith(FIELD_RECORDS) or series_of(name) is not None or _is_history_of_integers(name, data):
+        if not group_of(name).uses_codec or _is_history_of_integers(name, data):
             return
         aliases = self._target.alias, self._using
         if (log := log_of(name)) is None:

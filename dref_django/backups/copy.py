@@ -8,7 +8,7 @@ from typing import Final, cast
 
 from dref_django.backends import Backend
 from dref_django.backends.contents import MARKERS
-from dref_django.backends.identity import marks
+from dref_django.backends.identity import damage, marks
 from dref_django.backends.recipes import drive, new_idempotency_key
 from dref_django.core.commands import INT_MAX, Add, Data, Delete, Expire, Read, Row, Status, Write, in_batches
 from dref_django.core.names import grouped, is_reserved
@@ -28,6 +28,7 @@ from .entries import (
     Refused,
     apply,
     batches,
+    check_no_evictions,
     declaration,
     is_empty,
     portable_contents,
@@ -60,6 +61,8 @@ class Copier:
         self._source, self._target, self._overwrite = source, target, overwrite
         self._now = source.clock.monotonic
         self._intact = Source(source)
+        damage.begin(target)
+        self._evictions = target.evictions()
         self._codecs = CodecCheck(source.params.codec, source.params.alias, target)
         self.has_copied = False
         self.left_out: dict[str, LeftOut] = {}
@@ -103,6 +106,7 @@ class Copier:
                     count += len(batch)
                     progress("copied", count)
         self._intact.check()
+        check_no_evictions(self._target, self._evictions)
         wake_schedulers(self._target)
         self._inherit()
         return count
@@ -145,6 +149,7 @@ class Copier:
                 progress("compared", seen := seen + len(rows))
         self._intact.check()
         self._delete(gone)
+        check_no_evictions(self._target, self._evictions)
         self._receipts.end_pass()
         if not self.has_copied and self.copied and self._intact.has_refs():
             self._inherit()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from itertools import groupby
@@ -10,16 +10,14 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 from dref_django.backends import Backend
 from dref_django.backends.contents import MARKERS, Contents, all_rows
-from dref_django.backends.identity import marks
+from dref_django.backends.identity import damage
 from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core.commands import Add, Delete, Read, Row, Status, Write, in_batches
 from dref_django.core.names import COPIED_SUFFIX, GROUP_SEPARATOR, grouped
+from dref_django.core.reserved import Kind, group_of
 from dref_django.exceptions import DRefError, InvalidValue
-from dref_django.limits import keys as limits
-from dref_django.locks import election, partitions, presence_publisher
 from dref_django.logs import copying
-from dref_django.logs.consumers import register
-from dref_django.logs.pages import REGISTER, Page, log_of, open_name
+from dref_django.logs.pages import Page, log_of, open_name
 from dref_django.logs.replacing import is_record_of_move
 from dref_django.refs.base import BaseRef
 from dref_django.refs.declared import known_ref
@@ -32,21 +30,12 @@ Progress: TypeAlias = Callable[[str, int], None]
 
 BATCH: Final = 250
 """Changes per request. The server does nothing else meanwhile, or keeps their rows locked."""
-_LOCAL: Final = tuple(
-    grouped("", group)
-    for group in (election.GROUP, partitions.GROUP, presence_publisher.GROUP, MARKERS, "dref.doctor", "dref.mirror")
-)
-"""Entries that describe one store or its leases. They are neither copied nor replaced."""
-FIELD_RECORDS: Final = grouped("", "dref.fields")
-"""What `migrate` and ref fields note about their names. Always JSON, and no reason to call a store not empty."""
-_OWNERS: Final = FIELD_RECORDS + "owner/"
+_OWNERS: Final = grouped("owner/", "dref.fields")
 """Which database uses this store."""
 RECEIPT_SUFFIX: Final = GROUP_SEPARATOR + MARKERS + COPIED_SUFFIX
 """Ends the names of the entries of `receipts.py`, and makes them reserved."""
 _INTERVENTIONS: Final = grouped(states.GROUP, states.GROUP)
 _WAKEUPS: Final = (_INTERVENTIONS, grouped(wakeups.RECENT, states.GROUP))
-_LEFT_BEHIND: Final = (*_LOCAL, _OWNERS, limits.PREFIX, REGISTER, register.PREFIX)
-"""Redis does not list the counts of limits, so no back end takes them along. Logs and consumers register themselves."""
 
 
 class Refused(DRefError):
@@ -58,7 +47,9 @@ class EmptySource(Refused):
 
 
 def is_portable(name: str) -> bool:
-    return not (name.startswith(_LEFT_BEHIND) or is_of_move(name) or name in _WAKEUPS or marks.is_mark(name))
+    if group_of(name).kind is Kind.LOCAL:
+        return False
+    return not (name.startswith(_OWNERS) or is_of_move(name) or name in _WAKEUPS)
 
 
 def is_of_move(name: str) -> bool:
@@ -77,17 +68,22 @@ def portable_rows(backend: Backend, *, values: bool) -> Iterator[Row]:
 
 
 def is_empty(backend: Backend) -> bool:
-    """States of schedules and logs without events do not count: schedulers and consumers write them into any store."""
-    ignored = (grouped("", states.GROUP), FIELD_RECORDS)
+    """Logs without events do not count: consumers write them into any store."""
+    damage.repair_listing(backend)
     rows = portable_rows(backend, values=False)
-    return all(row.name.startswith(ignored) or _is_of_unused_log(backend, row) for row in rows)
+    return all(group_of(row.name).kind is Kind.RECORD or _is_of_unused_log(backend, row) for row in rows)
 
 
 def _is_of_unused_log(backend: Backend, row: Row) -> bool:
     if (log := log_of(row.name)) is None:
         return False
+    return row.name != open_name(log) or is_unused_log(backend, log)
+
+
+def is_unused_log(backend: Backend, log: str) -> bool:
+    (reply,) = backend.execute([Read(open_name(log))])
     try:
-        return row.name != open_name(log) or not Page.of(log, backend.execute([Read(row.name)])[0].data).last
+        return reply.data is None or not Page.of(log, reply.data).last
     except InvalidValue:
         return False
 
@@ -122,6 +118,11 @@ def apply(backend: Backend, batch: list[C]) -> None:
     for command, reply in zip(batch, backend.execute(batch), strict=True):
         if reply.status not in (Status.APPLIED, Status.ABORTED):
             raise DRefError(f"{backend.params.setting} refused to change {command.name!r} ({reply.status.name}).")
+
+
+def check_no_evictions(target: Backend, before: Mapping[str, int]) -> None:
+    if target.evictions() != before:
+        raise Refused("The target's server has evicted keys meanwhile, so refs may be missing there. Make room in it.")
 
 
 def wake_schedulers(backend: Backend) -> None:

@@ -32,6 +32,8 @@ class Header(NamedTuple):
     one_moment: bool
     stores: list[int]
     """The id of the source, and of the stores whose place it has taken."""
+    tally: int = 0
+    """Of the source. If it is lower later on, the source was set back."""
 
 
 class Entry(NamedTuple):
@@ -125,7 +127,7 @@ def _header(record: object) -> Header:
     """Ignores unknown fields, which later releases may add."""
     match record:
         case {"time": int(time), "alias": str(alias), "codec": str(codec), "one_moment": bool(one), "stores": [*ids]}:
-            return Header(time, alias, codec, one, [int(each) for each in ids])
+            return Header(time, alias, codec, one, [int(each) for each in ids], int(record.get("tally", 0)))
     raise ValueError("its header is invalid")
 
 

@@ -9,19 +9,16 @@ from __future__ import annotations
 import json
 import secrets
 from collections.abc import Iterator
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, NamedTuple, cast
 
 from dref_django.backends import Backend
-from dref_django.backends.contents import MARKERS, all_rows
+from dref_django.backends.contents import MARKERS, MOVE, all_rows
 from dref_django.backends.identity import marks
 from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core.commands import ABSENT, Add, Delete, Read, Row, Status, Write
 from dref_django.core.names import RESERVED, grouped, is_reserved
 
 from .entries import RECEIPT_SUFFIX, Refused, apply, batches, is_of_move
-
-MOVE: Final = grouped("move.1", MARKERS)
-"""Describes the move, in format 1. Receipts are valid only while it exists."""
 
 
 class Copied(NamedTuple):

@@ -14,18 +14,28 @@ from typing import NamedTuple, cast
 from dref_django.backends import Backend
 from dref_django.backends.identity import marks
 from dref_django.backends.recipes import new_idempotency_key
-from dref_django.core.commands import Check, Data, Delete, Row, Status, Write
+from dref_django.core.commands import ABSENT, Check, Data, Delete, Read, Row, Status, Write
 from dref_django.exceptions import Conflict, DRefError, OutcomeUnknown
 from dref_django.logs.copying import by_log
-from dref_django.logs.pages import log_of
-from dref_django.logs.replacing import Replacement
+from dref_django.logs.pages import entry_name, log_of
+from dref_django.logs.replacing import COPIED, Replacement
 
 from . import clocks
 from .codecs import CodecCheck
-from .entries import Progress, Refused, batches, is_empty, is_portable, portable_rows, wake_schedulers
+from .entries import (
+    Progress,
+    Refused,
+    batches,
+    check_no_evictions,
+    is_empty,
+    is_portable,
+    is_unused_log,
+    portable_rows,
+    wake_schedulers,
+)
 from .file import Entry, Reader
 from .receipts import end_move
-from .unfinished import MARKER, unfinished_restore
+from .unfinished import HINT, MARKER, PROBLEM, unfinished_restore
 
 
 class Restored(NamedTuple):
@@ -33,6 +43,8 @@ class Restored(NamedTuple):
     expired: int
     """Entries of the file whose time to live has ended since."""
     deleted: int
+    kept: int = 0
+    """Entries of the file that were left out because the target has them."""
 
 
 class Restore:
@@ -46,28 +58,40 @@ class Restore:
             codecs.check(entry.name, entry.data)
             self._progress("checked", count)
 
-    def run(self, *, replace: bool = False, wait: float = clocks.WAIT, ignore_clock: bool = False) -> Restored:
+    def run(
+        self, *, replace: bool = False, missing: bool = False, wait: float = clocks.WAIT, ignore_clock: bool = False
+    ) -> Restored:
         """Raises `Refused` or `Unavailable` before the first change, and `OutcomeUnknown` after it."""
         self.check_file()
         adding = self._file.checksum.hex().encode()
-        replacing = adding + b" replace"
+        replacing, filling = adding + b" replace", adding + b" missing"
         interrupted = unfinished_restore(self._target)
+        if missing and interrupted not in (None, filling):
+            raise Refused(f"{self._target.params.setting}: {PROBLEM}. {HINT}")
         replace = replace or interrupted == replacing
-        if not replace and interrupted != adding and not is_empty(self._target):
+        is_in_use = not is_empty(self._target)
+        if is_in_use and not (replace or missing) and interrupted != adding:
             raise Refused(
-                f"{self._target.params.setting} has refs already. --replace overwrites them, and deletes those that "
-                "are not in the file."
+                f"{self._target.params.setting} has refs already. --missing adds only those that it lacks. --replace "
+                "overwrites them, and deletes those that are not in the file."
             )
+        marker = filling if missing else replacing if replace else adding
         self._wait_for_clock(wait, ignore_clock)
-        (marked,) = self._target.execute([Write(MARKER, replacing if replace else adding, op=new_idempotency_key())])
+        (marked,) = self._target.execute([Write(MARKER, marker, op=new_idempotency_key())])
+        guard = self._target.guard
         try:
+            if guard is not None:
+                guard.is_restoring = True
             end_move(self._target)
-            return self._change_all(Check(MARKER, marked.version), replace)
+            return self._change_all(Check(MARKER, marked.version), replace, missing)
         except (DRefError, OSError, KeyboardInterrupt) as error:
             cause = str(error).replace(" Nothing was changed.", "") or "It was interrupted."
             raise OutcomeUnknown(
                 f"The restore has stopped before its end, so some refs are not restored. Run it again. Cause: {cause}"
             ) from error
+        finally:
+            if guard is not None:
+                guard.is_restoring = False
 
     def _wait_for_clock(self, wait: float, ignore_clock: bool) -> None:
         if not (behind := clocks.wait_until_past(self._target, self._file.footer.highest, wait, self._warn)):
@@ -77,7 +101,7 @@ class Restore:
             raise Refused(f"{problem} Set the clock right, or add --wait {behind + 2:.0f}, or --ignore-clock.")
         self._warn(problem)
 
-    def _change_all(self, ours: Check, replace: bool) -> Restored:
+    def _change_all(self, ours: Check, replace: bool, missing: bool) -> Restored:
         began = max(self._file.header.time, *self._target.server_times())
         offset = began - time.monotonic_ns() // 1000
 
@@ -91,24 +115,58 @@ class Restore:
         def ttl_of(row: Row) -> int | None:
             return None if row.left is None else max(1, began + row.left - offset - time.monotonic_ns() // 1000)
 
+        evictions = self._target.evictions()
         deleted = self._delete_others(live, ours) if replace else 0
-        written = 0
+        written = kept = 0
         for log, rows in by_log(map(as_row, live())):
             if log is None:
                 writes = (
                     Write(row.name, cast("Data", row.data), None, ttl_of(row), new_idempotency_key()) for row in rows
                 )
-                written = self._send(writes, ours, "restored", written)
-            else:
-                self._execute([ours])
-                Replacement(self._target, log, entries := list(rows), ttl_of).replace()
-                written += len(entries)
-                self._progress("restored", written)
+                if not missing:
+                    written = self._send(writes, ours, "restored", written)
+                    continue
+                for batch in batches(self._target, writes):
+                    self._execute([ours])
+                    added = self._add_missing(batch)
+                    written, kept = written + added, kept + len(batch) - added
+                    self._progress("restored", written)
+                continue
+            self._execute([ours])
+            replacement = Replacement(self._target, log, entries := list(rows), ttl_of)
+            if not missing:
+                replacement.replace()
+            elif not self._add_missing_log(log, replacement):
+                kept += len(entries)
+                continue
+            written += len(entries)
+            self._progress("restored", written)
         self._execute([ours])
+        check_no_evictions(self._target, evictions)
         wake_schedulers(self._target)
-        marks.inherit(self._target, self._file.header.stores)
+        marks.inherit(self._target, [] if missing else self._file.header.stores)
         self._execute([Delete(MARKER, ours.expect, new_idempotency_key())])
-        return Restored(written, self._file.footer.entries - written, deleted)
+        return Restored(written, self._file.footer.entries - written - kept, deleted, kept)
+
+    def _add_missing(self, batch: list[Write]) -> int:
+        """Writes the names that have no value, also if the site sets one meanwhile, and returns their number."""
+        while True:
+            present = self._target.execute([Read(each.name) for each in batch])
+            lacking: list[Write] = [
+                Write(each.name, each.data, ABSENT, each.ttl, new_idempotency_key())
+                for each, reply in zip(batch, present, strict=True)
+                if reply.data is None
+            ]
+            if not lacking or all(reply.status is Status.APPLIED for reply in self._target.execute(lacking)):
+                return len(lacking)
+            batch = lacking
+
+    def _add_missing_log(self, log: str, replacement: Replacement) -> bool:
+        """Two logs are never mixed, so one that has any event stays as it is."""
+        if not is_unused_log(self._target, log) or replacement.follow(overwrite=False) is not None:
+            return False
+        self._execute([Delete(entry_name(log, COPIED), op=new_idempotency_key())])
+        return True
 
     def _delete_others(self, kept: Callable[[], Iterator[Entry]], ours: Check) -> int:
         """Deletes the refs and the logs that are not among `kept()`, and returns the number of their entries."""

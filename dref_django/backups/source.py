@@ -1,22 +1,32 @@
-"""Notices when a store is emptied, exchanged or restored while a backup or a copy reads it."""
+"""Keeps a backup or a copy from taking an incomplete store for whole."""
 
 from __future__ import annotations
 
+import logging
+from collections.abc import Callable
 from contextlib import suppress
+from typing import Final
 
 from dref_django.backends import Backend
-from dref_django.backends.identity import marks
+from dref_django.backends.identity import comparison, damage, marks
+from dref_django.backends.identity.comparison import Loss
 from dref_django.core.commands import Read
-from dref_django.exceptions import DRefError
+from dref_django.core.names import grouped
+from dref_django.exceptions import DRefError, Unavailable
 
-from .entries import FIELD_RECORDS, Refused, portable_rows
+from .entries import Refused, portable_rows
+from .file import Header
 from .unfinished import HINT, MARKER, PROBLEM
+
+logger = logging.getLogger("dref_django")
+
+_FIELD_RECORDS: Final = grouped("", "dref.fields")
 
 
 class Source:
-    """A store as it was when the reading began. Raises `Refused` if it is only partly restored."""
+    """A store as it was when the reading began. Raises `Refused` if it may lack values."""
 
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: Backend, warn: Callable[[str], None] = logger.warning) -> None:
         self._backend = backend
         (self._marker,) = backend.execute([Read(MARKER)])
         if self._marker.data is not None:
@@ -24,9 +34,24 @@ class Source:
         with suppress(DRefError):  # a full server cannot be given an id, and needs its backup all the more
             marks.identify(backend)
         self.lineage = marks.lineage(backend)
+        try:
+            _refuse(self._find_loss())
+        except Unavailable as error:
+            warn(f"It is not known whether the store has lost values. {error}")
+        self.tally = damage.tally(backend).number
+        self.check()
+
+    def _find_loss(self) -> Loss | None:
+        if not self.lineage:
+            return None
+        if self._backend.guard is not None:
+            return comparison.find_loss(self._backend)
+        return comparison.compare(self._backend, self.lineage[0], None) or comparison.find_damage(
+            self._backend, comparison.remembered_tally(self.lineage[0])
+        )
 
     def has_refs(self) -> bool:
-        return any(not row.name.startswith(FIELD_RECORDS) for row in portable_rows(self._backend, values=False))
+        return any(not row.name.startswith(_FIELD_RECORDS) for row in portable_rows(self._backend, values=False))
 
     def check(self) -> None:
         """Raises `Refused` if what was read so far may be incomplete."""
@@ -34,3 +59,15 @@ class Source:
             raise Refused("The source was emptied or exchanged while it was read.")
         if self._backend.execute([Read(MARKER)])[0].version > self._marker.version:
             raise Refused("A restore has changed the source while it was read.")
+        _refuse(comparison.find_damage(self._backend, self.tally))
+        self.tally = damage.tally(self._backend).number
+
+    def check_against(self, earlier: Header) -> None:
+        """Raises `Refused` if an earlier backup shows that this store was set back since."""
+        if self.lineage and earlier.stores[:1] == self.lineage[:1]:
+            _refuse(comparison.find_damage(self._backend, earlier.tally))
+
+
+def _refuse(loss: Loss | None) -> None:
+    if loss is not None:
+        raise Refused(str(loss))

@@ -10,7 +10,7 @@ from dref_django.core.commands import Data, Read
 from dref_django.core.names import grouped
 
 MARKER: Final = grouped("restoring", MARKERS)
-"""Its value is the checksum of the file in hexadecimal, and " replace" if the restore deletes other refs."""
+"""Its value is the checksum of the file in hexadecimal, then " replace" or " missing" for these options."""
 PROBLEM: Final = "a restore is running or was interrupted, so some refs are not restored"
 HINT: Final = "Unless it is still running, run the same `manage.py dref restore` again."
 

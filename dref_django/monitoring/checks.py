@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing, suppress
 from typing import Any, Final
 
 from django.core import checks
@@ -10,9 +11,8 @@ from django.core.exceptions import ImproperlyConfigured
 
 from dref_django import backends
 from dref_django.backends import settings as conf
-from dref_django.backends.identity.marks import is_mark
+from dref_django.backends.identity import marks
 from dref_django.core.codecs import InvalidCodec, get_codec
-from dref_django.core.commands import Scan
 from dref_django.exceptions import DRefError
 from dref_django.live import limits, policy
 from dref_django.refs.declared import clashes
@@ -22,8 +22,6 @@ from .route_checks import check_routes
 
 PROBE_TIMEOUT: Final = 1.0
 """Seconds to wait for a server that may not be there."""
-PROBE_ROWS: Final = 200
-"""More entries than a store has of its own."""
 
 
 def check_settings(**_: Any) -> list[checks.CheckMessage]:
@@ -101,13 +99,14 @@ def _left_behind() -> Iterator[checks.CheckMessage]:
 
 
 def _holds_refs(name: str) -> bool:
-    """Whether the back end can be used with this project's settings, and has refs."""
+    """Whether the back end can be used with this project's settings, and has refs that were not moved."""
     try:
-        backend = backends.make_backend(conf.replacement(conf.DEFAULT_ALIAS, name))
-        try:
-            (reply,) = backend.execute([Scan(limit=PROBE_ROWS)], timeout=PROBE_TIMEOUT)
-        finally:
-            backend.close()
+        with closing(backends.make_backend(conf.replacement(conf.DEFAULT_ALIAS, name))) as backend:
+            if not marks.holds_values(backend, PROBE_TIMEOUT):
+                return False
+            left = marks.lineage(backend)
     except (DRefError, ImproperlyConfigured):
         return False
-    return not all(is_mark(row.name) for row in reply.page)
+    with suppress(DRefError):  # another check reports it
+        return not left or all(left[0] not in marks.lineage(backends.get_backend(alias)) for alias in conf.aliases())
+    return True

@@ -1,9 +1,14 @@
 """Backups, restores and moves in processes that notice a lost store."""
 
+import secrets
+
 import pytest
 import redis
 
+from dref_django import DRef
 from tests.backends.identity.site import Site
+from tests.management.conftest import dref
+from tests.support.patience import PATIENCE
 from tests.support.servers import RedisServer
 
 
@@ -26,3 +31,57 @@ def test_lost_store_replaces_no_backup_and_neither_restore_nor_move_leaves_an_al
         shell("manage(*'dref copy --from default --to other --once'.split())")
         site.settings["DREF_BACKEND"] = other
         assert site.start()("views.get(), is_lost()") == [41, False]
+
+
+@pytest.mark.trial
+def test_a_host_left_on_the_old_store_is_told_after_a_move_but_not_after_a_rehearsal(tmp_path, file):
+    with RedisServer(appendonly=False) as server, Site(tmp_path) as site:
+        old, new = server.url, server.url.removesuffix("0") + "1"
+        site.use("redis", {"URL": old})
+        forgotten = site.running()
+        copy = f"manage('dref', 'copy', '--from', {old!r}, '--to', {new!r}, *%r.split())"
+        site.once(copy % "--once", copy % "--forget", f"manage('dref', 'backup', {str(file)!r})")
+        site.use("redis", {"URL": new})
+        assert not site.once(f"manage('dref', 'restore', {str(file)!r}, '--replace')", "reasons()")
+        site.use("redis", {"URL": old})
+        assert not site.once("views.increment()", "reasons()")
+        assert not forgotten("reasons()")
+
+        site.once(copy % "--once --overwrite")
+        site.use("redis", {"URL": new})
+        assert site.once("views.increment(), reasons()") == [43, ""]
+        assert not site.once(copy % "--forget", "reasons()")
+        assert forgotten("is_lost()")
+        site.use("redis", {"URL": old})
+        assert site.once("is_lost()")
+
+
+@pytest.mark.trial
+def test_a_finished_move_leaves_no_warning_of_refs_left_behind(tmp_path):
+    with RedisServer(appendonly=False) as server, Site(tmp_path) as site:
+        cache = {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": server.url}
+        site.settings["CACHES"] = {"default": cache}
+        site.use("redis", {})
+        site.running().end()
+        site.use("raft", {"DATA_DIR": str(tmp_path / "data")})
+        shell = site.start()
+        shell("from dref_django.monitoring import checks", "checks.PROBE_TIMEOUT = PATIENCE", "views.get()")
+        assert "dref.W002" in shell("manage('check', '--deploy')")
+        shell("manage(*'dref copy --from redis --to default --once'.split())")
+        assert "dref.W002" not in shell("manage('check', '--deploy')")
+
+
+@pytest.mark.parametrize("line", ["restore {file} --using small", "copy --from default --to small --once"])
+def test_writing_into_a_server_that_evicts_is_no_success(settings, redis_server, file, line):
+    full = ["--maxmemory", "3mb", "--maxmemory-policy", "allkeys-random"]
+    with RedisServer(appendonly=False, extra=full) as server:
+        store = {"BACKEND": "redis", "TIMEOUT": PATIENCE, "KEY_PREFIX": secrets.token_hex(8)}
+        urls = {"default": redis_server.url, "small": server.url}
+        del settings.DREF_BACKEND
+        settings.DREF_BACKENDS = {alias: {**store, "OPTIONS": {"URL": url}} for alias, url in urls.items()}
+        for number in range(40):
+            DRef(f"page.{number}").set("x" * 100_000)
+        assert dref("backup", str(file)).code == 0
+        outcome = dref(*line.format(file=file).split())
+        assert outcome.code
+        assert "has evicted keys" in outcome.err or "has lost its data" in outcome.err  # the restore's own marker

@@ -26,7 +26,7 @@ def sides(request):
 def test_a_backup_restores_values_and_times_to_live(sides, tmp_path):
     old, new = sides
     added(series(), Decimal("1.10"), Decimal("2.20"))
-    back_up(old, tmp_path / "backup", no_progress)
+    back_up(old, tmp_path / "backup", no_progress, print)
     with (tmp_path / "backup").open("rb") as file:
         Restore(Reader(file), new, no_progress, print).run()
     assert totals(added(series(using="new"), 1)) == [Decimal("4.30")] * 3

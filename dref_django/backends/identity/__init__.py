@@ -1,5 +1,5 @@
-"""Notices that the store behind an alias was lost or exchanged. Without this, its values would just read as defaults.
+"""Notices that the store behind an alias has lost values. Without this, they would just read as defaults.
 
-A store gets a random id at its first use (`marks.py`). The project's database remembers it (`database.py`). Each
-process compares the two in the background, and reads the id again while it uses the store (`guard.py`).
+A store gets a random id at its first use (`marks.py`), and a tally that rises while values change (`damage.py`). The
+project's database remembers both (`database.py`). Each process compares them in the background (`guard.py`).
 """

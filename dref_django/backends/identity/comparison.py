@@ -10,20 +10,25 @@ from typing import Final, NamedTuple
 from django.conf import settings
 from django.db import Error as DatabaseError
 
+from dref_django.backends import settings as conf
 from dref_django.backends.base import DEFAULT_ALIAS, Backend
+from dref_django.backends.contents import MOVE
+from dref_django.core.commands import Read
 from dref_django.exceptions import Conflict, Unavailable
 
-from . import database, marks
+from . import damage, database, marks
+from .damage import Cause
 
 CHECK_ID: Final = "dref.W110"
 
 
 class Loss(NamedTuple):
-    """An alias leads to the store `found`, not to the store `expected`."""
+    """The store of an alias may lack values. Its id is `found`, which differs from `expected` if it was exchanged."""
 
     alias: str
     expected: int
     found: int
+    cause: Cause = Cause.EXCHANGED
 
     @property
     def label(self) -> str:
@@ -31,19 +36,26 @@ class Loss(NamedTuple):
 
     @property
     def message(self) -> str:
+        happened = {
+            Cause.EXCHANGED: f"was emptied or exchanged: its id is {self.label}, not {marks.label(self.expected)}",
+            Cause.SET_BACK: "has lost its latest changes, as after a crash, a fail-over or a start from a snapshot",
+            Cause.EVICTED: "may be incomplete: its server has evicted keys",
+        }
         return (
-            f"The store of the back end {self.alias!r} was emptied or exchanged: its id is {self.label}, "
-            f"not {marks.label(self.expected)}. Lost values read as their defaults, jobs that ran once may run again, "
-            "and a lock may have had two holders."
+            f"The store of the back end {self.alias!r} {happened[self.cause]}. Lost values read as their defaults or "
+            "as older values, jobs that ran once may run again, and a lock may have had two holders."
         )
 
     @property
     def hint(self) -> str:
+        ways = {
+            Cause.EXCHANGED: "Point the settings (server, DATA_DIR, KEY_PREFIX) at the store that has the values, "
+            "restore a backup, or go on",
+            Cause.SET_BACK: "Restore a newer backup, or go on",
+            Cause.EVICTED: "Set maxmemory-policy noeviction, run `manage.py dref restore FILE --missing`, then go on",
+        }
         using = "" if self.alias == DEFAULT_ALIAS else f" --using {shlex.quote(self.alias)}"
-        return (
-            "Point the settings (server, DATA_DIR, KEY_PREFIX) at the former store, restore a backup, or go on with "
-            f"this store: manage.py dref accept{using}"
-        )
+        return f"{ways[self.cause]} with this store: manage.py dref accept{using}"
 
     def __str__(self) -> str:
         return f"{self.message} {self.hint}"
@@ -67,10 +79,48 @@ def compare(backend: Backend, found: int, remembered: Mapping[str, int] | None) 
 def find_loss(backend: Backend) -> Loss | None:
     """The loss that nobody has accepted yet, if any. Raises `Unavailable` if store or database cannot be read."""
     if backend.guard is None or not backend.guard.is_active():
-        return None
+        return find_damage(backend)
+    found, remembered, seen = marks.identify(backend).id, None, 0
     with _database() as using:
-        remembered = database.remembered(using, backend.params.alias) if using else None
-    return compare(backend, marks.identify(backend).id, remembered)
+        if using and (remembered := database.remembered(using, backend.params.alias)) is not None:
+            seen = database.tally(using, marks.label(found))
+    return compare(backend, found, remembered) or find_damage(backend, seen)
+
+
+def find_damage(backend: Backend, seen: int = 0) -> Loss | None:
+    """The loss that a store shows without the database. `seen` is a tally that it has had."""
+    if (cause := damage.find(backend, seen)) is None:
+        return None
+    (found, *_) = marks.lineage(backend) or [0]  # a full server cannot be given an id
+    return Loss(backend.params.alias, found, found, cause)
+
+
+def remembered_tally(store_id: int) -> int:
+    """For a store of any alias, or of none. Raises `Unavailable`."""
+    if conf.is_test_run():
+        return 0
+    with _database() as using:
+        has_table = using and database.remembered(using, database.TALLIES) is not None
+        return database.tally(using, marks.label(store_id)) if using and has_table else 0
+
+
+def has_taken_over(backend: Backend, found: int, former: int) -> bool:
+    """Whether a move from the store `former` is over, and workers have changed values in this one."""
+    if found == former or not marks.continues(backend, found, former):
+        return False
+    return damage.tally(backend).number > 0 and backend.execute([Read(MOVE)])[0].data is None
+
+
+def end_move(source: Backend, target: Backend) -> None:
+    """Makes the hosts that still use the source report it, unless the move was only a rehearsal."""
+    former, found = marks.lineage(source), marks.lineage(target)
+    if conf.is_test_run() or not former or not found or not has_taken_over(target, found[0], former[0]):
+        return
+    alias, prefix = target.params.alias, source.params.key_prefix
+    with _database() as using:
+        if using and (database.remembered(using, alias) or {}).get(prefix) == former[0]:
+            database.remember(using, alias, prefix, found[0], replace=True)
+    marks.inherit(source, [])  # its running processes compare again
 
 
 def has_had_a_store(backend: Backend) -> bool:
@@ -91,11 +141,23 @@ def accept(backend: Backend, shown: str | None = None) -> Loss | None:
         return None
     if shown not in (None, loss.label):
         raise Conflict("The store has changed again meanwhile. Nothing was accepted.")
-    with _database() as using:
-        if using and database.remembered(using, loss.alias) is not None:
-            database.remember(using, loss.alias, backend.params.key_prefix, loss.found, replace=True)
+    if loss.cause is not Cause.EXCHANGED or find_damage(backend, remembered_tally(loss.found)):
+        damage.accept(backend)
+    if loss.cause is Cause.EXCHANGED:
+        _remember_instead(backend, loss.found)
     marks.inherit(backend, [loss.expected, marks.replaced(backend, loss.found) or loss.expected])
     return loss
+
+
+def _remember_instead(backend: Backend, found: int) -> None:
+    alias, prefix = backend.params.alias, backend.params.key_prefix
+    with _database() as using:
+        if not using or (remembered := database.remembered(using, alias)) is None:
+            return
+        if remembered.keys() - {prefix} or damage.tally(backend).number or marks.holds_values(backend):
+            database.remember(using, alias, prefix, found, replace=True)
+        else:  # there is nothing to lose until its first value
+            database.forget(using, alias, prefix)
 
 
 @contextmanager

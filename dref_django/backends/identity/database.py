@@ -13,6 +13,8 @@ from django.apps.registry import Apps
 from django.db import connections, models, router
 
 TABLE: Final = "dref_django_store"
+TALLIES: Final = "#tally"
+"""In place of an alias: the row has a store's id as its key prefix, and that store's tally as its number."""
 SQLITE_TIMEOUT: Final = 0.1
 """Seconds that a background connection waits for SQLite's lock. A waiting writer holds up the site's readers."""
 
@@ -69,6 +71,22 @@ def remember(using: str, alias: str, key_prefix: str, store_id: int, *, replace:
     write = rows.update_or_create if replace else rows.get_or_create
     row, _ = write(alias=alias, key_prefix=key_prefix, defaults={"store_id": store_id})
     return int(row.store_id)
+
+
+def forget(using: str, alias: str, key_prefix: str) -> None:
+    _model().objects.using(using).filter(alias=alias, key_prefix=key_prefix).delete()
+
+
+def tally(using: str, store: str) -> int:
+    """The highest tally that is known of the store with this label."""
+    rows = _model().objects.using(using).filter(alias=TALLIES, key_prefix=store)
+    return int(rows.values_list("store_id", flat=True).first() or 0)
+
+
+def raise_tally(using: str, store: str, number: int) -> None:
+    rows = _model().objects.using(using)
+    if not rows.filter(alias=TALLIES, key_prefix=store, store_id__lte=number).update(store_id=number):
+        rows.get_or_create(alias=TALLIES, key_prefix=store, defaults={"store_id": number})
 
 
 @contextmanager

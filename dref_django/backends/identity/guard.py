@@ -1,7 +1,7 @@
-"""Checks in the background that a back end's store stays the same while this process uses it.
+"""Checks in the background that a back end's store stays the same, and whole, while this process uses it.
 
 Use starts a check, and renewals and heartbeats count as use. So an idle process sends nothing. The database is asked
-once per process, and again when the id has changed.
+once per process, when the id has changed, by one of the processes that change values per `PERIOD`, and at their exit.
 """
 
 from __future__ import annotations
@@ -10,7 +10,8 @@ import logging
 import math
 import time
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 from typing import Final
 
 from django.apps import apps
@@ -22,14 +23,17 @@ from dref_django.backends import settings as conf
 from dref_django.backends.base import Backend
 from dref_django.backends.memory import MemoryBackend
 from dref_django.core import lifecycle
+from dref_django.core.commands import Add, Append, Command, Reply, Status, Write
 from dref_django.core.job_thread import Worker
+from dref_django.core.reserved import Kind, group_of
 from dref_django.core.supervisor import Supervisor
 from dref_django.core.threads import is_uwsgi_master
 from dref_django.core.waker import Waker
 from dref_django.exceptions import DRefError
 
-from . import database, marks
-from .comparison import Loss, compare, database_in_use
+from . import damage, database, marks
+from .comparison import Loss, compare, database_in_use, has_taken_over
+from .damage import Cause, Change
 
 logger = logging.getLogger("dref_django")
 
@@ -43,6 +47,9 @@ PATIENCE: Final = 2.0
 TRANSACTION_WAIT: Final = 1.0
 """Seconds that a check waits for the end of a transaction on SQLite."""
 POLL: Final = 0.02
+PERIOD: Final = 60_000_000
+"""Microseconds by which the database's tally may be behind while values change."""
+STORING: Final = (Add, Append, Write)
 
 
 class _Busy(Exception):
@@ -54,8 +61,12 @@ class Guard:
         self._backend = backend
         self._supervisor = Supervisor(WORK, backend.params.alias, expected=(DatabaseError,))
         self._seen: marks.Identity | None = None
+        self.is_restoring = False
+        """A restore does not raise the tally: to try a backup in a spare store is not to move there."""
+        self._tally = 0  # the highest that the store is known to have had
+        self._holds_values = False
+        self._exchange: Loss | None = None
         self._loss: Loss | None = None
-        self._logged = 0  # the id of the last store that was reported
         self._compare_at = 0.0
         self._is_postponed = False
         self._start_anew()
@@ -72,6 +83,8 @@ class Guard:
         self._queued: Waker | None = None
         self._last: Waker | None = None
         self._callers: Sequence[BaseDatabaseWrapper] = ()
+        self._change: Change | None = None  # the latest, until the tally has risen for it
+        self._is_tally_remembered = True
 
     # --- from any thread ------------------------------------------------------------------------------------------
 
@@ -79,13 +92,25 @@ class Guard:
         """Tests exchange stores on purpose, count queries, and drop their database."""
         return apps.ready and not conf.is_test_run()
 
-    def note_use(self) -> None:
-        """The back end calls this after a batch, if `due` has come. Does not block."""
-        if apps.ready:
+    def note_use(self, commands: Sequence[Command], replies: Sequence[Reply], started: float) -> None:
+        """The back end calls this after each batch. Does not block."""
+        for command, reply in zip(commands, replies, strict=False):
+            if isinstance(command, STORING) and reply.status is Status.APPLIED:
+                self._note_change(command.name, reply.version)
+        if started >= self.due and apps.ready:
             self._rest()
-            if self._compare_at < math.inf:
+            if self._compare_at < math.inf or not self._holds_values:
                 self._callers = connections.all(initialized_only=True) or self._callers
             self.check_soon()
+
+    def _note_change(self, name: str, version: int) -> None:
+        if self.is_restoring or group_of(name).kind is not Kind.VALUE:
+            return
+        if self._change is None and not self._holds_values:
+            self.due = 0.0
+        if self._backend.is_joined():
+            name = ""  # the database may still roll it back
+        self._change = Change(name, version)
 
     def check_soon(self) -> None:
         if self.is_active() and not lifecycle.is_exiting() and not is_uwsgi_master():
@@ -131,17 +156,36 @@ class Guard:
             done.set()
 
     def _check(self) -> None:
-        found = marks.identify(self._backend)
-        if self._seen is not None and found != self._seen:
+        backend, change = self._backend, self._change
+        if self._seen is None:
+            damage.begin(backend)
+        is_lost = change is not None and bool(change.name) and damage.has_lost(backend, change)
+        found = marks.identify(backend)
+        before, self._holds_values = self._seen or found, self._holds_values or is_lost
+        if found != before:
             self._compare_at = 0.0
-            self._follow(self._seen.id, found.id)
+            self._follow(before.id, found.id)
         self._seen = found
-        if time.monotonic() >= self._compare_at:
-            try:
-                self._is_postponed = False
-                self._compare(found.id)
-            except _Busy:
-                self._is_postponed = True
+        if is_lost:
+            self._forget(change)
+            change = None
+            if found.id == before.id:
+                damage.note(backend, Cause.SET_BACK)
+
+        tally = damage.tally(backend)
+        if (tally.number or change) and not self._holds_values:
+            self._holds_values, self._compare_at = True, 0.0
+        if change is not None and change.version // PERIOD > tally.version // PERIOD:
+            self._compare_at = 0.0
+        try:
+            self._is_postponed = False
+            self._compare(found.id, change)
+        except _Busy:
+            self._is_postponed = True
+
+    def _forget(self, change: Change | None) -> None:
+        if self._change is change:
+            self._change = None
 
     def _follow(self, before: int, found: int) -> None:
         """Reacts to another store, or to a restore. Needs no database, which may be down."""
@@ -149,40 +193,69 @@ class Guard:
             self.verify_leases()
         if self.refresh_copies is not None:
             self.refresh_copies(found != before)
-        expected = before if self._loss is None else self._loss.expected
+        expected = before if self._exchange is None else self._exchange.expected
         if marks.continues(self._backend, found, expected):
-            self._report(None)
-        elif found != before:
+            self._exchange = None
+        elif found != before and (self._holds_values or self._exchange is not None):
             marks.note_replaced(self._backend, found, expected)
-            self._report(Loss(self._backend.params.alias, expected, found))
+            self._exchange = Loss(self._backend.params.alias, expected, found)
+        if found != before:
+            self._tally, self._holds_values = 0, False
+        if self._exchange is not None:
+            self._report(self._exchange)
 
-    def _compare(self, found: int) -> None:
+    def _compare(self, found: int, change: Change | None) -> None:
+        if time.monotonic() < self._compare_at:
+            self._examine(found, change)
+            return
         using, remembered = database_in_use(), None
-        if using is not None:
-            with database.briefly(using):
-                try:
-                    remembered = self._remembered(using, found)
-                except OperationalError as error:
-                    if getattr(error.__cause__, "sqlite_errorname", "").startswith("SQLITE_BUSY"):
-                        raise _Busy from error
-                    raise
-        self._report(compare(self._backend, found, remembered))
+        with nullcontext() if using is None else _consulting(using):
+            if using is not None:
+                remembered = database.remembered(using, self._backend.params.alias)
+            if using is not None and remembered is not None:
+                self._tally = max(self._tally, database.tally(using, marks.label(found)))
+                self._holds_values = self._holds_values or found in remembered.values()
+            self._exchange = compare(self._backend, found, remembered)
+            self._examine(found, change)
+            if using is not None and remembered is not None:
+                self._remember(using, found, remembered.get(self._backend.params.key_prefix))
         self._supervisor.recovered()
         self._compare_at, self._callers = math.inf, ()
-        if remembered is None or self._loss is not None:
+        if remembered is None or self._exchange is not None:
             self._compare_later()
 
     def _compare_later(self) -> None:
         self._compare_at = time.monotonic() + DATABASE_RETRY * self._backend.params.heartbeat
 
-    def _remembered(self, using: str, found: int) -> dict[str, int] | None:
-        """Reads what the database remembers, and adds a store that is used for the first time."""
-        alias, prefix = self._backend.params.alias, self._backend.params.key_prefix
-        remembered = database.remembered(using, alias)
-        if remembered is not None and prefix not in remembered and compare(self._backend, found, remembered) is None:
+    def _examine(self, found: int, change: Change | None) -> None:
+        """Looks for damage, and only then raises the tally, which would hide it."""
+        cause = damage.find(self._backend, self._tally, evictions=self._holds_values)
+        self._report(self._exchange or (cause and Loss(self._backend.params.alias, found, found, cause)))
+        if change is None:
+            tally = damage.tally(self._backend)
+        else:
+            tally = damage.raise_tally(self._backend)
+            self._is_tally_remembered = False
+            self._forget(change)
+        self._tally = max(self._tally, tally.number)
+
+    def _remember(self, using: str, found: int, former: int | None) -> None:
+        """A store is remembered from its first value on, or when it has taken the place of the remembered one."""
+        backend = self._backend
+        if former is None and not self._holds_values and backend.slot(marks.ID) is None:  # a cluster lists slowly
+            self._holds_values = marks.holds_values(backend)  # an earlier release, or a copy, has written them
+        is_first = former is None and self._holds_values and self._exchange is None
+        if is_first or (former is not None and has_taken_over(backend, found, former)):
             self._wait_for_transaction()
-            remembered[prefix] = database.remember(using, alias, prefix, found)
-        return remembered
+            alias, prefix = backend.params.alias, backend.params.key_prefix
+            kept = database.remember(using, alias, prefix, found, replace=not is_first)
+            if kept != found:
+                self._exchange = compare(backend, found, {prefix: kept})
+                self._report(self._exchange)
+        # On SQLite a write fails the transactions that have read, so a running process keeps the tally to itself.
+        if not self._is_tally_remembered and (lifecycle.is_exiting() or connections[using].vendor != "sqlite"):
+            database.raise_tally(using, marks.label(found), self._tally)
+            self._is_tally_remembered = True
 
     def _wait_for_transaction(self) -> None:
         """On SQLite, a transaction that has read cannot write any more once another connection has written."""
@@ -193,9 +266,20 @@ class Guard:
             time.sleep(POLL)
 
     def _report(self, loss: Loss | None) -> None:
-        if loss is not None and loss.found != self._logged:
+        if loss is not None and (self._loss is None or loss.found != self._loss.found):
             logger.error("dref: %s", loss, extra={"dref_event": "store_lost", "dref_alias": loss.alias})
-        self._loss, self._logged = loss, 0 if loss is None else loss.found
+        self._loss = loss
+
+
+@contextmanager
+def _consulting(using: str) -> Iterator[None]:
+    with database.briefly(using):
+        try:
+            yield
+        except OperationalError as error:
+            if getattr(error.__cause__, "sqlite_errorname", "").startswith("SQLITE_BUSY"):
+                raise _Busy from error
+            raise
 
 
 def guarded(backend: Backend) -> Backend:
@@ -224,11 +308,15 @@ def _after_fork() -> None:
 
 
 def _at_exit() -> None:
-    """A short command must also remember its store, or report it."""
+    """A short command must also remember its store and tally, or report a loss."""
     for guard in list(_guards):
-        if guard._is_postponed:
-            guard._enqueue()
+        deadline = time.monotonic() + PATIENCE
         guard._wait(PATIENCE)
+        has_changed = guard._change is not None or not guard._is_tally_remembered
+        if guard._is_postponed or (has_changed and guard._last is not None):
+            guard._compare_at = 0.0
+            guard._enqueue()
+            guard._wait(max(0.0, deadline - time.monotonic()))
 
 
 lifecycle.register(

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dref_django.backends.recipes import pages
 from dref_django.core.commands import ABSENT, OP_ID_SIZE, Add, Read, Reply, Scan, Status, Write
-from dref_django.core.names import GROUP_SEPARATOR, grouped
+from dref_django.core.names import grouped
+from dref_django.core.reserved import Kind, group_of
 from dref_django.exceptions import DRefError
 
 if TYPE_CHECKING:
@@ -22,6 +23,8 @@ REPLACED: Final = grouped("replaced.", GROUP)
 """Followed by this store's id. The value is the id that a running process saw here before."""
 PARTS: Final = 64
 """A sharded store's id is the XOR of this many entries in different slots, so it changes if one shard is lost."""
+FIRST_NAMES: Final = 1000
+"""More entries than a store without values has."""
 _SHARDED: Final = (ID, *(grouped("id", f"{GROUP}.{part}") for part in range(1, PARTS)))
 
 
@@ -29,11 +32,6 @@ class Identity(NamedTuple):
     id: int
     version: int
     """Changes when running processes should read their copies again."""
-
-
-def is_mark(name: str) -> bool:
-    """Whether an entry belongs to the store itself. It is never copied or deleted, and does not count as content."""
-    return name.startswith(GROUP) and GROUP_SEPARATOR in name
 
 
 def label(store_id: int) -> str:
@@ -44,6 +42,10 @@ def identify(backend: Backend) -> Identity:
     """Reads the store's id. A store that has none gets one."""
     parts = _read_parts(backend)
     return _combined([_create(backend, name) if part.data is None else part for name, part in parts.items()])
+
+
+def has_id(backend: Backend) -> bool:
+    return backend.execute([Read(ID)])[0].data is not None
 
 
 def lineage(backend: Backend) -> list[int]:
@@ -78,6 +80,12 @@ def replaced(backend: Backend, own: int) -> int | None:
     """The id that `note_replaced` has recorded."""
     (reply,) = backend.execute([Read(REPLACED + label(own))])
     return reply.data if isinstance(reply.data, int) else None
+
+
+def holds_values(backend: Backend, timeout: float | None = None) -> bool:
+    """Looks at the first names only."""
+    (reply,) = backend.execute([Scan(limit=FIRST_NAMES)], timeout=timeout)
+    return any(group_of(row.name).kind is Kind.VALUE for row in reply.page)
 
 
 def _read_parts(backend: Backend) -> dict[str, Reply]:

@@ -291,6 +291,15 @@ class RedisBackend(Backend):
     def check(self) -> list[CheckMessage]:
         return checks.check(self)
 
+    def warnings(self, timeout: float) -> tuple[str, ...]:
+        return checks.warnings(self, timeout)
+
+    def evictions(self) -> Mapping[str, int]:
+        return checks.evictions(self)
+
+    def repair_listing(self) -> None:
+        checks.repair_listing(self)
+
     def facts(self) -> dict[str, Any]:
         return checks.facts(self)
 

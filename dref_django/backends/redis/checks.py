@@ -6,7 +6,7 @@ import contextlib
 import os
 import time
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from django.conf import settings
 from django.core.checks import CheckMessage, Error, Info, Warning  # noqa: A004
@@ -19,7 +19,7 @@ from dref_django.exceptions import DRefError
 
 from . import errors
 from .connection import ThreadConnection
-from .exchanges import parse_info
+from .exchanges import Operation, parse_info
 from .keys import escape_glob
 from .options import Server, read_options
 from .resp import pack
@@ -27,6 +27,7 @@ from .resp import pack
 if TYPE_CHECKING:
     from .backend import RedisBackend
 
+T = TypeVar("T")
 OLDEST: Final = (6, 2)
 SHOWN: Final = {
     "redis_version": "version",
@@ -56,6 +57,30 @@ def facts(backend: RedisBackend) -> dict[str, Any]:
         return found | {"INFO": f"refused: {answer}"}
     info = parse_info(answer)
     return found | {name: info[key] for key, name in SHOWN.items() if key in info}
+
+
+def evictions(backend: RedisBackend) -> dict[str, int]:
+    found = _run(backend, backend.operations.evictions(), backend.params.timeout)
+    return {run: each.keys for run, each in found.items() if not each.spares_lasting_keys}
+
+
+def repair_listing(backend: RedisBackend) -> None:
+    _run(backend, backend.operations.repair_index(), backend.params.timeout)
+
+
+def warnings(backend: RedisBackend, timeout: float) -> tuple[str, ...]:
+    """Such a server evicts its cache's keys all day, which is no reason to stop backups."""
+    found = _run(backend, backend.operations.evictions(), timeout)
+    if not any(each.spares_lasting_keys for each in found.values()):
+        return ()
+    return (f"{backend.server.where} has evicted keys that expire: locks, and values with a ttl, may vanish early.",)
+
+
+def _run(backend: RedisBackend, operation: Operation[T], timeout: float) -> T:
+    try:
+        return backend.run(operation, time.monotonic() + timeout)
+    except (NotSent, ReplyLost) as error:
+        raise backend.unreachable(backend.server.where, error) from error
 
 
 def check(backend: RedisBackend) -> list[CheckMessage]:

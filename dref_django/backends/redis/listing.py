@@ -79,6 +79,11 @@ class Lister:
         self._names.sort()  # only merges the sorted steps, so other threads wait less
         return [name for name, _ in groupby(self._names)]  # a key may be found twice
 
+    def scanned(self) -> Operation[list[bytes]]:
+        """The names on a server without slots, in any order."""
+        yield from self._scan(None)
+        return self._names
+
     def _list_all(self) -> Operation[None]:
         missing, listed = ALL_SLOTS, set()
         for fresh in (False, True):  # a new map may show more nodes

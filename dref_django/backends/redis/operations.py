@@ -38,7 +38,7 @@ from . import errors
 from .connection import Address
 from .exchanges import Exchange, Operation, parse_info
 from .keys import Keys
-from .listing import Lister
+from .listing import INDEX_STEP, Lister
 from .nodes import REDIRECTS, Nodes
 from .options import Options
 from .resp import pack
@@ -65,6 +65,15 @@ class ServerState(NamedTuple):
     is_primary: bool
     time: float
     """The server's clock, seconds."""
+
+
+class Evictions(NamedTuple):
+    keys: int
+    policy: str
+
+    @property
+    def spares_lasting_keys(self) -> bool:
+        return self.policy.startswith("volatile-")
 
 
 class Operations:
@@ -355,6 +364,35 @@ class Operations:
             seconds, fraction = self.nodes.checked((yield from self.nodes.send(Exchange(address, pack(b"TIME"), 1)))[0])
             found.append(int(seconds) * 1_000_000 + int(fraction))
         return found
+
+    def evictions(self) -> Operation[dict[str, Evictions]]:
+        """Of each primary that has evicted keys, by its run id. Leaves out a shard that is down."""
+        request = b"".join(pack(b"INFO", section) for section in (b"server", b"memory", b"stats"))
+        primaries, found = (yield from self.nodes.primaries()), {}
+        for address in primaries:
+            exchange = Exchange(address, request, 3)
+            if len(primaries) > 1:
+                exchange = exchange._replace(is_step=True, seconds=self.nodes.node_timeout)
+            try:
+                answers = yield from self.nodes.send(exchange)
+            except (NotSent, ReplyLost):
+                if len(primaries) == 1:
+                    raise
+                continue
+            info = parse_info(b"".join(each for each in answers if not isinstance(each, RedisError)))
+            if count := int(info.get("evicted_keys", 0)):
+                found[info.get("run_id", "")[:16]] = Evictions(count, info.get("maxmemory_policy", ""))
+        return found
+
+    def repair_index(self) -> Operation[None]:
+        """Adds the names of all entries to the index, which may have been evicted. A cluster does not read it."""
+        if self.nodes.has_slots:
+            return
+        names = yield from Lister(self.nodes, self._keys, [""], "").scanned()
+        for start in range(0, len(names), INDEX_STEP):
+            scored = (part for name in names[start : start + INDEX_STEP] for part in (b"0", name))
+            request = Exchange(None, pack(b"ZADD", self._keys.names, *scored), 1, is_step=True)
+            self.nodes.checked((yield request)[0])
 
     def ask(self, *commands: tuple[bytes, ...]) -> Operation[list[Any]]:
         """Returns one primary's answer to each of these commands, including errors."""

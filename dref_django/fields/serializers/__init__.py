@@ -16,9 +16,11 @@ from django.core import serializers
 from django.core.exceptions import SynchronousOnlyOperation
 from django.db import models
 
+from dref_django.backends import get_backend
+from dref_django.backends.identity.comparison import find_loss
 from dref_django.backends.recipes import is_in_loop, refuse_running_loop
 from dref_django.core.arguments import is_on
-from dref_django.exceptions import InvalidValue
+from dref_django.exceptions import DRefError, InvalidValue
 from dref_django.fields.definitions import ref_fields
 from dref_django.fields.querysets import prefetch_refs
 from dref_django.fields.row_state import Loaded, note_of
@@ -55,6 +57,7 @@ class WithRefs(_Serializer):
         has_refs = is_dump or is_on("DREF_SERIALIZE_REFS", getattr(settings, "DREF_SERIALIZE_REFS", True))
         self._chosen = options.get("fields") if has_refs else ()
         self._left_out: set[str] = set()
+        self._aliases: set[str] = set()
         try:
             refuse_running_loop()
         except SynchronousOnlyOperation:  # async code may serialize rows that it has, but cannot wait for their refs
@@ -65,14 +68,24 @@ class WithRefs(_Serializer):
                     ", ".join(sorted(self._left_out)),
                 )
             return written
-        return super().serialize(self._loaded(queryset), **options)
+        written = super().serialize(self._loaded(queryset), **options)
+        if is_dump:
+            self._refuse_success_after_loss()
+        return written
+
+    def _refuse_success_after_loss(self) -> None:
+        """At the end, because `dumpdata` has emptied its file by now: the rows at least are in it."""
+        for alias in sorted(self._aliases):
+            if loss := find_loss(get_backend(alias)):
+                raise DRefError(f"All rows were written, but their ref fields may be wrong. {loss}")
 
     def _loaded(self, rows: Iterable[models.Model]) -> Iterator[models.Model]:
         iterator = iter(rows)
         while chunk := list(islice(iterator, ROWS)):
             for model, of_model in groupby(chunk, lambda row: row._meta.model):
-                if names := [field.name for field in self._own(model)]:
-                    prefetch_refs(of_model, *names)
+                if own := self._own(model):
+                    self._aliases.update(field.ref_using for field in own)
+                    prefetch_refs(of_model, *(field.name for field in own))
             yield from chunk
 
     def _own(self, model: type[models.Model]) -> list[Any]:

@@ -1,4 +1,4 @@
-"""`manage.py dref accept` ends the reports of a lost or exchanged store."""
+"""`manage.py dref accept` ends the reports of a store that has lost values."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ logger = logging.getLogger("dref_django")
 
 
 class Accept(BaseCommand):
-    help = "Goes on with a store that was emptied or exchanged, so that it is no longer reported. Restores nothing."
+    help = "Goes on with a store that may have lost values, so that it is no longer reported. Restores nothing."
 
     def add_arguments(self, parser: CommandParser) -> None:
         add_using(parser)
@@ -26,8 +26,9 @@ class Accept(BaseCommand):
         alias = options["using"]
         loss = accept(backends.get_backend(alias))
         if loss is None:
-            self.stdout.write(f"Nothing to accept: the store of {alias!r} is not reported as lost or exchanged.")
+            self.stdout.write(f"Nothing to accept: the store of {alias!r} is not reported to have lost values.")
             return
         extra = {"dref_event": "store_accepted", "dref_alias": alias, "dref_actor": user_name()}
-        logger.warning("dref: another store was accepted for back end %r by %s", alias, user_name(), extra=extra)
-        self.stdout.write(f"Accepted the store {label(loss.found)} in place of {label(loss.expected)}.")
+        logger.warning("dref: a loss was accepted for back end %r by %s", alias, user_name(), extra=extra)
+        how = "as it is" if loss.found == loss.expected else f"in place of {label(loss.expected)}"
+        self.stdout.write(f"Accepted the store {loss.label} {how}.")

@@ -34,23 +34,10 @@ class Backup(Transfer):
 
     def transfer(self, options: dict[str, Any]) -> None:
         backend, path = backends.get_backend(options["using"]), options["file"]
-        self._check_store(backend, path)
-        header, footer = back_up(backend, path, self.progress, allow_empty=options["allow_empty"])
+        header, footer = back_up(backend, path, self.progress, self.warn, allow_empty=options["allow_empty"])
         self.stdout.write(f"{footer.entries:,} saved in {path}, {_origin(header)}")
         if others := [repr(alias) for alias in conf.aliases() if alias != options["using"]]:
             self.stdout.write(f"Not in this file: {', '.join(others)}. Save each with --using.")
-
-    def _check_store(self, backend: backends.Backend, path: Path) -> None:
-        """The nightly backup of a store that was lost must not replace the file that still has its values."""
-        try:
-            loss = comparison.find_loss(backend)
-        except DRefError as error:
-            self.warn(f"It is not known whether this is still the same store. {error}")
-            return
-        if loss is not None:
-            if path.exists() and path.stat().st_size:
-                raise Refused(str(loss))
-            self.warn(str(loss))
 
 
 class Restore(Transfer):
@@ -59,7 +46,9 @@ class Restore(Transfer):
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("file", type=_file, metavar="FILE", help="made by `dref backup`")
-        parser.add_argument("--replace", action="store_true", help="overwrite refs, and delete those not in the file")
+        how = parser.add_mutually_exclusive_group()
+        how.add_argument("--missing", action="store_true", help="add only the refs that the target lacks")
+        how.add_argument("--replace", action="store_true", help="overwrite refs, and delete those not in the file")
         parser.add_argument("--check", action="store_true", help="only check the file")
         parser.add_argument(
             "--wait",
@@ -83,10 +72,17 @@ class Restore(Transfer):
                 work.check_file()
                 self.stdout.write(f"The file is intact: {file.footer.entries:,} saved {_origin(file.header)}")
                 return
-            done = work.run(replace=options["replace"], wait=options["wait"], ignore_clock=options["ignore_clock"])
-        self.stdout.write(f"{done.written:,} restored, {done.expired:,} expired since, {done.deleted:,} deleted")
+            done = work.run(**{name: options[name] for name in ("replace", "missing", "wait", "ignore_clock")})
+        others = f"{done.kept:,} kept" if options["missing"] else f"{done.deleted:,} deleted"
+        self.stdout.write(f"{done.written:,} restored, {done.expired:,} expired since, {others}")
         try:
-            comparison.accept(target)
+            if not options["missing"]:
+                comparison.accept(target)
+            elif comparison.find_loss(target):
+                self.warn(
+                    "A lost ref that was changed again since has kept its new value; only the file has its old one. "
+                    "So the loss is reported until you run `manage.py dref accept`."
+                )
         except DRefError as error:
             self.warn(f"If the store is still reported as lost, run `manage.py dref accept`. {error}")
         if isinstance(target, MemoryBackend):

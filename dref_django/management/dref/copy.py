@@ -12,13 +12,15 @@ from django.core.management.base import CommandError, CommandParser
 
 from dref_django import backends
 from dref_django.backends import settings as conf
+from dref_django.backends.identity import comparison
 from dref_django.backends.urls import is_url
 from dref_django.backups import clocks, receipts
 from dref_django.backups.copy import Copier, no_progress
 from dref_django.backups.entries import EmptySource, Progress, Refused, is_empty
+from dref_django.backups.source import Source
 from dref_django.core.arguments import bare
 from dref_django.core.waker import Waker
-from dref_django.exceptions import OutcomeUnknown, Unavailable
+from dref_django.exceptions import DRefError, OutcomeUnknown, Unavailable
 
 from . import exits
 from .arguments import number
@@ -47,7 +49,9 @@ class Copy(Transfer):
         ):
             if options["forget"]:
                 self.stdout.write(f"{receipts.forget(target):,} receipts deleted")
+                self._end_move(source, target)
                 return
+            self._check_configured(source)
             copier = Copier(source, target, overwrite=options["overwrite"])
             goes_on = copier.has_begun and not (options["once"] and options["overwrite"])
             if not goes_on and not options["overwrite"] and not is_empty(target):
@@ -73,6 +77,18 @@ class Copy(Transfer):
             self._report_logs(copier)
             if logs := ", ".join(map(repr, sorted(copier.left_out))):
                 raise CommandError(f"All is copied, except for events of these logs: {logs}.", returncode=exits.NO)
+
+    def _end_move(self, source: backends.Backend, target: backends.Backend) -> None:
+        try:
+            comparison.end_move(source, target)
+        except DRefError as error:  # the old server may be gone by now
+            self.warn(f"Hosts that still use the source may not be told at once. {error}")
+
+    def _check_configured(self, source: backends.Backend) -> None:
+        """The store that the settings name must be the one that the database remembers."""
+        configured = backends.get_backend(source.params.alias)
+        if type(source) is type(configured) and source.params == configured.params:
+            Source(configured, self.warn)
 
     def _backend(self, option: str, name: str, other: str) -> backends.Backend:
         """The kind of the default back end means that back end with its OPTIONS, unless it is the `other` side."""

@@ -4,8 +4,11 @@ import json
 import os
 from contextlib import ExitStack
 
+import redis
+
 from tests.support.forked import Python
 from tests.support.patience import FOR_EVER, PATIENCE
+from tests.support.processes import wait_until
 
 PROGRAM = """
 import io, json, logging, os, sys, time, traceback
@@ -17,11 +20,11 @@ from tests.support.patience import FOR_EVER, PATIENCE
 shared = ("SECRET_KEY", "ALLOWED_HOSTS", "MIDDLEWARE", "TEMPLATES", "STATIC_URL")
 settings.configure(**{name: getattr(base, name) for name in shared}, **json.loads(os.environ["SITE"]))
 django.setup()
-from django.core.management import call_command
+from django.core.management import CommandError, call_command
 from django.db import connection, transaction as database
 from dref_django import Counter, lock
 from dref_django.backends import get_backend
-from dref_django.backends.identity import marks
+from dref_django.backends.identity import guard, marks
 from dref_django.monitoring import health
 
 class Log(logging.Handler):
@@ -41,6 +44,16 @@ def manage(*arguments):
         out.write(f"exit {end.code}")
     return out.getvalue()
 
+def failure(*arguments):
+    try:
+        call_command(*arguments, stdout=io.StringIO(), stderr=io.StringIO())
+    except CommandError as error:
+        return str(error)
+    return ""
+
+def reasons():
+    return " ".join(health.check(timeout=PATIENCE).reasons)
+
 def until(condition):
     deadline = time.monotonic() + PATIENCE
     while not condition() and time.monotonic() < deadline:
@@ -51,6 +64,7 @@ def is_lost():
     return "exchanged" in str(health.check(timeout=PATIENCE).reasons)
 
 logging.getLogger("dref_django").addHandler(Log())
+guard.PATIENCE = PATIENCE
 views = Counter("views")
 for line in sys.stdin:
     *statements, expression = json.loads(line)
@@ -60,6 +74,31 @@ for line in sys.stdin:
     except Exception:
         print(json.dumps([traceback.format_exc(), None]), flush=True)
 """
+
+
+def evict(server, *patterns):
+    """Makes Redis evict exactly these keys, and leaves it with a policy under which it could have been any."""
+    with redis.Redis.from_url(server.url) as client:
+        keys = [key for pattern in patterns for key in client.keys(pattern)]
+        assert keys
+        for key in keys:
+            client.expire(key, 3600)
+        client.config_set("maxmemory-policy", "volatile-lru")
+        client.config_set("maxmemory", 1)
+        wait_until(lambda: not client.exists(*keys), "the eviction", PATIENCE)
+        client.config_set("maxmemory", 0)
+        client.config_set("maxmemory-policy", "allkeys-lru")
+
+
+def command(server, *words):
+    with redis.Redis.from_url(server.url) as client:
+        return client.execute_command(*words)
+
+
+def crash(server):
+    """It comes back with its last snapshot."""
+    server.kill()
+    server.start()
 
 
 class Process:
@@ -101,6 +140,13 @@ class Site(ExitStack):
         process = Process(self.settings, self.folder / f"{self._started}.log")
         self.callback(process.end)
         return process
+
+    def once(self, *lines):
+        """Runs the lines in a process that ends afterwards, as a command does."""
+        process = self.start()
+        value = process(*lines)
+        process.end()
+        return value
 
     def running(self):
         """A process that has migrated the database, and has counted to 41 in a store that is remembered."""

@@ -43,7 +43,7 @@ def site(tmp_path, server, flush):
 
 def remembered(site):
     with closing(sqlite3.connect(site.sqlite["NAME"])) as connection:
-        return connection.execute("SELECT alias, key_prefix FROM dref_django_store").fetchall()
+        return connection.execute("SELECT alias, key_prefix FROM dref_django_store WHERE alias != '#tally'").fetchall()
 
 
 def test_clearing_the_cache_ends_leases_and_copies_and_is_reported_until_accepted(site, server):
@@ -88,12 +88,11 @@ def test_a_lease_of_the_new_store_stays(site, flush):
 
 
 def test_short_commands_remember_and_report(site, flush):
-    patient = "from dref_django.backends.identity import guard; guard.PATIENCE = PATIENCE"
     first, second = site.start(), site.start()
-    first(patient, "manage('migrate')", "views.increment()")
+    first("manage('migrate')", "views.increment()")
     first.end()
     flush()
-    second(patient, "views.increment()")
+    second("views.increment()")
     second.end()
     assert (first.log(), second.alarms()) == ("", 1)
 
@@ -104,6 +103,33 @@ def test_another_key_prefix_is_reported_and_two_sites_may_share_a_database(site,
     assert site.start()("before = is_lost()", "manage('dref', 'accept')", "before and not is_lost()")
     site.use("redis", {"URL": server.url})
     assert not site.start()("is_lost()")
+
+
+def test_a_site_with_only_locks_has_nothing_to_accept_until_its_first_value(site, flush):
+    job = "with lock('job'): pass"
+    worker = site.start()
+    assert not worker("manage('migrate')", job, "reasons()")
+    flush()
+    assert not worker(job, "reasons()")
+    assert not site.once(job, "reasons()")
+    flush()
+    assert not worker("views.increment()", "reasons()")
+    flush()
+    assert site.once("is_lost()")
+
+
+def test_an_accepted_store_without_values_may_be_lost_again(site, flush):
+    site.running().end()
+    flush()
+    assert "Accepted" in site.once("manage('dref', 'accept')")
+    flush()
+    assert not site.once("reasons()")
+
+
+def test_values_of_an_earlier_release_make_a_store_remembered(site):
+    site.once("from dref_django.backends.identity import guard", "guard.STORING = ()", "views.increment()")
+    assert not site.once("manage('migrate')", "is_lost()")
+    assert remembered(site) == [("default", "dref")]
 
 
 def test_a_silenced_check_leaves_the_database_alone(site):
@@ -141,7 +167,7 @@ def test_routers_choose_the_database(site):
     site.settings["DATABASES"] = {"default": {}, "other": site.sqlite}
     process = site.start()
     process("from django.db import router", "router.routers = [Router()]", "manage('migrate', '--database=other')")
-    assert not process("is_lost()")
+    assert not process("views.increment()", "is_lost()")
     assert remembered(site) == [("default", "dref")]
 
 

@@ -1,0 +1,122 @@
+"""Notices that a store has kept its id but lost values: its server has evicted keys, or started from older data.
+
+Processes that change values raise the store's tally now and then. The tally only rises, so whoever has seen a higher
+one (a process, the database, a backup file) knows that the store was set back. What one process finds, it notes in the
+store for all others, until an operator accepts it.
+"""
+
+from __future__ import annotations
+
+import secrets
+import time
+from contextlib import suppress
+from enum import IntEnum
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from dref_django.core.commands import OP_ID_SIZE, RETENTION, Add, Delete, Read, Reply, Write
+from dref_django.core.names import grouped
+from dref_django.exceptions import DRefError
+
+from .marks import GROUP, has_id
+
+if TYPE_CHECKING:
+    from dref_django.backends.base import Backend
+
+TALLY: Final = grouped("tally", GROUP)
+DAMAGE: Final = grouped("damage", GROUP)
+"""The `Cause` that nobody has accepted yet."""
+EVICTIONS: Final = grouped("evictions.", GROUP)
+"""Followed by the id of one run of a server. The value is its number of evictions that was accepted."""
+
+
+class Cause(IntEnum):
+    EXCHANGED = 1
+    SET_BACK = 2
+    EVICTED = 3
+
+
+class Change(NamedTuple):
+    """A change that the store has acknowledged."""
+
+    name: str
+    version: int
+
+
+class Tally(NamedTuple):
+    number: int
+    version: int
+
+
+def tally(backend: Backend) -> Tally:
+    return _as_tally(*backend.execute([Read(TALLY)]))
+
+
+def raise_tally(backend: Backend) -> Tally:
+    return _as_tally(*backend.execute([Add(TALLY, 1, op=_key())]))
+
+
+def find(backend: Backend, seen: int, *, evictions: bool = True) -> Cause | None:
+    """`seen`: a tally that the store has had. It must be read before this call, since others keep raising it."""
+    now, noted = backend.execute([Read(TALLY), Read(DAMAGE)])
+    if noted.data is not None:
+        return Cause.EVICTED if noted.data == Cause.EVICTED else Cause.SET_BACK
+    if evictions and _has_new_evictions(backend):
+        return note(backend, Cause.EVICTED)
+    if _as_tally(now).number < seen:
+        return note(backend, Cause.SET_BACK)
+    return None
+
+
+def has_lost(backend: Backend, change: Change) -> bool:
+    """Whether the store lacks this change, and that was not accepted since."""
+    (reply,) = backend.execute([Read(change.name, known=change.version)])
+    if reply.version >= change.version:
+        return False
+    may_be_collected = time.time() * 1e6 - change.version > RETENTION / 2  # as a deleted or expired entry is
+    if reply.version == 0 and may_be_collected:
+        return False
+    return tally(backend).number < change.version
+
+
+def note(backend: Backend, cause: Cause) -> Cause:
+    with suppress(DRefError):  # a full server takes no note; the caller reports the damage all the same
+        backend.execute([Write(DAMAGE, int(cause), op=_key())])
+    return cause
+
+
+def accept(backend: Backend) -> None:
+    """The tally jumps to the server's time, which is above every earlier tally and version."""
+    _accept_evictions(backend)
+    backend.repair_listing()
+    backend.execute([Write(TALLY, max(backend.server_times()), op=_key()), Delete(DAMAGE, op=_key())])
+
+
+def begin(backend: Backend) -> None:
+    """Call it before a store gets its id: what its server has evicted so far was none of its values."""
+    if not has_id(backend):
+        _accept_evictions(backend)
+
+
+def repair_listing(backend: Backend) -> None:
+    """An evicted index would make a store look empty."""
+    if backend.evictions() or backend.execute([Read(DAMAGE)])[0].data is not None:
+        backend.repair_listing()
+
+
+def _accept_evictions(backend: Backend) -> None:
+    for run, count in backend.evictions().items():
+        backend.execute([Write(EVICTIONS + run, count, op=_key())])
+
+
+def _has_new_evictions(backend: Backend) -> bool:
+    counts = backend.evictions()
+    accepted = backend.execute([Read(EVICTIONS + run) for run in counts]) if counts else []
+    return [reply.data for reply in accepted] != list(counts.values())
+
+
+def _as_tally(reply: Reply) -> Tally:
+    return Tally(reply.data if isinstance(reply.data, int) else 0, reply.version)
+
+
+def _key() -> bytes:
+    return secrets.token_bytes(OP_ID_SIZE)

@@ -25,7 +25,10 @@ def on_redis(url: str) -> None:
 
     backend = get_backend("redis")
     assert isinstance(backend, RedisBackend)
-    ours, client = ThreadPool(backend.server, None, 1), redis.Redis.from_url(url, socket_timeout=TIMEOUT)
+    ours, client = (
+        ThreadPool(backend.server, None, 1, backend.verify_leases),
+        redis.Redis.from_url(url, socket_timeout=TIMEOUT),
+    )
     harness.rates(
         "Redis, ECHO",
         {

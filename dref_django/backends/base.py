@@ -63,7 +63,7 @@ class Params:
     heartbeat: float = 15.0
     """Seconds between two pings of the listener, and between two comparisons of the watched versions."""
     codec: str = "msgpack"
-    options: Mapping[str, Any] = field(default_factory=dict)
+    options: Mapping[str, Any] = field(default_factory=dict, repr=False)  # may hold passwords
 
     @property
     def setting(self) -> str:
@@ -150,6 +150,8 @@ class Backend(ABC):
         """Replaces the server's clock, in tests only. To be set before the first use."""
         self.on_loss: Callable[[str], None] | None = None
         """Called on any thread, with the reason, when all leases of this process have certainly ended."""
+        self.on_doubt: Callable[[], None] | None = None
+        """Called by `verify_leases`."""
         self.clock_steps = 0
         """How often `compare_clocks` saw that the server's clock was set."""
         self._clock_ahead: float | None = None  # the server's clock minus this process's monotonic clock
@@ -353,6 +355,11 @@ class Backend(ABC):
     async def _aattempt(self, now: int | None, attempt: Attempt) -> list[Reply]:
         await asyncio.sleep(attempt.pause)
         return await self.asend(attempt.commands, now, attempt.timeout)
+
+    def verify_leases(self) -> None:
+        """Has this process's leases renewed now, because the server may have forgotten them. Does not block."""
+        if self.on_doubt is not None:
+            self.on_doubt()
 
     def node_id(self) -> str:
         """A unique name for this process on this back end. It changes after a fork and contains no "/"."""

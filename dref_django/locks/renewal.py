@@ -85,8 +85,7 @@ class LeaseRenewer:
         self._supervisor = Supervisor("renewing leases", backend.params.alias, backoff=Backoff(RETRY, RETRY))
         backend.clock.on_move(self._clock_moved)
         backend.on_loss = self._on_loss
-        if backend.guard is not None:
-            backend.guard.verify_leases = self.renew_all_now
+        backend.on_doubt = self.renew_all_now
 
     # --- from any thread ------------------------------------------------------------------------------------------
 

@@ -320,6 +320,7 @@ class Hub:
         self._subscriptions.up()
         self._wake_all()  # their wake-ups may have been sent while we were disconnected
         if not began:
+            self.backend.verify_leases()
             self._check_store()
 
     def down(self, reason: str) -> None:

@@ -78,8 +78,6 @@ class Guard:
         """The monotonic time from which use starts the next check."""
         self.refresh_copies: Callable[[bool], None] | None = None
         """Set by the hub. Called with whether this is another store, whose versions may be lower."""
-        self.verify_leases: Callable[[], None] | None = None
-        """Set by the renewal thread."""
         self._queued: Waker | None = None
         self._last: Waker | None = None
         self._callers: Sequence[BaseDatabaseWrapper] = ()
@@ -189,8 +187,8 @@ class Guard:
 
     def _follow(self, before: int, found: int) -> None:
         """Reacts to another store, or to a restore. Needs no database, which may be down."""
-        if found != before and self.verify_leases is not None:
-            self.verify_leases()
+        if found != before:
+            self._backend.verify_leases()
         if self.refresh_copies is not None:
             self.refresh_copies(found != before)
         expected = before if self._exchange is None else self._exchange.expected

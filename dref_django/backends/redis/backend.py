@@ -202,8 +202,9 @@ class RedisBackend(Backend):
         pool = self._pools.get(address)
         if pool is not None:
             return pool
+        pool = ThreadPool(self.server, address, self.options.max_connections, self.verify_leases)
         with self._mutex:
-            return self._pools.setdefault(address, ThreadPool(self.server, address, self.options.max_connections))
+            return self._pools.setdefault(address, pool)
 
     def _loop_pools(self) -> LoopPools:
         loop = asyncio.get_running_loop()
@@ -213,7 +214,7 @@ class RedisBackend(Backend):
                 # A loop that ended without `shutdown_asyncgens` has left its connections to the garbage collector.
                 for ended in [other for other in self._loops if other.is_closed()]:
                     del self._loops[ended]
-                pools = self._loops[loop] = LoopPools(self.server, self.options.max_connections)
+                pools = self._loops[loop] = LoopPools(self.server, self.options.max_connections, self.verify_leases)
         return pools
 
     # --- the rest of the contract -------------------------------------------------------------------------------

@@ -14,7 +14,7 @@ import contextlib
 import math
 import threading
 import time
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from typing import Any, Final, Generic, TypeVar
 from weakref import WeakSet
 
@@ -33,9 +33,13 @@ C = TypeVar("C", ThreadConnection, LoopConnection)
 
 
 class Pool(Generic[C]):
-    """The connections to one server. Taking and returning an idle one are single operations on a list."""
+    """The connections to one server. Taking and returning an idle one are single operations on a list.
 
-    def __init__(self, server: Server, address: Address, limit: int) -> None:
+    `on_break` is called when a connection turns out to have ended: the server may have crashed.
+    """
+
+    def __init__(self, server: Server, address: Address, limit: int, on_break: Callable[[], None]) -> None:
+        self._on_break = on_break
         self._server = server
         self._address = address
         self._limit = limit
@@ -52,9 +56,12 @@ class Pool(Generic[C]):
             except IndexError:
                 return None
             now = time.monotonic()
-            if now - connection.used < IDLE_SECONDS and now < connection.expires and not connection.is_dead():
+            is_dead = connection.is_dead()
+            if now - connection.used < IDLE_SECONDS and now < connection.expires and not is_dead:
                 return connection
             self._close(connection)
+            if is_dead:
+                self._on_break()
 
     def _give_back(self, connection: C, replies: list[Any]) -> None:
         """Returns the connection to the pool after a complete exchange."""
@@ -122,6 +129,7 @@ class ThreadPool(Pool[ThreadConnection]):
         except BaseException as error:
             self._close(connection)
             if isinstance(error, errors.CONNECTION_ERRORS):
+                self._on_break()
                 raise errors.after_sending(error, self._server.where, count) from error
             raise
         self._give_back(connection, replies)
@@ -163,8 +171,8 @@ class ThreadPool(Pool[ThreadConnection]):
 class LoopPool(Pool[LoopConnection]):
     """The pool that the tasks of one event loop share."""
 
-    def __init__(self, server: Server, address: Address, limit: int) -> None:
-        super().__init__(server, address, limit)
+    def __init__(self, server: Server, address: Address, limit: int, on_break: Callable[[], None]) -> None:
+        super().__init__(server, address, limit, on_break)
         self._slots = asyncio.Semaphore(limit)  # also bounds the connections: a task opens one only if none is idle
 
     async def exchange(self, payload: bytes, count: int, deadline: float) -> list[Any]:
@@ -186,6 +194,7 @@ class LoopPool(Pool[LoopConnection]):
             except BaseException as error:
                 self._close(connection)
                 if isinstance(error, errors.CONNECTION_ERRORS):
+                    self._on_break()
                     raise errors.after_sending(error, self._server.where, count) from error
                 raise
             self._give_back(connection, replies)
@@ -216,7 +225,8 @@ async def opened(server: Server, address: Address, deadline: float) -> LoopConne
 class LoopPools:
     """All pools of one event loop. An async generator closes them when the loop finalizes it at shutdown."""
 
-    def __init__(self, server: Server, limit: int) -> None:
+    def __init__(self, server: Server, limit: int, on_break: Callable[[], None]) -> None:
+        self._on_break = on_break
         self._server = server
         self._limit = limit
         self._pools: dict[Address, LoopPool] = {}
@@ -228,7 +238,7 @@ class LoopPools:
             await anext(self._until_loop_ends)
         pool = self._pools.get(address)
         if pool is None:
-            pool = self._pools[address] = LoopPool(self._server, address, self._limit)
+            pool = self._pools[address] = LoopPool(self._server, address, self._limit, self._on_break)
         return await pool.exchange(payload, count, deadline)
 
     async def _close_at_end(self) -> AsyncGenerator[None, None]:

@@ -56,7 +56,10 @@ def facts(backend: RedisBackend) -> dict[str, Any]:
     if isinstance(answer, RedisError):
         return found | {"INFO": f"refused: {answer}"}
     info = parse_info(answer)
-    return found | {name: info[key] for key, name in SHOWN.items() if key in info}
+    found |= {name: info[key] for key, name in SHOWN.items() if key in info}
+    if "valkey_version" in info:  # for old clients, Valkey also reports the version of Redis that it came from
+        found |= {"server": found["server"].replace("Redis", "Valkey", 1), "version": info["valkey_version"]}
+    return found
 
 
 def evictions(backend: RedisBackend) -> dict[str, int]:

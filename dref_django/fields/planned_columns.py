@@ -121,9 +121,14 @@ class Planned:
             return
         # The column is about to be dropped or overwritten, on the word of the store.
         column = labels[0]._replace(field=operation.column)
-        is_just_copied = not self.backwards and any(_copies(column, *each) for each in earlier)
-        if not is_just_copied and (loss := find_loss(backends.get_backend(field.ref_using))) is not None:
+        if not self.backwards and any(_copies(column, *each) for each in earlier):
+            return
+        if (loss := find_loss(backends.get_backend(field.ref_using))) is not None:
             raise CommandError(f"{migration} was not begun: the column {column} may be the last copy. {loss}")
+        if (stored := self._stored(present, operation.column, earlier)) is not None:
+            _refuse_vanished_refs(
+                migration, column, [operation.destination, Destination(field, present, False)], *stored
+            )
 
     def _check_drop(self, migration: migrations.Migration, operation: Any, earlier: list[tuple[str, Any]]) -> None:
         label = Label(migration.app_label, operation.model_name_lower, operation.name)
@@ -210,13 +215,38 @@ def _refuse_only_copy(
                 )
 
 
+def _copied_values(label: Label, rows: models.QuerySet[Any], column: str) -> RawSQL | None:
+    """The column that `CopyToRefs` has added; None once `FinishCopyToRefs` has removed it."""
+    if label.field + COPIED not in column_names(rows):
+        return None
+    name = connections[rows.db].ops.quote_name(label.field + COPIED)
+    return RawSQL(name, [], output_field=rows.model._meta.get_field(column))  # noqa: S611 -- a quoted name
+
+
+def _refuse_vanished_refs(
+    migration: migrations.Migration, label: Label, places: list[Destination], rows: models.QuerySet[Any], column: str
+) -> None:
+    """A deleted row that came back from a dump has its column, but no ref."""
+    if (copied := _copied_values(label, rows, column)) is None:
+        return
+    default = places[0].field.decode(None)
+    for page in pages(rows.annotate(dref_copied=copied), "dref_copied"):
+        keys = [pk for pk, value in page if value not in (None, default)]
+        for place in places:
+            found = place.existing(keys, rows.db)
+            keys = [pk for pk in keys if pk not in found]
+        if keys:
+            raise CommandError(
+                f"{migration} was not begun: the column {label} has the last copy of a value whose ref is gone, as in "
+                f"the row {keys[0]!r}. Was the database restored? set() such refs to their column, or to the default."
+            )
+
+
 def _refuse_late_changes(
     migration: migrations.Migration, label: Label, rows: models.QuerySet[Any], column: str
 ) -> None:
-    if label.field + COPIED not in column_names(rows):  # FinishCopyToRefs has removed it
+    if (copied := _copied_values(label, rows, column)) is None:
         return
-    name = connections[rows.db].ops.quote_name(label.field + COPIED)
-    copied = RawSQL(name, [], output_field=rows.model._meta.get_field(column))  # noqa: S611 -- a quoted name
     for pk, _, _ in late_changes(rows, column, copied):
         raise CommandError(
             f"{migration} would drop the column {label.model}.{label.field}, which was changed after CopyToRefs, as "

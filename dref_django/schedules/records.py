@@ -117,14 +117,17 @@ def holding_up(name: str) -> Run | None:
     return state.running[0] if state.requests and state.running and schedule.overlap != "allow" else None
 
 
-def change_times(name: str, actor: str, expression: str, timezone: str | None = None) -> bool:
+def change_times(name: str, actor: str, expression: str, timezone: str = "") -> bool:
     """From now on the schedule is due at these times, on all hosts, until `reset_times`.
 
-    The schedule keeps its time zone, unless the expression or `timezone` names another; "" is the setting TIME_ZONE.
+    The schedule keeps its time zone, unless the expression or `timezone` names another.
     Returns False if it has these times already. Raises ValueError if they cannot be read, or are never due.
     """
-    if timezone is None:
-        timezone = _zone_to_keep(_declared(name), expression)
+    return change_times_and_zone(name, actor, expression, timezone or _zone_to_keep(_declared(name), expression))
+
+
+def change_times_and_zone(name: str, actor: str, expression: str, timezone: str) -> bool:
+    """As `change_times`, but an empty `timezone` means the setting TIME_ZONE."""
     words = read_times(expression, timezone).words
     return _set_times(name, actor, expression, timezone, f"given the times {words!r}")
 

@@ -14,7 +14,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 from django.utils.module_loading import import_string
 
-from dref_django.core import lifecycle
+from dref_django.core import lifecycle, uvicorn_exit
 from dref_django.core.arguments import bare
 from dref_django.core.deprecation import old_names
 
@@ -42,6 +42,7 @@ def get_backend(alias: str = DEFAULT_ALIAS) -> Backend:
     with _mutex:
         if alias not in _backends:
             _backends[alias] = guarded(make_backend(conf.configuration_in_use(alias)))
+            uvicorn_exit.install()
             if conf.is_forgotten() and not conf.is_replaced_in_tests():
                 logger.warning("dref: DREF_BACKEND is not set, so this process does not share its refs and locks")
         return _backends[alias]

@@ -11,6 +11,7 @@ from django.core.signals import request_started
 from .clock import clock
 from .lifecycle import Stage, current_pid, register
 from .threads import start_thread
+from .waker import Waker
 
 
 class Service(Protocol):
@@ -25,7 +26,8 @@ class BackgroundServices:
 
     def __init__(self) -> None:
         self._make: Callable[[], Mapping[str, Service]] | None = None
-        self._running: dict[str, tuple[Service, threading.Thread | None]] = {}
+        self._running: dict[str, tuple[Service, Waker | None]] = {}
+        self._stopping: list[Waker] = []
         self._stop_timeout = 0.0
         self._mutex = threading.Lock()
         register(Stage.FIELDS, after_fork=self._forget)
@@ -49,26 +51,41 @@ class BackgroundServices:
         return name in self._running
 
     def stop(self) -> None:
+        """Waits for the threads to end. If a signal interrupts that, the next call waits again."""
         with self._mutex:
             self._make = None
-            threads = self._end()
+            self._stopping += self._end()
         deadline = clock() + self._stop_timeout
-        for thread in threads:
-            thread.join(max(deadline - clock(), 0))
+        for ended in self._stopping:
+            ended.wait(max(deadline - clock(), 0))
+        self._stopping = []
 
     def _start_threads(self, *, more: bool = False, **_: object) -> None:
         current_pid()  # in a process that was forked by C code, this runs `_forget`
         with self._mutex:
             if self._make is not None and (more or not self._running):
-                self._running |= {name: (each, start_thread(each.run, name)) for name, each in self._make().items()}
-                if any(thread is None for _, thread in self._running.values()):  # the next request tries again
+                self._running |= {name: (each, _launch(each, name)) for name, each in self._make().items()}
+                if any(ended is None for _, ended in self._running.values()):  # the next request tries again
                     self._end()
 
-    def _end(self) -> list[threading.Thread]:
+    def _end(self) -> list[Waker]:
         running, self._running = self._running.values(), {}
         for service, _ in running:
             service.stop()
-        return [thread for _, thread in running if thread is not None]
+        return [ended for _, ended in running if ended is not None]
 
     def _forget(self) -> None:
-        self._mutex, self._running = threading.Lock(), {}
+        self._mutex, self._running, self._stopping = threading.Lock(), {}, []
+
+
+def _launch(service: Service, name: str) -> Waker | None:
+    """Returns what is set when the service has ended: an interrupted `Thread.join` takes its thread for ended."""
+    ended = Waker()
+
+    def run() -> None:
+        try:
+            service.run()
+        finally:
+            ended.set()
+
+    return None if start_thread(run, name) is None else ended

@@ -8,7 +8,7 @@ uWSGI forks in C and runs none of Python's fork hooks. So code that uses per-pro
 which detects such a child and runs the hooks. Hot paths call it only if `same_process[0]` is false.
 
 Children of `multiprocessing` and Celery's workers end without running `atexit` hooks. Both have hooks of their own,
-which call `end_process`; RQ's workers have none.
+which call `end_process`; RQ's workers have none. For uvicorn see `uvicorn_exit.py`.
 """
 
 from __future__ import annotations
@@ -206,7 +206,10 @@ def end_process(**_: object) -> None:
     for hooks in reversed(_hooks):
         if hooks.at_exit is not None:
             try:
-                hooks.at_exit()
+                try:
+                    hooks.at_exit()
+                except SystemExit:  # after Ctrl-C, gunicorn tells a worker twice to exit
+                    hooks.at_exit()
             except Exception:
                 logger.exception("dref: a step of the shutdown failed")
 

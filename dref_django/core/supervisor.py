@@ -19,6 +19,7 @@ from dref_django.exceptions import Unavailable
 from . import lifecycle
 from .backoff import Backoff
 from .clock import clock
+from .threads import leave_sigint_to_uwsgi
 from .waker import Waker
 
 logger = logging.getLogger("dref_django")
@@ -59,6 +60,7 @@ class Supervisor:
 
     def run(self, work: Callable[[], object], stopping: Waker | None = None) -> None:
         """Calls `work` until it returns. After `stopping` is set, failed work is not started again."""
+        leave_sigint_to_uwsgi()
         stopping = stopping or Waker()
         try:
             while True:

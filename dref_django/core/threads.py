@@ -14,6 +14,7 @@ import encodings.idna  # noqa: F401 -- see below
 import logging
 import queue
 import selectors
+import signal
 import sys
 import threading
 from collections.abc import Callable
@@ -36,7 +37,12 @@ def start_thread(target: Callable[..., None], name: str, *args: Any) -> threadin
     The caller must not fail then, since its own change is already made: the job stays queued, and the next job tries
     again. This is logged, except while the interpreter exits (Python 3.12.0 and 3.12.1 start no thread at exit).
     """
-    thread = threading.Thread(target=target, name=name, args=args, daemon=True)
+
+    def run() -> None:
+        leave_sigint_to_uwsgi()
+        target(*args)
+
+    thread = threading.Thread(target=run, name=name, daemon=True)
     try:
         if _gevent_hub is None or _gevent_hub is sys.modules["gevent.hub"].get_hub():
             thread.start()
@@ -58,6 +64,7 @@ def start_native_thread(target: Callable[[], None], name: str) -> threading.Even
     ended = threading.Event()
 
     def run() -> None:
+        leave_sigint_to_uwsgi()
         try:
             target()
         finally:
@@ -97,6 +104,20 @@ async def in_native_thread(function: Callable[[], T], name: str) -> T:
 
     start_native_thread(run, name)
     return await future
+
+
+def leave_sigint_to_uwsgi() -> None:
+    """Blocks SIGINT in the calling thread of ours, as uWSGI does in its own.
+
+    After Ctrl-C a worker gets the signal twice, and runs the exit hooks inside the handler of the first. A thread that
+    took the second would end the process at once.
+    """
+    if (
+        "uwsgi" in sys.modules
+        and patching_gevent() is None
+        and threading.current_thread() is not threading.main_thread()
+    ):
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
 
 
 def is_uwsgi_master() -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import http.client
 import json
 import os
+import shlex
 import signal
 import subprocess
 import sys
@@ -12,6 +13,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from example_project.servers.processes import running, wait_until
 from tests.support.patience import PATIENCE
 from tests.support.servers import Server
 
@@ -19,7 +21,8 @@ ROOT: Final = Path(__file__).parents[2]
 BIN: Final = Path(sys.executable).parent
 GUNICORN: Final = "gunicorn tests.deployments.wsgi -b 127.0.0.1:{port} --workers 2 --no-control-socket"
 UWSGI: Final = (
-    "uwsgi --module tests.deployments.wsgi --http-socket 127.0.0.1:{port} --master --processes 2 --die-on-term"
+    "uwsgi --module tests.deployments.wsgi --http-socket 127.0.0.1:{port} --master --processes 2"
+    " --hook-master-start 'unix_signal:15 gracefully_kill_them_all'"
 )
 
 COMMANDS: Final = {
@@ -27,9 +30,11 @@ COMMANDS: Final = {
     "gunicorn preload": f"{GUNICORN} --preload",
     "gunicorn gthread": f"{GUNICORN} --worker-class gthread --threads 4",
     "gunicorn gevent": f"{GUNICORN} --worker-class gevent",
+    "gunicorn uvicorn": f"{GUNICORN.replace('.wsgi', '.asgi')} --worker-class uvicorn.workers.UvicornWorker",
     "uwsgi": UWSGI,
     "uwsgi lazy-apps": f"{UWSGI} --lazy-apps --enable-threads",
     "uvicorn": "uvicorn tests.deployments.asgi:application --port {port} --workers 2 --lifespan off",
+    "hypercorn": "hypercorn tests.deployments.asgi:application -b 127.0.0.1:{port} --workers 2",
     "daphne": "daphne -b 127.0.0.1 -p {port} tests.deployments.asgi:application",
 }
 
@@ -53,18 +58,31 @@ class Process(Server):
         }
 
     def _command(self) -> list[str]:
-        program, *arguments = self.command.format(port=self.port).split()
+        program, *arguments = shlex.split(self.command.format(port=self.port))
         return [str(BIN / program), *arguments]
+
+    def end_by(self, stop: str) -> None:
+        """Returns when all of its processes have ended. "Ctrl-C" reaches each of them, "SIGTERM" only the first."""
+        pids = self.pids
+        if stop == "SIGTERM":
+            os.kill(self.pid, signal.SIGTERM)
+        elif "gthread" in self.command:  # its handler can deadlock when the master's signal follows the terminal's
+            os.kill(self.pid, signal.SIGINT)
+        else:
+            os.killpg(self.pid, signal.SIGINT)
+        wait_until(lambda: not any(map(running, pids)), f"the server to end after {stop}", PATIENCE)
 
 
 class Site(Process):
     """The site under one of `COMMANDS`."""
 
-    def __init__(self, command: str, backend: Mapping[str, Any], environment: Mapping[str, str]) -> None:
+    def __init__(
+        self, command: str, backend: Mapping[str, Any], environment: Mapping[str, str], workers: int = 2
+    ) -> None:
         # The node has threads while uWSGI forks, so docs/operations/deployment.md asks for its hooks.
         hooks = " --py-call-uwsgi-fork-hooks" if command == "uwsgi" and backend["BACKEND"] == "raft" else ""
-        super().__init__(COMMANDS[command] + hooks, backend, environment)
-        self.workers = 1 if command == "daphne" else 2
+        super().__init__(COMMANDS[command].replace("--workers 2", f"--workers {workers}") + hooks, backend, environment)
+        self.workers = 1 if command == "daphne" else workers
 
     @property
     def url(self) -> str:
@@ -91,10 +109,11 @@ class Site(Process):
 
 
 class Worker(Process):
-    """A Celery worker with two forked processes, each of which ends after one task."""
+    """A Celery worker with two forked processes, each of which ends after so many tasks."""
 
-    def __init__(self, backend: Mapping[str, Any], environment: Mapping[str, str]) -> None:
-        command = "celery -A tests.deployments.tasks worker --pool prefork --concurrency 2 --max-tasks-per-child 1"
+    def __init__(self, backend: Mapping[str, Any], environment: Mapping[str, str], tasks_per_child: int = 1) -> None:
+        command = "celery -A tests.deployments.tasks worker --pool prefork --concurrency 2"
+        command += f" --max-tasks-per-child {tasks_per_child}"
         super().__init__(f"{command} --loglevel INFO --without-gossip --without-mingle", backend, environment)
 
     @property

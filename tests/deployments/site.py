@@ -7,19 +7,29 @@ import time
 from pathlib import Path
 from typing import Any, Final
 
+from django.conf import settings
 from django.contrib.contenttypes.models import ContentType
 from django.http import HttpRequest, JsonResponse
 from django.urls import path
 
-from dref_django import Counter, Flag, lock
+from dref_django import Counter, Election, Flag, Presence, lock, schedule, start_schedules
 from dref_django.locks import handle
-from tests.support.patience import PATIENCE
+from tests.support.patience import FOR_EVER, PATIENCE
 
 handle.RENEWALS = 300  # `long_lock` is renewed soon, yet no busy machine makes it run out
+if settings.DREF_BACKEND["BACKEND"] == "raft":  # nor does it cut a handover short
+    from dref_django.backends.raft.client import attachment
+    from dref_django.backends.raft.node import roster
+
+    roster.LEAVE_TIMEOUT = attachment.STOP_TIMEOUT = PATIENCE
 
 maintenance = Flag("maintenance")
 visits = Counter("visits")
-INSIDE: Final = Path(os.environ["DREF_SITE_DIR"], "inside")
+views = Counter("views", flush_interval=FOR_EVER)
+election = Election("boss", ttl=FOR_EVER)
+room = Presence("room", ttl=FOR_EVER)
+FOLDER: Final = Path(os.environ["DREF_SITE_DIR"])
+INSIDE: Final = FOLDER / "inside"
 """Exists while somebody is in the critical section."""
 
 
@@ -39,6 +49,7 @@ def switch(request: HttpRequest) -> JsonResponse:
 def increment(request: HttpRequest) -> JsonResponse:
     for _ in range(int(request.GET["times"])):
         visits.increment()
+        views.increment()
     return answer()
 
 
@@ -70,4 +81,23 @@ def query(request: HttpRequest) -> JsonResponse:
     return answer(types=ContentType.objects.count())
 
 
-urlpatterns = [path(f"{view.__name__}/", view) for view in (peek, switch, increment, count, critical, long_lock, query)]
+def job() -> None:
+    """Is still at work when the server has stopped serving."""
+    (FOLDER / "job began").touch()
+    while not (FOLDER / "stopping").exists():
+        time.sleep(0.05)
+    time.sleep(0.5)
+    (FOLDER / "job ended").touch()
+
+
+def settle(request: HttpRequest) -> JsonResponse:
+    """Begins what only an orderly stop ends well: a term, a presence, a scheduled job."""
+    election.campaign(timeout=0)
+    room.join("worker")
+    schedule(every=1)(job)
+    start_schedules(stop_within=PATIENCE)
+    return answer()
+
+
+VIEWS: Final = (peek, switch, increment, count, critical, long_lock, query, settle)
+urlpatterns = [path(f"{view.__name__}/", view) for view in VIEWS]

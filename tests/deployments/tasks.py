@@ -52,6 +52,14 @@ def increment(times: int) -> None:
 
 
 @task
+def settle() -> None:
+    from tests.deployments import site
+
+    site.views.increment()
+    site.settle(None)
+
+
+@task
 def critical() -> None:
     """Writes its line whole, or there were two inside."""
     inside = Path(os.environ["DREF_SITE_DIR"], "inside")

@@ -1,25 +1,31 @@
-"""Under each server a flag is seen by all workers, no increment is lost, a lock has one holder, and queries work."""
+"""Under each server a flag is seen by all workers, no increment is lost, a lock has one holder, and queries work.
+
+After SIGTERM or Ctrl-C the buffered counts are written, a running job has ended, and no lease or presence is left.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
 
-from tests.deployments.servers import COMMANDS, Site
+from dref_django import Counter, Election, Presence, backends
+from dref_django.backends import settings as conf
+from tests.deployments.servers import COMMANDS, Process, Site, Worker
 from tests.support.effort import repeats
+from tests.support.kinds import installed
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.heavy
-
-
-@pytest.fixture(params=COMMANDS)
-def site(request: pytest.FixtureRequest, backend: dict[str, Any], site_database: dict[str, str]) -> Iterator[Site]:
-    with Site(request.param, backend, site_database) as running:
-        yield running
+STOPS = {"redis": "Ctrl-C", "postgres": "SIGTERM", "raft": "SIGTERM"}
+"""How the server is stopped on each back end."""
+ROWS = [
+    (command, kind, stop)
+    for command in COMMANDS
+    for kind, stop in STOPS.items()
+    if kind != "postgres" or command not in ("gunicorn uvicorn", "hypercorn")  # they serve as uvicorn and daphne do
+]
 
 
 def workers_that_see(site: Site, on: bool) -> set[int]:
@@ -36,7 +42,36 @@ def workers_that_see(site: Site, on: bool) -> set[int]:
     return seen
 
 
-def test_site(site: Site) -> None:
+@pytest.mark.parametrize(("command", "backend", "stop"), ROWS, indirect=["backend"])
+def test_site(command: str, backend: dict[str, Any], stop: str, site_database: dict[str, str]) -> None:
+    with Site(command, backend, site_database) as site:
+        site.get("/settle/")
+        serves(site)
+        stops_in_order(site, stop, backend, views=50 * repeats(20))
+
+
+@pytest.mark.parametrize(("backend", "stop"), [("redis", "Ctrl-C"), ("raft", "SIGTERM")], indirect=["backend"])
+def test_celery_worker(backend: dict[str, Any], stop: str, site_database: dict[str, str]) -> None:
+    with Worker(backend, site_database, tasks_per_child=100) as worker:
+        worker.send("settle.delay()")
+        stops_in_order(worker, stop, backend, views=1)
+
+
+def stops_in_order(server: Process, stop: str, backend: dict[str, Any], views: int) -> None:
+    wait_until((server.dir / "job began").exists, "the job to begin", PATIENCE)
+    (server.dir / "stopping").touch()
+    server.end_by(stop)
+    with installed(backends.make_backend(conf.parse("default", backend))):
+        left = {
+            "views": Counter("views").get(),
+            "leader": Election("boss").leader(),
+            "present": Presence("room").list(),
+            "job ended": (server.dir / "job ended").exists(),
+        }
+    assert left == {"views": views, "leader": None, "present": {}, "job ended": True}, server.log_tail(60)
+
+
+def serves(site: Site) -> None:
     workers_that_see(site, False)
     site.get("/switch/?on=1")
     workers_that_see(site, True)

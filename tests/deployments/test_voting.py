@@ -67,7 +67,6 @@ def other_host(backend: dict[str, Any], tmp_path: Path) -> Iterator[RaftBackend]
         yield other
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("name", SERVERS)
 def test_server_votes_without_a_request(
     name: str, backend: dict[str, Any], site_database: dict[str, str], other_host: RaftBackend

@@ -1,0 +1,62 @@
+"""Runs the exit hooks under uvicorn, which ends its process by a signal, so that Python runs no `atexit` hook.
+
+There is no hook for this. Django does not speak ASGI's lifespan protocol, and uvicorn replaces the signal handlers
+before it loads the application.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import sys
+from functools import cache, wraps
+from typing import Any
+
+from django.core.signals import request_started
+
+from .lifecycle import end_process
+
+
+def install() -> None:
+    """Call it at the first use of a back end. Without one, nothing is left to do at the exit."""
+    _wrap_if_imported()
+    request_started.connect(_at_first_request)  # a command may use a back end, and import uvicorn afterwards
+
+
+def _at_first_request(**_: object) -> None:
+    request_started.disconnect(_at_first_request)
+    _wrap_if_imported()
+
+
+def _wrap_if_imported() -> None:
+    if server_class := getattr(sys.modules.get("uvicorn"), "Server", None):
+        _wrap(server_class)
+
+
+@cache
+def _wrap(server_class: Any) -> None:
+    shut_down = server_class.shutdown
+
+    @wraps(shut_down)
+    async def shutdown(server: Any, *args: Any, **kwargs: Any) -> None:
+        await shut_down(server, *args, **kwargs)
+        if _ends_by_signal(server):
+            _end_process_on_loop()
+
+    server_class.shutdown = shutdown
+
+
+def _ends_by_signal(server: Any) -> bool:
+    """uvicorn raises its signals again. SIGINT then is a KeyboardInterrupt, except in a worker of gunicorn."""
+    signals = getattr(server, "_captured_signals", ())
+    return signal.SIGTERM in signals or (bool(signals) and "gunicorn.workers.base" in sys.modules)
+
+
+def _end_process_on_loop() -> None:
+    """Blocks the server's loop on purpose: a task that ran again would work under locks that are released."""
+    loop = asyncio.get_running_loop()
+    asyncio._set_running_loop(None)  # else the hooks' blocking calls are refused
+    try:
+        end_process()
+    finally:
+        asyncio._set_running_loop(loop)

@@ -28,7 +28,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar, cast
 from django.core.exceptions import SynchronousOnlyOperation
 
 from dref_django.core import lifecycle
-from dref_django.core.commands import OP_ID_SIZE, Command, Reply, Scan, ScanLeases
+from dref_django.core.commands import OP_ID_SIZE, Acquire, Command, Release, Reply, Scan, ScanLeases
 from dref_django.core.futures import Future
 from dref_django.core.runner import arun, run
 from dref_django.core.waker import Waker
@@ -89,6 +89,13 @@ def pages(backend: Executor, command: Scan | ScanLeases) -> Iterator[Sequence[An
         if not reply.cursor:
             return
         command = replace(command, after=reply.cursor)
+
+
+def server_time(backend: Backend) -> int:
+    """The server's time in microseconds, at some moment during the call. The token of a new lease shows it."""
+    lease, owner = f"clock:{secrets.token_hex(8)}", f"{backend.node_id()}/clock"
+    reply, _ = backend.execute([Acquire(lease, owner, 1_000_000), Release(lease, owner)])
+    return reply.token
 
 
 class Executor(Protocol):

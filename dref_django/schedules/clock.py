@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import secrets
 from datetime import datetime, timedelta
 from typing import Final
 
 from dref_django.backends.base import Backend
-from dref_django.core.commands import Acquire, Release
+from dref_django.backends.recipes import server_time
 
 from .timetable import EPOCH
 
 MEASURE_EVERY: Final = 60.0
 """Seconds after which the offset is measured again, since even monotonic clocks drift."""
-TTL: Final = 1_000_000
 
 
 class BackendClock:
@@ -31,11 +29,7 @@ class BackendClock:
         return self._monotonic() - self._measured > MEASURE_EVERY
 
     def measure(self) -> None:
-        """The token of a new lease is the server's time, at some moment between the request and the reply.
-
-        Taking it for the time of the reply makes this clock a little late, and never early.
-        """
-        name, owner = f"clock:{secrets.token_hex(8)}", f"{self._backend.node_id()}/clock"
-        reply, _ = self._backend.execute([Acquire(name, owner, TTL), Release(name, owner)])
+        """Takes the server's time for the time of the reply, which makes this clock a little late, and never early."""
+        time = server_time(self._backend)
         self._measured = self._monotonic()
-        self._offset = reply.token / 1e6 - self._measured
+        self._offset = time / 1e6 - self._measured

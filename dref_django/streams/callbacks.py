@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import logging
 import math
-import secrets
 import sys
 import threading
 import traceback
@@ -27,10 +26,9 @@ from django.db import close_old_connections
 
 from dref_django import backends
 from dref_django.backends.base import Backend
-from dref_django.backends.recipes import is_in_loop
+from dref_django.backends.recipes import is_in_loop, server_time
 from dref_django.core import lifecycle
 from dref_django.core.clock import clock
-from dref_django.core.commands import Acquire, Release
 from dref_django.core.deprecation import warn_deprecated
 from dref_django.core.futures import Future
 from dref_django.core.job_thread import Worker
@@ -159,18 +157,17 @@ class Subscription(Generic[T]):
 def _version_at(backend: Backend, moment: float) -> float:
     """A version that is lower than all that were written after this `clock()` time; 0 if the back end does not say.
 
-    Versions and the tokens of new leases are both the server's time, so this host's wall clock does not matter.
+    Versions are the server's time, so this host's wall clock does not matter.
     """
-    token, measured = _server_times.get(backend, (0, -math.inf))
+    time, measured = _server_times.get(backend, (0, -math.inf))
     if measured < moment:
-        lease, owner = f"clock:{secrets.token_hex(8)}", f"{backend.node_id()}/clock"
         try:
-            token = backend.execute([Acquire(lease, owner, 1_000_000), Release(lease, owner)])[0].token
+            time = server_time(backend)
         except DRefError:
             return 0
         measured = clock()
-        _server_times[backend] = token, measured
-    return token - (measured - moment) * 1e6
+        _server_times[backend] = time, measured
+    return time - (measured - moment) * 1e6
 
 
 def run_job(job: Callable[[], Any]) -> None:

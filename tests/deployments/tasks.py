@@ -29,6 +29,7 @@ app.conf.update(
     broker_transport_options={
         "data_folder_in": str(FOLDER),
         "data_folder_out": str(FOLDER),
+        "polling_interval": 0.05,
         "control_folder": str(FOLDER / "control"),
     },
     worker_hijack_root_logger=False,

@@ -18,7 +18,8 @@ from django.dispatch import Signal
 from django.urls import path
 
 PACKAGE = str(Path(__file__).parents[2] / "dref_django")
-HOSTS = ("django", "asgiref", "rest_framework", "channels", "gunicorn", "asyncio", "threading", "builtins", "sys")
+LIBRARIES = ("django", "asgiref", "rest_framework", "channels", "gunicorn", "uvicorn")
+HOSTS = (*LIBRARIES, "asyncio", "threading", "builtins", "sys")
 EARLY = (
     "asgiref.sync",
     "django.core.serializers",
@@ -187,6 +188,14 @@ def test_run():
 
 def gunicorn():
     pass
+
+
+def uvicorn():
+    from django.core.signals import request_started
+
+    ref()
+    import_module("uvicorn")  # late, as a command does that starts the server
+    request_started.send(None)
 
 
 def main(feature):

@@ -28,6 +28,7 @@ ROWS_OF = {
     "rest_framework": [REF, FIELD, "a ref field and Django REST framework"],
     "track": [REF, "the first `track()`"],
     "personal_flag": [REF, "the first flag that depends on the visitor"],
+    "uvicorn": [REF, "the first use of a back end, under uvicorn"],
     "test_run": ["a test run"],
     "gunicorn": ["the start, with Raft under gunicorn's `--preload`"],
 }

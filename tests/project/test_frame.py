@@ -36,7 +36,17 @@ LAYERS = [
     {"backups", "fields", "live", "signals"},
     {"monitoring"},
     {"compat"},
-    {"__init__", "admin", "apps", "management", "migrations", "models", "tags", "templatetags"},  # the Django edges
+    {
+        "__init__",
+        "admin",
+        "apps",
+        "asgi",
+        "management",
+        "migrations",
+        "models",
+        "tags",
+        "templatetags",
+    },  # the Django edges
 ]
 # Extras that a target of the Makefile installs when it is called.
 OF_TARGETS = {"bench", "ecosystem", "docs", "dist"}

@@ -1,0 +1,93 @@
+"""The ASGI application of a project with live pages. It may be imported before the settings are known."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, TypeAlias
+
+import django
+from django.apps import apps
+from django.conf import settings
+from django.core.handlers.asgi import ASGIHandler
+from django.http import HttpRequest, HttpResponseBase
+from django.urls import re_path
+
+__all__ = ["get_asgi_application"]
+
+logger = logging.getLogger("dref_django")
+
+Application: TypeAlias = Callable[[Any, Any, Any], Awaitable[None]]
+
+
+def get_asgi_application(websocket_urlpatterns: Iterable[Any] | str = ()) -> Application:
+    """Returns an application that serves Django, the websocket of live pages, and static files while `DEBUG` is on.
+
+    Use it in `asgi.py`, in place of Django's function of this name. It needs the extra `channels`.
+
+    `websocket_urlpatterns` are the project's own websocket routes, or the dotted path of their list. The path is
+    imported after Django is set up, so its consumers may import models::
+
+        application = get_asgi_application("chat.routing.websocket_urlpatterns")
+
+    These routes come before ours. Like ours they get `scope["session"]` and `scope["user"]`, and accept only pages of
+    the site's own origins. A websocket on any other path is refused with 403.
+    """
+    django.setup(set_prefix=False)
+    http: Application = _Handler()
+    if settings.DEBUG and settings.STATIC_URL and apps.is_installed("django.contrib.staticfiles"):
+        from django.contrib.staticfiles.handlers import ASGIStaticFilesHandler
+
+        http = ASGIStaticFilesHandler(http)
+    websocket = _websocket_application(websocket_urlpatterns)
+
+    async def application(scope: Any, receive: Any, send: Any) -> None:
+        serve = websocket if scope["type"] == "websocket" else http
+        await serve(scope, receive, send)
+
+    return application
+
+
+class _Handler(ASGIHandler):
+    """Lets tags find the request without a template context, and keeps personal pages out of shared caches."""
+
+    async def get_response_async(self, request: HttpRequest) -> HttpResponseBase:
+        from .rollouts.caches import current_request, keep_private
+
+        before = current_request.set(request)
+        try:
+            response = await super().get_response_async(request)
+        finally:
+            current_request.reset(before)
+        keep_private(request, response)
+        return response
+
+
+def _websocket_application(own_routes: Iterable[Any] | str) -> Application:
+    from .live import limits, origin, routing  # first: without Channels it says what to install
+
+    # isort: split
+    from channels.auth import AuthMiddlewareStack
+    from channels.routing import URLRouter
+    from django.utils.module_loading import import_string
+
+    routes = import_string(own_routes) if isinstance(own_routes, str) else own_routes
+    router = AuthMiddlewareStack(URLRouter([*routes, *routing.websocket_urlpatterns, re_path("", _no_route)]))  # type: ignore[call-overload]
+
+    async def checked(scope: Any, receive: Any, send: Any) -> None:
+        if reason := origin.refusal(origin.request_of(scope), limits.configured().origins):
+            await _refuse(reason, receive, send)
+        else:
+            await router(scope, receive, send)
+
+    return checked
+
+
+async def _no_route(scope: Any, receive: Any, send: Any) -> None:
+    await _refuse(f"there is no route for {scope['path'][:200]!r}", receive, send)
+
+
+async def _refuse(reason: str, receive: Any, send: Any) -> None:
+    logger.warning("dref: refused a websocket: %s", reason)
+    if (await receive())["type"] == "websocket.connect":
+        await send({"type": "websocket.close"})  # before it was accepted: the handshake is answered with 403

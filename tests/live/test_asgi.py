@@ -1,0 +1,61 @@
+"""`dref_django.asgi.get_asgi_application`: what it serves, and what it refuses."""
+
+import pytest
+from channels.generic.websocket import AsyncWebsocketConsumer
+from channels.testing import HttpCommunicator, WebsocketCommunicator
+from django.urls import path
+
+from dref_django.asgi import get_asgi_application
+from tests.live.client import ORIGIN, TIMEOUT, Client
+
+pytestmark = pytest.mark.asyncio
+
+
+class Chat(AsyncWebsocketConsumer):
+    async def connect(self):
+        await self.accept()
+        await self.send(f"hello, {self.scope['user']}")
+
+
+routes = [path("chat/", Chat.as_asgi())]
+
+
+def socket(application, address, origin=ORIGIN):
+    return WebsocketCommunicator(application, address, [(b"host", b"testserver"), (b"origin", origin.encode())])
+
+
+@pytest.mark.parametrize("given", [routes, f"{__name__}.routes"])
+async def test_own_routes_are_served_beside_ours(given):
+    application = get_asgi_application(given)
+    chat = socket(application, "/chat/")
+    await chat.connect(TIMEOUT)
+    assert await chat.receive_from(TIMEOUT) == "hello, AnonymousUser"
+    await chat.disconnect(timeout=TIMEOUT)
+    async with Client(application=application) as client:
+        await client.expect("hello")
+
+
+@pytest.mark.parametrize(
+    ("address", "origin", "reason"),
+    [
+        ("/other/", ORIGIN, "there is no route for '/other/'"),
+        ("/chat/", "https://elsewhere.example", "CSRF_TRUSTED_ORIGINS"),
+        ("/dref/ws/", "https://elsewhere.example", "CSRF_TRUSTED_ORIGINS"),
+    ],
+)
+async def test_other_paths_and_origins_are_refused_with_a_reason(address, origin, reason, caplog):
+    refused = socket(get_asgi_application(routes), address, origin)
+    is_accepted, _ = await refused.connect(TIMEOUT)
+    await refused.wait(TIMEOUT)
+    assert not is_accepted
+    assert reason in caplog.text
+
+
+@pytest.mark.parametrize(("debug", "status"), [(True, 200), (False, 404)])
+async def test_static_files_are_served_while_debug_is_on(debug, status, settings):
+    settings.DEBUG = debug
+    headers = [(b"host", b"testserver")]
+    request = HttpCommunicator(get_asgi_application(), "GET", "/static/dref_django/dref.js", headers=headers)
+    await request.send_input({"type": "http.request"})
+    assert (await request.receive_output(TIMEOUT))["status"] == status
+    await request.wait(TIMEOUT)

@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, Final
 
@@ -27,7 +27,9 @@ from .follows import Follows
 from .limits import Limits
 from .outbox import Outbox, Send, TooManyReplies
 from .page_counts import tallies
-from .policy import COMPARE_AND_SET, FOLLOW, INCREMENT, PRESENCE, SET, WATCH, EitherPolicy
+from .parts import Part
+from .policy import COMPARE_AND_SET, FOLLOW, INCREMENT, PRESENCE, SET, WATCH, EitherPolicy, Rendered
+from .rights import HeldRights
 from .rooms import Rooms, room_of
 from .watches import Watches
 
@@ -57,12 +59,14 @@ class Connection:
         send: Send,
         close: Close,
         scope: Mapping[str, Any] = MappingProxyType({}),
+        session: Any = None,
     ) -> None:
         self._alias = alias
         self._tally = tallies[alias]
         self._limits = limits
         self._policy = policy
         self._user, self._scope = user, scope
+        self._held = HeldRights(policy, alias, session)
         self._send, self._close = send, close
         self._outbox = Outbox(send, limits, lambda: self._watches.stale, self._restart, self._log_refusal)
         self._watches: Watches = Watches(alias, self._outbox, limits.max_names, self._make_flags)
@@ -149,7 +153,11 @@ class Connection:
         match request.type:
             case "watch":
                 async with self._rights:
-                    await self._watch(request)
+                    self._held.add(request.rights())
+                    try:
+                        await self._watch(request)
+                    finally:
+                        self._held.keep(self._watches.keys)
             case "unwatch":
                 names = self._watches.keys & {*request.watched()}
                 prefixes = self._watches.prefixes & {*request.prefixes()}
@@ -252,9 +260,15 @@ class Connection:
             return f"a page may watch at most {most} names and prefixes (MAX_SUBSCRIPTIONS)"
         return ""
 
-    async def _watchable(self, user: Any, keys: Iterable[str]) -> set[str]:
+    async def _watchable(self, user: Any, keys: Collection[str]) -> set[str]:
         """Returns the keys that the user may watch: refs, their changes, flag results, series and members of rooms."""
-        names = {key: wire.split_key(key)[0] for key in keys}
+        rendered = self._held.valid(user, keys)
+        # In two rounds: a right for one part of a ref must not answer for the whole.
+        return await self._allowed(user, rendered, Rendered) | await self._allowed(user, {*keys} - rendered, str)
+
+    async def _allowed(self, user: Any, keys: Iterable[str], kind: type[str]) -> set[str]:
+        """Asks the policy about what the keys are derived from, with names of that `kind`."""
+        names = {key: Part.named(wire.split_key(key)[0]).whole for key in keys}
         rooms = {key: room for key, name in names.items() if (room := room_of(name)) is not None}
         logs = {key: log for key, name in names.items() if (log := changed_log_of(name)) is not None}
         refs = {
@@ -262,9 +276,9 @@ class Connection:
             for key, name in names.items()
             if key not in rooms and key not in logs
         }
-        seen = await policies.allowed(self._policy.allows, user, set(rooms.values()), PRESENCE)
-        watchable = await policies.allowed(self._policy.allows, user, set(refs.values()), WATCH)
-        followable = await policies.allowed(self._policy.allows_log, user, set(logs.values()), FOLLOW)
+        seen = await policies.allowed(self._policy.allows, user, set(map(kind, rooms.values())), PRESENCE)
+        watchable = await policies.allowed(self._policy.allows, user, set(map(kind, refs.values())), WATCH)
+        followable = await policies.allowed(self._policy.allows_log, user, set(map(kind, logs.values())), FOLLOW)
         answers = (rooms, seen), (refs, watchable), (logs, followable)
         return {key for asked, may in answers for key, name in asked.items() if name in may}
 
@@ -300,6 +314,9 @@ class Connection:
                 await self._join(rooms)
 
     def _forbid(self, keys: list[str], prefixes: list[str], request: wire.RequestId = None) -> None:
+        if expired := {key for key in keys if self._held.has_expired(self._user, key)}:  # routine, so not logged
+            self._reply(wire.error("forbidden", "your right has expired", request, names=sorted(expired)))
+            keys = [key for key in keys if key not in expired]
         if keys or prefixes:
             are_logs = not prefixes and all(changed_log_of(wire.split_key(key)[0]) for key in keys)
             why = (refusals.log_denial if are_logs else refusals.denial)(self._policy, self._user)

@@ -59,8 +59,11 @@ class DRefConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             await self.send(wire.error("unsupported-protocol", text[:200]))
             await self.close(wire.UNSUPPORTED)
             return
-        login, user = await login_of(self.scope.get("session"), self.scope.get("user"))
-        self._connection = Connection(self.using, bounds, policy.configured(), user, self.send, self.close, self.scope)
+        session = self.scope.get("session")
+        login, user = await login_of(session, self.scope.get("user"))
+        self._connection = Connection(
+            self.using, bounds, policy.configured(), user, self.send, self.close, self.scope, session
+        )
         self._session = Session.join(self._connection, login, bounds.recheck)
         await self._connection.open()
 

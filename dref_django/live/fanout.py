@@ -32,6 +32,7 @@ from .charts import Points, series_of
 from .frames import Entry
 from .outbox import Outbox
 from .page_counts import tallies
+from .parts import Part
 from .refusals import RefusalLog
 from .rooms import MemberList, room_of
 
@@ -54,22 +55,28 @@ class Subscription:
     """The subscription to a name or prefix for all pages that watch it, open until `close`.
 
     The name of a room subscribes to the room's members, that of a block to a `ChangeSource`, that of a chart to
-    `Points`. `push` and `end` are called on the background loop.
+    `Points`, that of a part to its whole. `push` and `end` are called on the background loop.
     """
 
     every = False
 
     def __init__(self, fanout: Fanout, hub: Hub, name: str | None, prefix: str) -> None:
-        self.push, self.end = fanout.push, fanout.end
+        self.push: Callable[[RawChange], None] = fanout.push
+        self.end = fanout.end
         self.outboxes: set[Outbox] = set()
         self._fanout, self._hub = fanout, hub
         self._what = prefix + "*" if name is None else name
         self._source: Source | None = None
+        if name is not None and (whole := Part.named(name).whole) != name:
+            self.push, name = self._push_as_part, whole
         if name is not None and (kind := _source_of(name)) is not None:
             self._source = kind(name, hub.backend)
             self._source.open(self)
         else:
             hub.add(self, name=name, prefix=prefix).add_done_callback(self.opened)
+
+    def _push_as_part(self, raw: RawChange) -> None:
+        self._fanout.push(raw._replace(name=self._what))
 
     def opened(self, future: concurrent.futures.Future[None]) -> None:
         if not future.cancelled() and (error := future.exception()) is not None:
@@ -274,7 +281,7 @@ def _source_of(name: str) -> type[Source] | None:
 
 
 def _is_ref(name: str) -> bool:
-    return not name.startswith(RESERVED) or _source_of(name) is None
+    return not name.startswith(RESERVED) or (_source_of(name) is None and Part.named(name).whole == name)
 
 
 def _is_change(raw: RawChange) -> bool:

@@ -14,9 +14,12 @@ from dref_django.refs.ref import DRef, ref_for
 from dref_django.streams.change import RawChange
 
 from . import wire
+from .parts import Part
 from .view import to_json, view_of
 
 logger = logging.getLogger("dref_django")
+
+SEE_THE_LOG: Final = "the value cannot be shown; the server's log says why"
 
 _serials: Final = count(1)
 
@@ -54,10 +57,11 @@ class Frame:
 class Entry:
     """A watched name with its newest frame. `key` is what messages call it."""
 
-    __slots__ = ("_described", "_ref", "frame", "key", "name", "raw")
+    __slots__ = ("_described", "_part", "_ref", "frame", "key", "name", "raw")
 
     def __init__(self, name: str, key: str) -> None:
         self.name, self.key = name, key
+        self._part = Part.named(name)
         self.frame: Frame | None = None
         self.raw: RawChange | None = None
         self._ref: DRef[Any] | None = None
@@ -73,20 +77,23 @@ class Entry:
         if is_same and described is self._described:
             return False
         self.raw, self._described = raw, described
+        name, is_part = self._part.whole, self._part.whole != self.name
         text, problem = None, ""
         try:
-            if described is not None and known_ref(self.name, alias) is None:
+            if described is not None and known_ref(name, alias) is None:
                 self._ref = described
             else:
-                self._ref = ref_for(self.name, alias)  # kept: an undeclared one would be made anew for every change
-            text = to_json(view_of(self._ref._decode(self.name, raw.data))).encode("ascii")
+                self._ref = ref_for(name, alias)  # kept: an undeclared one would be made anew for every change
+            text = to_json(self._part.of(view_of(self._ref._decode(name, raw.data)))).encode("ascii")
         except DRefError as error:
-            problem = str(error)
+            problem = SEE_THE_LOG if is_part else str(error)  # an error may quote other parts
             if before is None or before.text is not None:
                 logger.warning("dref: %r cannot be shown on a page: %s", self.name, error)
         except Exception:
             logger.exception("dref: %r cannot be shown on a page", self.name)
-            problem = "the value cannot be shown; the server's log says why"
+            problem = SEE_THE_LOG
+        if is_part and before is not None and (before.text, before.deleted) == (text, raw.data is None):
+            return False  # when other parts change is not this page's to know
         if before is None or not is_same or before.text != text:
             self.frame = Frame(self.key, raw, text, problem, None if is_same else before)
         return True

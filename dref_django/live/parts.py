@@ -4,12 +4,52 @@ from __future__ import annotations
 
 import types
 from functools import lru_cache
-from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
+from typing import Any, Final, Literal, NamedTuple, Union, get_args, get_origin, get_type_hints
+from urllib.parse import quote, unquote
 
 from dref_django.core.codecs.typed import unwrapped
 from dref_django.refs.base import BaseRef
 
 from .view import fields_of, key_of, to_json, view_of
+
+PREFIX: Final = "dref.part:"
+
+
+class Part(NamedTuple):
+    """What a tag shows of a watched name. Pages watch it as "dref.part:<fields>:<whole>", and get nothing else."""
+
+    whole: str
+    fields: tuple[str, ...] = ("",)
+    """Dotted paths; "" is the whole value."""
+    is_truth: bool = False
+    """Only whether the value at each path is on, as `dref_flag` shows it."""
+
+    @classmethod
+    def named(cls, name: str) -> Part:
+        """A name without the prefix is the whole of itself."""
+        fields, _, whole = name.removeprefix(PREFIX).partition(":")
+        if not name.startswith(PREFIX) or not whole:
+            return cls(name)
+        return cls(whole, tuple(map(unquote, fields.removeprefix("?").split(","))), fields.startswith("?"))
+
+    @property
+    def name(self) -> str:
+        if not self.is_truth and not all(field.strip(".") for field in self.fields):
+            return self.whole
+        fields = ",".join(quote(field, safe="") for field in self.fields)
+        return f"{PREFIX}{'?' * self.is_truth}{fields}:{self.whole}"
+
+    def of(self, view: Any) -> Any:
+        """The smallest value in which the paths lead to the same as in `view`."""
+        if view is None:
+            return None
+        if not all(field.strip(".") for field in self.fields):
+            return bool(view) if self.is_truth else view
+        rests: dict[str, list[str]] = {}
+        for field in self.fields:
+            step, _, rest = field.strip(".").partition(".")
+            rests.setdefault(step, []).append(rest)
+        return {step: self._replace(fields=tuple(rest)).of(part_of(view, step)) for step, rest in rests.items()}
 
 
 def part_of(value: Any, path: str) -> Any:

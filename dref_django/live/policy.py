@@ -1,5 +1,6 @@
 """Decides what the users of live pages may watch and change. By default only staff may watch.
 
+DREF_POLICY = "dref_django.live.policy.AsRendered"      # a visitor may watch what a view has shown them
 DREF_POLICY = "shop.live.ShopPolicy"
 
 class ShopPolicy(Policy):
@@ -88,6 +89,41 @@ class Policy:
         return permission is not None and user.is_active and user.is_staff and user.has_perm(permission)
 
 
+class Rendered(str):
+    """A name for which the page holds a valid right. Only `AsRendered` treats it differently from any other name."""
+
+    __slots__ = ()
+
+
+class AsRendered(Policy):
+    """A visitor may watch what a template tag has shown them; staff may watch what `Policy` allows.
+
+    Each tag signs a right for the user and session of its request. The right is for reading only, covers only the part
+    of the value that the tag shows, and ends with the sign-in or after `max_age`.
+
+    A subclass allows or denies more, and leaves the rest to `super()`::
+
+        class ShopPolicy(AsRendered):
+            def allows(self, user, ref_name, action):
+                if ref_name.startswith("payroll.") and not user.is_superuser:
+                    return False
+                return super().allows(user, ref_name, action)
+
+    Pass `ref_name` on as it is: a name that is built from it has no right.
+    """
+
+    max_age: float = 3600
+    """Seconds for which a right is valid. Then the page requests its view again, for a new one."""
+
+    def allows(self, user: Any, ref_name: str, action: str) -> bool:
+        is_shown = isinstance(ref_name, Rendered) and action in (WATCH, PRESENCE)
+        return is_shown or super().allows(user, ref_name, action)
+
+    def allows_log(self, user: Any, log_name: str, action: str) -> bool:
+        """A block's right tells the page that the log has grown. It never gives the events."""
+        return isinstance(log_name, Rendered) or super().allows_log(user, log_name, action)
+
+
 class AsyncPolicy:
     """As `Policy`, with coroutine functions, which run in the server's event loop."""
 
@@ -128,6 +164,16 @@ def configured() -> EitherPolicy:
             f"DREF_POLICY: {path!r} is not a subclass of dref_django.live.policy.Policy or AsyncPolicy."
         )
     return policy
+
+
+def is_as_rendered() -> bool:
+    """Whether tags give rights. Makes no instance of the policy, and leaves a wrong setting to the system check."""
+    policy = getattr(settings, "DREF_POLICY", None)
+    try:
+        policy = import_string(bare(policy)) if isinstance(policy, str) else policy
+    except Exception:  # an import may raise anything
+        return False
+    return issubclass(policy if isinstance(policy, type) else type(policy), AsRendered)
 
 
 async def call(method: Callable[..., Any], *args: Any) -> Any:

@@ -7,6 +7,7 @@ import time
 from collections.abc import Sequence
 from typing import Any, Final
 
+from .policy import AsRendered
 from .wire import split_key
 
 logger = logging.getLogger("dref_django")
@@ -40,8 +41,16 @@ class RefusalLog:
 def denial(policy: object, user: Any) -> str:
     """Says which policy has denied whom."""
     who, kind = _who(user), type(policy)
+    if isinstance(policy, AsRendered):
+        return (
+            f"the policy {kind.__module__}.{kind.__qualname__} denies {who}. A tag gives a right only to the sign-in "
+            "that it was rendered for, and none inside {% cache %} or without a request"
+        )
     if kind.__module__.startswith("dref_django."):
-        return f"the default policy denies {who}; it allows only staff with dref_django.view_ref. See DREF_POLICY"
+        return (
+            f"the default policy denies {who}; it allows only staff with dref_django.view_ref. See DREF_POLICY: "
+            'with "dref_django.live.policy.AsRendered" visitors may watch what their pages show'
+        )
     return f"the policy {kind.__module__}.{kind.__qualname__} denies {who}"
 
 

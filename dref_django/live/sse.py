@@ -44,10 +44,11 @@ def policy_endpoint(view: V) -> V:
 
 
 def is_login_required() -> bool:
-    """A project's policy that does not say may rely on the middleware. Ours denies anonymous visitors by itself."""
+    """A project's policy that does not say may rely on the middleware. Ours decide about anonymous visitors."""
     configured = policy.configured()
     said = getattr(configured, "login_required", None)
-    return type(configured) not in (policy.Policy, policy.AsyncPolicy) if said is None else bool(said)
+    ours = policy.Policy, policy.AsyncPolicy, policy.AsRendered
+    return type(configured) not in ours if said is None else bool(said)
 
 
 @policy_endpoint
@@ -90,6 +91,7 @@ class _Stream:
             self._texts.put,
             self._close,
             self._request.scope,
+            getattr(self._request, "session", None),
         )
         session = Session.join(connection, login, self._bounds.recheck)
         try:
@@ -113,7 +115,8 @@ class _Stream:
     def _watch(self, held: object) -> str:
         query = self._request.GET
         message = {"type": "watch", "names": query.getlist("name"), "prefixes": query.getlist("prefix")}
-        return json.dumps({**message, "tickets": _parsed(query.get("tickets", "{}")), "resume": _resumed(held)})
+        signed = {field: _parsed(query.get(field, "{}")) for field in ("tickets", "rights")}
+        return json.dumps({**message, **signed, "resume": _resumed(held)})
 
     def _logs(self, held: object) -> Any:
         """What the query asks to follow. A position in `held` is newer than one in the query."""

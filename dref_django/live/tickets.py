@@ -26,6 +26,7 @@ from dref_django.refs.ref import DRef
 
 from . import wire
 from .flags import flag_of
+from .parts import Part
 
 _NAMES: Final[dict[Any, str]] = {NoneType: "types.NoneType", ...: "builtins.Ellipsis"}
 
@@ -93,6 +94,7 @@ def _checked_alias(alias: str) -> str:
 
 def _described(key: str, ticket: str, own_alias: str) -> DRef[Any]:
     name, alias = wire.split_key(key)
+    name = Part.named(name).whole
     facts = _signer(name, alias).unsign_object(ticket)
     alias = _checked_alias(alias or own_alias)
     if isinstance(known := known_ref(name, alias), DRef):

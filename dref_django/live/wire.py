@@ -18,13 +18,14 @@ PROTOCOL: Final = 1
 SUBPROTOCOL: Final = "dref.v1"
 """What a client offers in `Sec-WebSocket-Protocol`; the next version has another name, and a server may speak both."""
 
-REVISION: Final = 3
-"""What version 1 has gained. From 2 on: tickets, and an answer about every name that is watched. From 3: logs."""
+REVISION: Final = 4
+"""What version 1 has gained. 2: tickets, and an answer about every watched name. 3: logs. 4: rights, and parts."""
 
 ALIAS_SEPARATOR: Final = "\x1e"
 """A key is a name, or a name, this character and the alias of a back end. No name contains it."""
 MAX_KEY: Final = 3 * MAX_NAME_LENGTH + 2
 MAX_EPOCH: Final = 200
+MAX_RIGHT: Final = 200
 
 RESTARTING: Final = 1012
 TRY_LATER: Final = 1013
@@ -89,6 +90,13 @@ class Request:
         if not isinstance(given, dict) or not all(isinstance(ticket, str) for ticket in given.values()):
             raise BadRequest("malformed", "tickets must be an object of name to ticket")
         return {_checked_key(key): ticket for key, ticket in given.items()}
+
+    def rights(self) -> dict[str, str]:
+        """Returns the rights by key, not yet verified."""
+        given = self._message.get("rights", {})
+        if not isinstance(given, dict) or not all(isinstance(right, str) for right in given.values()):
+            raise BadRequest("malformed", "rights must be an object of name to right")
+        return {key: right for key, right in given.items() if right.isascii() and len(right) <= MAX_RIGHT}
 
     def follows(self) -> dict[str, Follow]:
         """Returns the field `logs` of "follow", by the keys that the client has chosen."""

@@ -27,6 +27,7 @@ from dref_django.refs.in_templates import value_of
 from dref_django.refs.ref import DRef
 
 from .elements import RefArgument, as_ref, carried, warn_once
+from .rights import keep_messages, showing
 
 CLOCK_SKEW: Final = 60.0
 """Seconds by which the back end's clock may be behind this host's."""
@@ -76,13 +77,16 @@ class BlockNode(template.Node):
         request, serving = getattr(context, "request", None) or context.get("request"), served()
         refresh = serving.refresh if serving else ""
         if hasattr(request, "META"):
-            _prepare(request, is_refresh=bool(refresh))
+            _prepare(request)
         keys = [options["key"]] if "key" in options else list(_rows_of_loops(context))
         identity = [self.origin.template_name, self._number, *keys]
+        url = _checked(options["url"]) if "url" in options else _url_of(request, serving)
+        with showing(context):
+            watched = [(ref, carried(ref, prefix=changed.PREFIX, view=url)) for ref in refs]
         state = {
             "id": hashlib.sha256(json.dumps(identity, default=str).encode()).hexdigest()[:12],
-            "url": _checked(options["url"]) if "url" in options else _url_of(request, serving),
-            "refs": [{**carried(ref, prefix=changed.PREFIX), "seen": _version_before(ref, serving)} for ref in refs],
+            "url": url,
+            "refs": [{**each, "seen": _version_before(ref, serving)} for ref, each in watched],
             "refresh": refresh,
         }
         text = json.dumps(state, separators=(",", ":")).translate(_IN_COMMENT)
@@ -94,11 +98,10 @@ def _watched(given: object) -> DRef[Any]:
     return undeclared(DRef[Any](using=given.using), open_name(given.name)) if isinstance(given, Log) else as_ref(given)
 
 
-def _prepare(request: Any, *, is_refresh: bool) -> None:
+def _prepare(request: Any) -> None:
     """A tag does not see the response, so it speaks to Django's middleware through the request."""
     request._cache_update_cache = False  # a cached page would answer every refresh with the same rows
-    if is_refresh and hasattr(request, "_messages"):
-        request._messages.update = lambda response: None  # the messages wait for a page that the visitor sees
+    keep_messages(request)
 
 
 def _rows_of_loops(context: Context) -> Iterator[object]:

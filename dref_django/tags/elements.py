@@ -17,12 +17,15 @@ from django.utils.safestring import SafeString
 from dref_django.backends import settings as conf
 from dref_django.exceptions import DRefError
 from dref_django.live import render, tickets
+from dref_django.live.parts import Part
 from dref_django.live.view import to_json, view_of
 from dref_django.logs import catalog as logs
 from dref_django.refs.declared import known_ref
 from dref_django.refs.in_templates import refs_as_they_are
 from dref_django.refs.ref import DRef, ref_for
 from dref_django.series.catalog import declaring_alias
+
+from .rights import granted
 
 logger = logging.getLogger("dref_django")
 
@@ -60,34 +63,29 @@ def as_ref(ref: object, using: str = conf.DEFAULT_ALIAS) -> DRef[Any]:
     raise template.TemplateSyntaxError(text)
 
 
-def carried(ref: DRef[Any], *fields: str, prefix: str = "") -> dict[str, str]:
+def carried(
+    ref: DRef[Any], *fields: str, prefix: str = "", is_truth: bool = False, view: str | None = None
+) -> dict[str, str]:
     """What an element carries so that any process can serve the ref to it: its attributes, or an object in JSON.
 
-    `fields` are the paths that it shows ("" for the whole value). Those parts of the default go along, and no others.
+    `fields` are the paths that it shows ("" for the whole value), and `is_truth` says that it shows only whether they
+    are on. The visitor's right covers these parts and no others, and so does the default that goes along.
     `prefix` makes it watch something derived from the ref, such as a flag's result for the visitor.
+    `view` is the path that renews the right, if that is not the request's.
     """
-    found = {"name": prefix + ref.name}
+    part = Part(prefix + ref.name, fields or ("",), is_truth)
+    right = granted(part, ref.using, view) if ref.name else {}
+    found = {"name": part.whole, **right}
     if ref.using != conf.DEFAULT_ALIAS:
         found["data-using"] = ref.using
     try:
         if ticket := tickets.issue(ref, prefix):
             found["data-ticket"] = ticket
         if fields and not tickets.is_of_a_row(ref) and (default := ref._decode(ref.name, None)) is not None:
-            found["data-default"] = to_json(_only(view_of(default), fields))
+            found["data-default"] = to_json((part if right else part._replace(is_truth=False)).of(view_of(default)))
     except DRefError as error:
         warn_once(f"a page gets {ref.name!r} without its type or default: {error}")
     return found
-
-
-def _only(view: Any, fields: tuple[str, ...]) -> Any:
-    """The smallest value in which these dotted paths lead to the same as in `view`."""
-    if not all(field.strip(".") for field in fields):
-        return view
-    paths = [field.strip(".").partition(".") for field in fields]
-    return {
-        step: _only(render.field_of(view, step), tuple(rest for first, _, rest in paths if first == step))
-        for step, _, _ in paths
-    }
 
 
 def needs_its_parent(html: str) -> str:

@@ -21,7 +21,7 @@ STATES: Final = ("idle", "connecting", "connected", "reconnecting", "stale")
 # The files dref-<name>.js. The page names their addresses, because a storage that puts hashes into file names does not
 # rewrite imports: a browser would take an old module from its cache.
 MODULES: Final = ("connection", "elements", "format", "logs", "marks")
-MODULES_ON_DEMAND: Final = ("block", "chart", "events", "series", "morph")
+MODULES_ON_DEMAND: Final = ("block", "chart", "events", "series", "morph", "rights")
 
 
 def dref_status(text: str = "", **options: Any) -> SafeString:

@@ -14,6 +14,7 @@ from dref_django.backends import settings as conf
 from dref_django.core.names import RESERVED
 from dref_django.live import render
 from dref_django.live.flags import PREFIX as FLAG_PREFIX
+from dref_django.live.view import to_json
 from dref_django.refs.declared import known_ref
 from dref_django.refs.ref import DRef
 from dref_django.rollouts.flag import Flag, flag_for
@@ -78,6 +79,8 @@ def _condition(ref: DRef[Any], field: str, context: Context) -> tuple[dict[str, 
         return carried(ref, prefix=FLAG_PREFIX), is_on_for_visitor(ref, context)
     view = render.current_view(ref)
     if field or not ref.name or ref.name.startswith(RESERVED) or known_ref(ref.name, ref.using) is not None:
-        return carried(ref, field), bool(render.field_of(view, field))
+        return carried(ref, field, is_truth=True), bool(render.field_of(view, field))
     is_on = is_on_for_visitor(flag_for(ref.name, ref.using), context) if view is None else bool(view)
-    return {**carried(ref), "data-may-roll-out": ""}, is_on
+    rollout = carried(ref, prefix=FLAG_PREFIX)
+    may_roll_out = to_json(rollout) if "data-right" in rollout else ""
+    return {**carried(ref, is_truth=True), "data-may-roll-out": may_roll_out}, is_on

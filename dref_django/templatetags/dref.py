@@ -25,6 +25,7 @@ from dref_django.tags.elements import OPTIONS, RefArgument
 from dref_django.tags.if_flag import if_flag
 from dref_django.tags.page import STATES, dref_script, dref_status, dref_ticket
 from dref_django.tags.progress import dref_progress
+from dref_django.tags.rights import showing
 from dref_django.tags.values import dref, dref_flag, dref_value
 
 __all__ = ["OPTIONS", "STATES", "dref", "dref_chart", "dref_flag", "dref_script", "dref_status", "if_flag", "register"]
@@ -33,13 +34,20 @@ register = template.Library()
 
 
 def _takes_refs(name: str) -> None:
-    """Makes a simple tag resolve `ref=` and its first argument to refs, not to their values."""
+    """Makes a simple tag resolve `ref=` and its first argument to refs, not to their values, and know its visitor."""
     compile_ = register.tags[name]
 
     def compiled(parser: Any, token: Any) -> Any:
         node = compile_(parser, token)
         node.args[:1] = [RefArgument(each) for each in node.args[:1]]
         node.kwargs = {key: RefArgument(each) if key == "ref" else each for key, each in node.kwargs.items()}
+        render = node.render
+
+        def render_for_visitor(context: template.Context) -> Any:
+            with showing(context):
+                return render(context)
+
+        node.render = render_for_visitor
         return node
 
     register.tag(name, compiled)

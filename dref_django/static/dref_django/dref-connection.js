@@ -8,17 +8,23 @@ const PROBE = 2.5; // seconds for an answer after sleep or a new network
 const REJOIN = 5000; // milliseconds, or up to twice as many, until a room is tried again
 const BATCH = 30000; // characters of one message, about
 const RENEW = [2, 300]; // seconds until a page that was denied connects anew: at first, and at most
+const SET_UP =
+  "A live page needs an ASGI server with websockets (uvicorn[standard] or daphne), dref_django.asgi.get_asgi_application " +
+  "in asgi.py, and a proxy that passes websockets on. The server's log may say more.";
+const PART = "dref.part:";
 const NAME = /^[^\p{Cc}\p{Cs}]{1,200}(\x1f[^\p{Cc}\p{Cs}]{1,200})?$/u;
 
 /** Connects when something is wanted, and again when the connection breaks. `page` is the state of dref.js. */
 export function open(page) {
-  const { items, watchers, cursors, tickets, refused, rooms, calls } = page;
+  const { items, watchers, cursors, tickets, rights, refused, rooms, calls } = page;
   const { ALIAS, LOG, logs, settings, status, setStatus, matches, hold, settle, load } = page;
   const asked = new Set(); // what this connection watches
   let unanswered = null; // of what it has asked for first; the page is "connected" when nothing is left
   let revision = 1; // of the server's protocol
   let renewal = 0;
   let renewals = 0;
+  let renewing = null; // the request for new rights
+  let hasConnected = false;
   let Events; // of dref-events.js, once it is needed
   let socket = null;
   let wasStream = false;
@@ -34,7 +40,9 @@ export function open(page) {
   function ask() {
     const gone = [...asked].filter((name) => !watchers.has(name));
     gone.forEach(asked.delete, asked);
-    for (const kept of [items, tickets, refused]) for (const name of kept.keys()) if (!isWatched(name)) kept.delete(name);
+    for (const kept of [items, tickets, rights, refused]) {
+      for (const name of kept.keys()) if (!isWatched(name)) kept.delete(name);
+    }
     if (gone.length) for (const [name, code] of refused) if (code === "too-many") asked.delete(name); // there may be room
     const fresh = [...watchers.keys()].filter((name) => !asked.has(name));
     fresh.forEach(asked.add, asked);
@@ -71,7 +79,7 @@ export function open(page) {
   const onWire = (key) => key.slice(LOG.length);
 
   /** A server that knows no tickets would read its own back end. One that knows no logs says nothing in a stream. */
-  const revisionFor = (key) => (isLog(key) ? 3 : key.includes(ALIAS) ? 2 : 1);
+  const revisionFor = (key) => (key.startsWith(PART) ? 4 : isLog(key) ? 3 : key.includes(ALIAS) ? 2 : 1);
 
   /** From where these logs are to be sent. */
   const places = (keys) => Object.fromEntries(keys.map((key) => [onWire(key), logs.request(cursors.get(key))]));
@@ -80,7 +88,13 @@ export function open(page) {
   function request(batch) {
     const signed = batch.filter((name) => tickets.has(name)).map((name) => [name, tickets.get(name)]);
     const plain = split(batch.filter((name) => !name.includes(ALIAS)));
-    return { ...plain, resume: positions(batch), ...(signed.length && { tickets: Object.fromEntries(signed) }) };
+    const granted = batch.filter((name) => rights.has(name)).map((name) => [name, rights.get(name).right]);
+    return {
+      ...plain,
+      resume: positions(batch),
+      ...(signed.length && { tickets: Object.fromEntries(signed) }),
+      ...(granted.length && { rights: Object.fromEntries(granted) }),
+    };
   }
 
   /** The server has sent these values, or has said why not. */
@@ -120,16 +134,29 @@ export function open(page) {
   const untilRenewal = () => 1000 * Math.min(RENEW[0] * 2 ** renewals++, RENEW[1]) * (1 - Math.random() / 4);
 
   /** Connects anew if that may bring what was refused; returns whether it does. The status stays "stale" meanwhile. */
-  function renew() {
+  function renew(hasRights = false) {
     clearTimeout(renewal);
     renewal = 0;
+    const ended = [...rights.keys()].filter((name) => refused.get(name) === "forbidden");
     if (![...refused.values()].some(isCurable)) renewals = 0;
     else if (calls.size) renewal = setTimeout(renew, 1000 * RENEW[0]); // their outcome would be unknown
     else if (ready && document.visibilityState !== "hidden") {
+      if (ended.length && !hasRights) return renewRights(ended);
       abandon();
       connect(true);
       return true;
     }
+    return false;
+  }
+
+  /** Asks the views for new rights, and then connects anew with them. */
+  function renewRights(names) {
+    renewing ??= load("rights")
+      .then((module) => module.renew(names, rights, ALIAS))
+      .finally(() => {
+        renewing = null;
+        renew(true);
+      });
     return false;
   }
 
@@ -139,6 +166,7 @@ export function open(page) {
     let size = 0;
     for (const name of names) {
       size += 2 * JSON.stringify(name).length + 80 + (tickets.has(name) ? name.length + tickets.get(name).length : 0);
+      if (rights.has(name)) size += JSON.stringify(name).length + rights.get(name).right.length;
       if (cursors.has(name)) size += JSON.stringify(places([name])).length;
       if (size > BATCH && batch.length) {
         yield batch;
@@ -227,6 +255,7 @@ export function open(page) {
   }
 
   function lost(code) {
+    if (!hasConnected && !fails) console.warn(`dref: no connection to ${wasStream ? settings.drefEventsUrl : settings.drefUrl}. ${SET_UP}`);
     abandon();
     setStatus("reconnecting");
     for (const [id, call] of calls) {
@@ -251,6 +280,7 @@ export function open(page) {
         silence = 2.5 * message.heartbeat;
         revision = message.revision ?? 1;
         ready = true;
+        hasConnected = true;
         if (isFirst) readyAt = performance.now();
         if (!wasStream) settings.drefEventsUrl = ""; // websockets work here
         for (const name of refused.keys()) if (!watchers.has(name)) refused.delete(name); // under a prefix: told again

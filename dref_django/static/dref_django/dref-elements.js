@@ -63,7 +63,8 @@ export function define(core, OPTIONS) {
     /** A name that the server has not declared may be that of a flag: without a value, its rollout decides. */
     followRollout(isWanted) {
       if (isWanted) {
-        const flag = { ...carriedBy(this), name: `dref.flag:${this.getAttribute("name")}` };
+        const granted = this.getAttribute("data-may-roll-out");
+        const flag = granted ? JSON.parse(granted) : { ...carriedBy(this), name: `dref.flag:${this.getAttribute("name")}` };
         this.rollout ??= { stop: follow(this, flag, (isOn) => this.restore(void (this.rollout.isOn = isOn))) };
       } else {
         this.rollout?.stop();

@@ -4,7 +4,7 @@ const LONGEST = 2048; // characters of what a page says it holds, and of tickets
 
 /**
  * Behaves like a WebSocket. What is watched stands in the address of the stream, so another watch opens another stream.
- * `wanted()` returns the names, prefixes and tickets to watch, the positions that the page holds, and the logs to follow.
+ * `wanted()` returns the names, prefixes, tickets and rights to watch, the positions that the page holds, and the logs to follow.
  */
 export class Events {
   constructor(url, wanted) {
@@ -13,7 +13,7 @@ export class Events {
   }
 
   open(doubted = []) {
-    const { names, prefixes, tickets = {}, resume, logs } = this.wanted();
+    const { names, prefixes, tickets = {}, rights, resume, logs } = this.wanted();
     for (const name of doubted) delete resume[name];
     this.watched = new Set([...names, ...Object.keys(tickets), ...prefixes.map((prefix) => `${prefix}*`)]);
     this.followed = Object.keys(logs);
@@ -24,6 +24,7 @@ export class Events {
     const signed = Object.entries(tickets);
     const needed = JSON.stringify(tickets).length <= LONGEST ? signed : signed.filter(([name]) => !names.includes(name));
     if (needed.length) address.searchParams.set("tickets", JSON.stringify(Object.fromEntries(needed)));
+    if (rights) address.searchParams.set("rights", JSON.stringify(rights));
     const held = JSON.stringify(resume);
     if (held.length <= LONGEST) address.searchParams.set("resume", held);
     this.source?.close();

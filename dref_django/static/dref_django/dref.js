@@ -6,7 +6,7 @@
  *   dref-elements.js     <dref-value> and the other elements
  *   dref-format.js       values as text
  *   dref-logs.js         the page's place in the logs that it follows
- *   dref-events.js, dref-chart.js ...   only on pages that need them
+ *   dref-events.js, dref-rights.js ...   only on pages that need them
  * They import nothing of ours, since only the page knows the addresses of today's files. They are given `core`.
  * No top-level await: a script that imports this one would then run after DOMContentLoaded.
  */
@@ -27,6 +27,7 @@ const rooms = new Set(); // that the page is in or joins
 const calls = new Map(); // by id what waits for its answer: { text, room, sent, timer, resolve, reject }
 let lastId = 0;
 const tickets = new Map(); // by name what its tag has signed for the server
+const rights = new Map(); // by name what its tag has granted to the visitor: { right, view }
 const refused = new Map(); // by name or "prefix*" the code of the error for which the page has no current value
 const doubted = new Map(); // by element why else what it shows is not current
 const followed = new Map(); // by element the set of what it watches: { key }
@@ -151,6 +152,7 @@ function follow(element, carried, callback) {
   const { name, "data-using": alias, "data-ticket": ticket, "data-default": absent } = carried;
   const entry = { key: alias ? name + ALIAS + alias : name };
   if (ticket) tickets.set(entry.key, ticket);
+  if (carried["data-right"]) rights.set(entry.key, { right: carried["data-right"], view: carried["data-view"] });
   const all = followed.get(element) ?? new Set();
   followed.set(element, all.add(entry));
   marks?.soon();
@@ -279,7 +281,7 @@ function guard(element, parts) {
   if (parts) element.observer.observe(element, parts);
 }
 
-const CARRIED = ["name", "data-using", "data-ticket", "data-default"];
+const CARRIED = ["name", "data-using", "data-ticket", "data-default", "data-right", "data-view"];
 const carriedBy = (element) => Object.fromEntries(CARRIED.map((name) => [name, element.getAttribute(name)]));
 
 /**
@@ -332,7 +334,7 @@ const core = { status, watch, follow, carriedBy, markStale, whyStale, load, disp
 const MODULES = ["format", "marks", "elements", "logs", "connection"];
 
 Promise.all(MODULES.map(load)).then(([format, { start }, elements, logs, { open }]) => {
-  const wanted = { items, watchers, cursors, tickets, refused, rooms, calls };
+  const wanted = { items, watchers, cursors, tickets, rights, refused, rooms, calls };
   formats = format;
   marks = start(() => [...followed.keys(), ...doubted.keys()], whyStale);
   connection = open({ ...wanted, ALIAS, LOG, logs, settings, status, setStatus, matches, hold, settle, load });

@@ -1,0 +1,45 @@
+/* dref-rights.js: gets new rights for a page from the views that rendered it. dref-connection.js loads it. Apache-2.0. */
+
+const TIMEOUT = 60000; // milliseconds
+const BLOCK = "dref-block ";
+
+/** Requests each view that has granted one of these names, and replaces the `rights` that it grants again. */
+export async function renew(names, rights, ALIAS) {
+  for (const view of new Set(names.map((name) => rights.get(name)?.view))) {
+    // Always of this origin, whatever an attribute says.
+    const page = await download(view?.startsWith("/") ? location.origin + view : location.href);
+    for (const { name, "data-using": alias, "data-right": right } of page ? carriedIn(page) : []) {
+      const key = alias ? name + ALIAS + alias : name;
+      if (right && rights.has(key)) rights.set(key, { right, view });
+    }
+  }
+}
+
+/** What the tags of a document carry: in attributes, in the JSON of an attribute, or in the comment of a block. */
+function* carriedIn(page) {
+  for (const element of page.querySelectorAll("[data-right], dref-chart[series]")) {
+    const own = Object.fromEntries([...element.attributes].map(({ name, value }) => [name, value]));
+    yield own;
+    for (const json of [own.series, own["data-may-roll-out"]]) if (json) yield* [JSON.parse(json)].flat();
+  }
+  const comments = page.createNodeIterator(page, NodeFilter.SHOW_COMMENT);
+  for (let comment; (comment = comments.nextNode()); ) {
+    if (comment.data.startsWith(BLOCK)) yield* JSON.parse(comment.data.slice(BLOCK.length)).refs;
+  }
+}
+
+/** The view's document, or null. Not fetch(): under Trusted Types only XMLHttpRequest parses HTML without a policy. */
+function download(url) {
+  return new Promise((resolve) => {
+    const request = Object.assign(new XMLHttpRequest(), { responseType: "document", timeout: TIMEOUT });
+    request.open("GET", url);
+    request.setRequestHeader("Accept", "text/html");
+    request.setRequestHeader("Cache-Control", "no-cache");
+    request.setRequestHeader("DRef-Refresh", "rights");
+    request.onloadend = () => {
+      if (request.status !== 200) console.warn(`dref: ${url} gave no new rights: status ${request.status}`);
+      resolve(request.status === 200 ? request.response : null);
+    };
+    request.send();
+  });
+}

@@ -1,0 +1,76 @@
+"""Gives the visitor the right to watch what a tag shows, if the policy is `AsRendered`."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any, Final
+
+from django.core.exceptions import SynchronousOnlyOperation
+from django.template import Context
+from django.templatetags.cache import CacheNode
+
+from dref_django.core.requests import is_refresh
+from dref_django.live import policy, rights
+from dref_django.live.parts import Part
+from dref_django.rollouts.caches import current_request, mark_personal
+from dref_django.rollouts.facts import wait_for_thread
+
+_of_context: Final[ContextVar[Any]] = ContextVar("dref_django.tags.request", default=None)
+
+
+@contextmanager
+def showing(context: Context) -> Iterator[None]:
+    """Tags that are rendered inside give their rights to the visitor of the context's request."""
+    request = getattr(context, "request", None) or context.get("request")
+    before = _of_context.set(request if hasattr(request, "META") else None)
+    try:
+        yield
+    finally:
+        _of_context.reset(before)
+
+
+def granted(part: Part, alias: str, view: str | None = None) -> dict[str, str]:
+    """The attributes with which an element watches this part and no more. Empty if no right is given.
+
+    `view` is the path that renews the right; the default is that of the request.
+    """
+    own_request = _of_context.get()
+    request = own_request or current_request.get()
+    if request is None or not policy.is_as_rendered() or _is_in_cached_fragment():
+        return {}
+    holder = _holder_of(request)
+    if holder != rights.ANYBODY:
+        mark_personal(request)
+    keep_messages(request)
+    found = {"name": part.name, "data-right": rights.issue(part.name, alias, holder)}
+    # Not for HTML that was rendered without the request: it may be sent to others, and a path may be a secret.
+    if view is None and own_request is not None and request.method == "GET":
+        view = request.get_full_path()
+    return {**found, "data-view": view} if view else found
+
+
+def keep_messages(request: Any) -> None:
+    """In a refresh, Django's messages wait for a page that the visitor sees."""
+    if is_refresh() and hasattr(request, "_messages"):
+        request._messages.update = lambda response: None
+
+
+def _holder_of(request: Any) -> str:
+    def load() -> str:
+        return rights.holder_of(getattr(request, "user", None), getattr(request, "session", None))
+
+    try:
+        return load()
+    except SynchronousOnlyOperation:  # an async view
+        return wait_for_thread(load)
+
+
+def _is_in_cached_fragment() -> bool:
+    """`{% cache %}` leaves no trace in the context, and may stand in a template that includes this one."""
+    frame = inspect.currentframe()
+    while frame is not None and frame.f_code is not CacheNode.render.__code__:
+        frame = frame.f_back
+    return frame is not None

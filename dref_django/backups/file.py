@@ -9,7 +9,7 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import IO, Any, Final, NamedTuple
+from typing import IO, Any, Final, NamedTuple, cast
 
 import msgpack
 
@@ -127,7 +127,8 @@ def _header(record: object) -> Header:
     """Ignores unknown fields, which later releases may add."""
     match record:
         case {"time": int(time), "alias": str(alias), "codec": str(codec), "one_moment": bool(one), "stores": [*ids]}:
-            return Header(time, alias, codec, one, [int(each) for each in ids], int(record.get("tally", 0)))
+            tally = cast("dict[str, Any]", record).get("tally", 0)
+            return Header(time, alias, codec, one, [int(each) for each in ids], int(tally))
     raise ValueError("its header is invalid")
 
 

@@ -175,7 +175,7 @@ class TestRaft:
             with installed(client_of(cluster)), pytest.MonkeyPatch.context() as patch:
                 patch.setattr("dref_django.backends.raft.cluster.diagnosis.TIMEOUT", PATIENCE)
                 messages = found()
-                assert set(messages) == {"dref.W061"}
+                assert set(messages) == {"dref.W061", "dref.W134"}
                 assert "has 2 voters" in messages["dref.W061"]
             processes[0].kill()
             with installed(client_of(cluster)), time_limit(1):

@@ -173,7 +173,8 @@ class Guard:
         tally = damage.tally(backend)
         if (tally.number or change) and not self._holds_values:
             self._holds_values, self._compare_at = True, 0.0
-        if change is not None and change.version // PERIOD > tally.version // PERIOD:
+        is_first_of_period = change is not None and change.version // PERIOD > tally.version // PERIOD
+        if is_first_of_period and self._compare_at == math.inf:  # else the database has failed, and gets its pause
             self._compare_at = 0.0
         try:
             self._is_postponed = False
@@ -228,7 +229,8 @@ class Guard:
     def _examine(self, found: int, change: Change | None) -> None:
         """Looks for damage, and only then raises the tally, which would hide it."""
         cause = damage.find(self._backend, self._tally, evictions=self._holds_values)
-        self._report(self._exchange or (cause and Loss(self._backend.params.alias, found, found, cause)))
+        damaged = None if cause is None else Loss(self._backend.params.alias, found, found, cause)
+        self._report(self._exchange or damaged)
         if change is None:
             tally = damage.tally(self._backend)
         else:
@@ -299,6 +301,12 @@ def _finish_checks(*_: object) -> None:
         guard._wait(PATIENCE)
 
 
+def _on_discard(backend: Backend) -> None:
+    _finish_checks()
+    if backend.guard is not None:
+        _guards.discard(backend.guard)  # the exit must not open it again
+
+
 def _after_fork() -> None:
     _worker.forget()
     for guard in list(_guards):
@@ -322,5 +330,5 @@ lifecycle.register(
     before_fork=_finish_checks,
     after_fork=_after_fork,
     at_exit=_at_exit,
-    on_discard=_finish_checks,
+    on_discard=_on_discard,
 )

@@ -15,21 +15,27 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from django import forms
-from django.contrib.admin.widgets import AdminDateWidget, AdminTimeWidget
+from django.contrib.admin.widgets import AdminDateWidget, AdminTextInputWidget, AdminTimeWidget
 from django.core.exceptions import ValidationError
 from django.forms.utils import pretty_name
+from django.utils.datastructures import MultiValueDict
 from django.utils.translation import gettext as _
 
 from dref_django.exceptions import InvalidValue
+from dref_django.inputs.lists import Lines, input_for
 from dref_django.inputs.reader import read_json, refusals_of
 from dref_django.inputs.records import Member, assembled, members_of, parts_of, without_none
-from dref_django.inputs.scalars import Choice, scalar_for, with_plain_lines
+from dref_django.inputs.scalars import needs_area, with_plain_lines
 from dref_django.refs.base import UNSET
 from dref_django.refs.catalog import json_text
 
 MOST_ROWS: Final = 24
 """Lines of a text area."""
-_WIDGETS: Final[dict[Any, type[forms.Widget]]] = {date: AdminDateWidget, time: AdminTimeWidget}
+_WIDGETS: Final[dict[Any, type[forms.Widget]]] = {
+    str: AdminTextInputWidget,
+    date: AdminDateWidget,
+    time: AdminTimeWidget,
+}
 
 
 class Input:
@@ -45,7 +51,7 @@ class Input:
         self.is_contested = False
         self.value = value
         self._type = type_
-        self._scalar = None if type_ is None else scalar_for(type_)
+        self._scalar = None if type_ is None else input_for(type_)
         self.stored = self.text_of(value)
         """None if the value cannot be written as text."""
         self.entered: str | None = None
@@ -53,6 +59,16 @@ class Input:
     @property
     def is_checkbox(self) -> bool:
         return self._scalar is not None and self._scalar.kind is bool and not self._scalar.nullable
+
+    @property
+    def is_group(self) -> bool:
+        """Several checkboxes, which have a legend in place of a label."""
+        return isinstance(self._scalar, Lines) and self._scalar.has_checkboxes
+
+    @property
+    def note(self) -> str:
+        """How to fill it in, where the widget does not show that."""
+        return self._scalar.hint if isinstance(self._scalar, Lines) else ""
 
     @property
     def is_json(self) -> bool:
@@ -77,8 +93,8 @@ class Input:
     def in_words(self, value: Any) -> str:
         """For reading, not for editing: a choice by its label."""
         text = self.text_of(value)
-        if isinstance(self._scalar, Choice) and text:
-            return self._scalar.label(value)
+        if self._scalar is not None and text:
+            return self._scalar.words(value)
         return repr(value) if text is None else text
 
     def _digest(self, text: str) -> str:
@@ -92,7 +108,10 @@ class Input:
         shown = posted.get(f"shown{self.name}")
         if shown is None or self.stored is None:
             return False
-        text = ("true" if self.name in posted else "false") if self.is_checkbox else posted.get(self.name)
+        if self.is_checkbox:
+            text = "true" if self.name in posted else "false"
+        else:
+            text = self.widget().value_from_datadict(posted, MultiValueDict(), self.name)
         if text is not None and self._digest(text) not in (shown, self.digest):
             self.entered, self.is_contested = text, shown != self.digest
         return bool(shown != self.digest)
@@ -100,12 +119,14 @@ class Input:
     def read(self) -> Any:
         """The value that was entered; UNSET for an empty input that may be left out. Raises ValidationError."""
         text = self.entered or ("false" if self.is_checkbox else "")
+        if self._scalar is not None and self._scalar.kind is str:
+            text = text.strip()
         if not text and self.path and self.path[-1].may_be_absent:
             return UNSET
         if self._scalar is not None:
             return self._scalar.read(text, like=self.value)
         try:
-            return read_json(self.label or _("Value"), self._type, text)
+            return read_json(self.label or _("Value"), self._type, text, like=self.value)
         except InvalidValue as error:
             raise ValidationError(str(error)) from error
 
@@ -126,6 +147,8 @@ class Input:
     def widget(self) -> forms.Widget:
         if self._scalar is None:
             return forms.Textarea({"class": "dref-json", "spellcheck": "false"})
+        if self._scalar.kind is str and any(needs_area(text or "") for text in (self.stored, self.entered)):
+            return forms.Textarea()
         own = _WIDGETS.get(self._scalar.kind)
         return self._scalar.field.widget if own is None else own()
 

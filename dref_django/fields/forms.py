@@ -20,7 +20,8 @@ from django.utils.translation import gettext_lazy as _
 
 from dref_django.core.commands import INT_MAX, INT_MIN
 from dref_django.exceptions import DRefError
-from dref_django.inputs.scalars import Scalar, scalar_for, with_its_thousands
+from dref_django.inputs.lists import Lines, input_for
+from dref_django.inputs.scalars import Scalar, needs_area, with_its_thousands, with_plain_lines
 
 from . import row_state
 from .row_state import Drafted, Edited, Staged
@@ -115,14 +116,24 @@ class RefFormField(forms.Field):
     def _shown(self) -> Any:
         if self._form is None:
             raise ValueError(f"{type(self).__name__} is cleaned as a part of its form only")
-        bound = self._form[self.ref_field.name]
-        text = self.hidden_widget().value_from_datadict(self._form.data, self._form.files, bound.html_initial_name)
+        text = self._shown_text()
         if text is None:
             raise ValidationError(
                 _("The form was sent without the hidden value that it had shown, so the edit cannot be compared."),
                 code="not_shown",
             )
         return self._value_of(text)
+
+    def _shown_text(self) -> Any:
+        """What the hidden input has sent, or None."""
+        if self._form is None:
+            return None
+        name = self._form.add_initial_prefix(self.ref_field.name)
+        return self.hidden_widget().value_from_datadict(self._form.data, self._form.files, name)
+
+    def _is_untouched(self, value: Any) -> bool:
+        shown = self._shown_text()
+        return shown is not None and with_plain_lines(str(value)) == with_plain_lines(str(shown))
 
     def _value_of(self, text: str) -> Any:
         """Parses the text of the hidden input."""
@@ -144,21 +155,24 @@ class FlagFormField(RefFormField, forms.BooleanField):
 
 
 class TextFormField(RefFormField, forms.CharField):
-    def __init__(self, **kwargs: Any) -> None:
-        super().__init__(**{"strip": False, **kwargs, "required": False})
+    """Strips what was typed, as Django does. Text that was not edited keeps its spaces."""
+
+    def __init__(self, *, ref_field: DRefField[Any], **kwargs: Any) -> None:
+        is_optional = ref_field.value_type is not str and ref_field.decode(None) != ""
+        kwargs = {"empty_value": None if is_optional else "", **kwargs, "required": False}
+        super().__init__(ref_field=ref_field, **kwargs)
 
     def get_bound_field(self, form: forms.BaseForm, field_name: str) -> forms.BoundField:
         shown = form.get_initial_for_field(self, field_name)
-        if isinstance(self.widget, forms.TextInput) and "\n" in (shown or ""):
-            self.widget = forms.Textarea(self.widget.attrs)  # a single-line input would lose the line breaks
+        if isinstance(self.widget, forms.TextInput) and needs_area(shown or ""):
+            self.widget = forms.Textarea(self.widget.attrs)
         return super().get_bound_field(form, field_name)
 
     def to_python(self, value: Any) -> Any:
-        return self._as_sent(super().to_python(value))
+        return self._as_sent(value if self.disabled or self._is_untouched(value) else super().to_python(value))
 
     def _as_sent(self, value: Any) -> Any:
-        """Browsers send each end of a line as two characters."""
-        return value.replace("\r\n", "\n") if isinstance(value, str) else value
+        return with_plain_lines(str(value)) if value else self.empty_value
 
 
 class ChoiceFormField(RefFormField, forms.TypedChoiceField):
@@ -186,7 +200,9 @@ class JsonFormField(RefFormField):
             return None
         try:
             values = self.ref_field.plain_values
-            return values.of_input(value) if strict else values.of_plain(json.loads(value))
+            if strict and not self._is_untouched(value):
+                return values.of_input(value, like=self.ref_field.decode(None))
+            return values.of_plain(json.loads(value))
         except (DRefError, ValueError) as error:
             raise ValidationError(
                 _("This is not valid JSON for this field: %(error)s"), code="invalid", params={"error": error}
@@ -211,14 +227,15 @@ class ScalarFormField(JsonFormField):
     """A number, date, duration or choice, as Django's own field for that type shows and reads it."""
 
     def __init__(self, *, ref_field: DRefField[Any], **kwargs: Any) -> None:
-        scalar = cast("Scalar", scalar_for(ref_field.value_type))
+        scalar = cast("Scalar", input_for(ref_field.value_type))
         kwargs["widget"] = kwargs.get("widget") or scalar.field.widget
+        kwargs["required"] = kwargs.get("required", True) and not scalar.nullable
         super().__init__(ref_field=ref_field, **kwargs)
 
     @property
     def _scalar(self) -> Scalar:
         """Made for each use, since labels depend on the active language."""
-        return cast("Scalar", scalar_for(self.ref_field.value_type))
+        return cast("Scalar", input_for(self.ref_field.value_type))
 
     def to_python(self, value: Any, *, strict: bool = True) -> Any:
         if value in self.empty_values:
@@ -247,11 +264,26 @@ class ScalarFormField(JsonFormField):
         return super().has_changed(self._as_sent(initial), data)
 
 
+class LinesFormField(ScalarFormField):
+    """Texts or choices, one per line or with checkboxes. None at all is a value too."""
+
+    def __init__(self, **kwargs: Any) -> None:
+        super().__init__(**{**kwargs, "required": False})
+        self.help_text = self.help_text or self._scalar.hint
+
+    def to_python(self, value: Any, *, strict: bool = True) -> Any:
+        if value is None or isinstance(value, str):
+            return self._scalar.read(value or "")
+        return value  # of a disabled field
+
+
 def form_class_for(type_: object | None) -> type[RefFormField]:
-    if type_ is str:
-        return TextFormField
-    scalar = None if type_ is None else scalar_for(type_)
-    return JsonFormField if scalar is None or scalar.kind is str else ScalarFormField  # only JSON tells "" from None
+    scalar = None if type_ is None else input_for(type_)
+    if scalar is None:
+        return JsonFormField
+    if isinstance(scalar, Lines):
+        return LinesFormField
+    return TextFormField if scalar.kind is str else ScalarFormField
 
 
 def save_edit(field: DRefField[Any], row: models.Model, new: Any) -> None:

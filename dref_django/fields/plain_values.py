@@ -49,11 +49,11 @@ class PlainValues:
             return self._schema("msgpack").decode(b64decode(str(plain[STORED])))
         return self._schema("json").decode(json.dumps(plain).encode())
 
-    def of_input(self, text: str) -> Any:
+    def of_input(self, text: str, like: Any = None) -> Any:
         """Reads the JSON of `to_plain` after a person has edited it. Refuses the unknown fields of records."""
         if STORED in text and _is_wrapped(plain := json.loads(text)):
             return self.of_plain(plain)
-        return read_json(self._name, self._type, text)
+        return read_json(self._name, self._type, text, like)
 
     def quoted(self, plain: Any) -> Any:
         """Quotes a string that `read` might take for JSON text."""

@@ -26,6 +26,7 @@ from dref_django.exceptions import InvalidValue
 
 from .records import Member, assembled, members_of, without_none
 from .scalars import Choice, Scalar, scalar_for
+from .zones import has_naive_time, with_zones
 
 
 class _Fraction(float):
@@ -39,26 +40,35 @@ class _Fraction(float):
         return number
 
 
-def read_text(name: str, type_: Any, text: str) -> Any:
-    """Reads what a person has typed. `type_` None takes any JSON. Raises `InvalidValue`, which begins with `name`."""
+def read_text(name: str, type_: Any, text: str, like: Any = None) -> Any:
+    """Reads what a person has typed. `type_` None takes any JSON. Raises `InvalidValue`, which begins with `name`.
+
+    A time without an offset is in the current time zone, unless the example `like` shows that the project keeps naive
+    times here.
+    """
     text = text.removeprefix("\N{BYTE ORDER MARK}")
     scalar = None if type_ is None else scalar_for(type_)
     if scalar is None:
-        return read_json(name, type_, text)
+        return read_json(name, type_, text, like)
     try:
         data = _parse(name, text)
     except InvalidValue:
-        return _read_scalar(name, scalar, text)
+        return _read_scalar(name, scalar, text, like)
+    if isinstance(data, str) or (data is None and scalar.kind is not str):
+        return read_json(name, type_, text, like)
     with suppress(InvalidValue):
         return _decode(name, type_, text)
-    if isinstance(data, str) or (data is None and scalar.kind is not str):
-        return _read_part(name, type_, data)
-    return _read_scalar(name, scalar, text)
+    return _read_scalar(name, scalar, text, like)
 
 
-def read_json(name: str, type_: Any, text: str) -> Any:
+def read_json(name: str, type_: Any, text: str, like: Any = None) -> Any:
     """Like `read_text` for text that must be JSON. Its numbers mean the same in every language."""
-    text = text.removeprefix("\N{BYTE ORDER MARK}")
+    value = _read_json(name, type_, text.removeprefix("\N{BYTE ORDER MARK}"))
+    with refusals_of(name):
+        return value if type_ is None or has_naive_time(like) else with_zones(value)
+
+
+def _read_json(name: str, type_: Any, text: str) -> Any:
     with suppress(InvalidValue):
         return _decode(name, type_, text)
     try:
@@ -120,9 +130,9 @@ def _read_json_scalar(path: str, scalar: Scalar, data: Any) -> Any:
     raise InvalidValue(f"{path}: {cause} {scalar.hint}")
 
 
-def _read_scalar(path: str, scalar: Scalar, text: str) -> Any:
+def _read_scalar(path: str, scalar: Scalar, text: str, like: Any = None) -> Any:
     with refusals_of(path):
-        return scalar.read(text)
+        return scalar.read(text, like)
 
 
 def _read_record(path: str, kind: Any, members: list[Member], data: dict[str, Any]) -> Any:

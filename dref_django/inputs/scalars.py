@@ -24,7 +24,7 @@ from dref_django.core.arguments import as_boolean
 from .records import without_none
 
 _FIELDS: Final[dict[Any, tuple[Callable[..., forms.Field], Any]]] = {
-    str: (partial(forms.CharField, strip=False, widget=forms.Textarea({"rows": 2})), "Hello"),
+    str: (partial(forms.CharField, strip=False), "Hello"),
     int: (forms.IntegerField, 42),
     float: (forms.FloatField, 0.5),
     Decimal: (forms.DecimalField, Decimal("49.90")),
@@ -37,6 +37,8 @@ _FIELDS: Final[dict[Any, tuple[Callable[..., forms.Field], Any]]] = {
 """The form field of each type, and an example."""
 _VAGUE_DURATION: Final = re.compile(r"-?(\d+:\d+|\d+ (days?, )?-?\d+(:\d+)?|[1-9]\d{0,2}[.,]\d{3})")
 """Django reads 2:30 as minutes and seconds, also after days; 86 400 as 86 days and more; and 3,600 as 3.6 seconds."""
+LONGEST_LINE: Final = 100
+"""Characters of a text that is still edited in an input of one line."""
 _THOUSANDS: Final = re.compile(r"[-+]?[1-9]\d{0,2}[.,]000")
 
 
@@ -62,6 +64,10 @@ class Scalar:
             return str(self.field.widget.format_value(self.field.prepare_value(value)) or "")
         return str(value)
 
+    def words(self, value: Any) -> str:
+        """For reading, not for editing: a choice by its label."""
+        return self.text(value)
+
     def read(self, text: str, like: Any = None) -> Any:
         """Raises ValidationError with the cause and an example. A time gets a zone if, and only if, `like` has one."""
         text = with_plain_lines(text) if self.kind is str else text.strip()
@@ -84,14 +90,14 @@ class Choice(Scalar):
     """An enum, a `Literal` or a bool. A choice is named by its value, name or label, in any letter case."""
 
     def __init__(self, kind: Any, values: Sequence[Any], *, nullable: bool) -> None:
-        self._values = values
-        choices = [(self.text(value), self.label(value)) for value in values]
-        field = forms.ChoiceField(choices=[("", "---------"), *choices] if nullable else choices)
+        self.values = values
+        self.choices = [(self.text(value), self.words(value)) for value in values]
+        field = forms.ChoiceField(choices=[("", "---------"), *self.choices] if nullable else self.choices)
         super().__init__(kind, field, values[0], nullable=nullable)
 
     @property
     def hint(self) -> str:
-        return _("The choices are: %(choices)s") % {"choices": ", ".join(map(self.text, self._values))}
+        return _("The choices are: %(choices)s") % {"choices": ", ".join(map(self.text, self.values))}
 
     def text(self, value: Any) -> str:
         if isinstance(value, enum.Enum):
@@ -99,18 +105,18 @@ class Choice(Scalar):
         return "" if value is None else str(value).lower() if isinstance(value, bool) else str(value)
 
     def read(self, text: str, like: Any = None) -> Any:
-        exact = [value for value in self._values if self.text(value) == text]
+        exact = [value for value in self.values if self.text(value) == text]
         return exact[0] if len(exact) == 1 else super().read(text)
 
     def _clean(self, text: str) -> Any:
-        if self.kind is bool and text.isalnum() and text.lower() != "none" and as_boolean(text) in self._values:
+        if self.kind is bool and text.isalnum() and text.lower() != "none" and as_boolean(text) in self.values:
             return as_boolean(text)
-        found = [value for value in self._values if text.casefold() in self._spellings(value)]
+        found = [value for value in self.values if text.casefold() in self._spellings(value)]
         if len(found) != 1:
             raise ValidationError(self.field.error_messages["invalid_choice"] % {"value": text[:60]})
         return found[0]
 
-    def label(self, value: Any) -> str:
+    def words(self, value: Any) -> str:
         if isinstance(value, bool):
             return _("Yes") if value else _("No")
         if isinstance(value, enum.Enum):
@@ -118,7 +124,7 @@ class Choice(Scalar):
         return str(value)
 
     def _spellings(self, value: Any) -> set[str]:
-        return {word.casefold() for word in (self.text(value), self.label(value), getattr(value, "name", "")) if word}
+        return {word.casefold() for word in (self.text(value), self.words(value), getattr(value, "name", "")) if word}
 
 
 def scalar_for(type_: Any) -> Scalar | None:
@@ -141,6 +147,11 @@ def scalar_for(type_: Any) -> Scalar | None:
 def with_plain_lines(text: str) -> str:
     """Browsers send each end of a line as two characters."""
     return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def needs_area(text: str) -> bool:
+    """An input of one line would drop the line breaks of this text, or hide most of it."""
+    return "\n" in with_plain_lines(text) or len(text) > LONGEST_LINE
 
 
 def with_its_thousands(text: str, number: int) -> int:

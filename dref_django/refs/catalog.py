@@ -41,6 +41,7 @@ from dref_django.inputs.reader import read_json, read_text, refusals_of
 from dref_django.streams.hub import get_hub
 
 from . import history, unit_of_work
+from .base import UNSET
 from .declared import declared_names, known_ref
 from .ref import ref_for
 
@@ -238,7 +239,9 @@ def encoded(name: str, text: str, *, using: str = conf.DEFAULT_ALIAS, is_json: b
     """
     refuse_reserved(name)
     read = read_json if is_json else read_text
-    return validated(name, read(label(name), _schema(name, using).type_, text), using=using)
+    ref = known_ref(name, using)
+    default = None if ref is None or ref._default is UNSET else ref._decode_or_fail(None)
+    return validated(name, read(label(name), _schema(name, using).type_, text, default), using=using)
 
 
 def validated(name: str, value: Any, *, using: str = conf.DEFAULT_ALIAS) -> Data:

@@ -1,6 +1,7 @@
 """Forms that are made from types: for one ref, and for the refs of a class."""
 
 import math
+import re
 from contextlib import nullcontext
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
@@ -173,6 +174,45 @@ def test_stored_value_that_does_not_fit_can_be_replaced(superuser):
     assert ShopSettings.price.get() == 5
 
 
+@pytest.mark.parametrize("type_", [str, str | None])
+def test_short_text_is_one_line_and_is_stripped(superuser, type_):
+    subject, address = DRef("till.subject", "Your ticket", type=type_), change_url("till.subject")
+    assert "<textarea" not in text_of(superuser.get(address))
+    save(superuser, {"Value": " We got it\r\n"}, address)
+    assert subject.get() == "We got it"
+    subject.set("two\nlines ")
+    assert "<textarea" in text_of(superuser.get(address))
+    save(superuser, {}, address)
+    assert subject.get() == "two\nlines "
+    save(superuser, {"Value": " "}, address)
+    assert subject.get() == ("" if type_ is str else None)
+
+
+@pytest.mark.parametrize(("type_", "empty"), [(list[str], []), (list[str] | None, None)])
+def test_list_of_texts_has_one_item_per_line(superuser, type_, empty):
+    mails, address = DRef("till.mails", ["a", "b, c"], type=type_), change_url("till.mails")
+    assert Form(superuser.get(address))["Value"] == "a\r\nb, c"
+    save(superuser, {"Value": "a\r\n\r\n d \r\n"}, address)
+    assert mails.get() == ["a", "d"]
+    assert "not JSON" in text_of(save(superuser, {"Value": '["a", "b"'}, address))
+    save(superuser, {"Value": ""}, address)
+    assert mails.get() == empty
+
+
+@pytest.mark.parametrize(("type_", "empty"), [(set[Carrier], set()), (frozenset[Carrier] | None, None)])
+def test_set_of_choices_has_checkboxes(superuser, type_, empty):
+    carriers, address = DRef("till.carriers", empty, type=type_), change_url("till.carriers")
+    form = Form(superuser.get(address))
+    superuser.post(address, form.data | {"/till.carriers": ["dhl", "ups"]})
+    assert carriers.get() == {Carrier.DHL, Carrier.UPS}
+    page, version = superuser.get(address), carriers.version()
+    assert re.findall(r'type="checkbox" name="/till.carriers" value="(\w+)".* checked', text_of(page)) == ["dhl", "ups"]
+    superuser.post(address, Form(page).data | {"/till.carriers": ["dhl", "ups"]})
+    assert carriers.version() == version
+    superuser.post(address, Form(page).data | {"/till.carriers": []})
+    assert carriers.get() == empty
+
+
 def test_naive_time_stays_naive(superuser):
     opens = DRef("till.opens", datetime(2030, 1, 1))  # noqa: DTZ001
     save(superuser, {"Value": "2030-01-02 10:00"}, change_url("till.opens"))
@@ -189,9 +229,9 @@ def test_json_on_request_goes_through_the_same_reader(superuser):
 
 def test_history_names_the_field_and_takes_the_first_change_back(superuser):
     address = change_url("till.site")
-    page = save(superuser, {"Tags": '["Müller"]', "Open": False}, address)
+    page = save(superuser, {"Tags": "Müller", "Open": False}, address)
     (change,) = page.context["changes"]
-    assert change["fields"] == [("Open", "Yes", "No"), ("Tags", "[]", '[\n  "Müller"\n]')]
+    assert change["fields"] == [("Open", "Yes", "No"), ("Tags", "", "Müller")]
     assert change["resets"]
     superuser.post(page.context["removal"], {"version": page.context["version"]})
     assert ShopSettings.site.get() == Site()

@@ -145,7 +145,7 @@ class TestForms:
         assert form.is_valid(), form.errors
         article = form.save()
         assert (article.views.get(), article.featured.get(), article.mood.get()) == (7, True, Mood(2))
-        assert article.label.get() == " b "
+        assert article.label.get() == "b"
 
     def test_edits_only_what_was_changed_in_it(self) -> None:
         article = Article.objects.create(title="a", views=5, label="x")

@@ -5,9 +5,11 @@ from decimal import Decimal
 
 import pytest
 from django.forms import modelform_factory
+from django.http import HttpResponse
 from django.utils import translation
 
 from dref_django.testing import isolate
+from tests.admin.forms import Form
 from tests.fields.shop.models import Article, Offer
 from tests.inputs.shop import Carrier
 
@@ -22,15 +24,16 @@ def offer():
 
 
 def sent(offer, **entries):
-    shown = {field.name: field.value() for field in OfferForm(instance=offer)}
-    hidden = {f"initial-{name}": text for name, text in shown.items()}
-    return OfferForm(shown | hidden | entries, instance=offer)
+    form = OfferForm(instance=offer)
+    ticked = [box.data["value"] for box in form["carriers"] if box.data["selected"]]
+    shown = Form(HttpResponse(f"<form novalidate>{form}</form>")).data | {"carriers": ticked}
+    return OfferForm(shown | entries, instance=offer)
 
 
 @pytest.mark.parametrize(("language", "price"), [("en", "49.90"), ("de", "49,90"), ("de", '"49.90"')])
 def test_values_are_typed_without_json(offer, language, price):
     with translation.override(language):
-        assert "<textarea" not in str(OfferForm(instance=offer))
+        assert "<textarea" not in str(OfferForm(instance=offer)["price"])
         sent(offer, price=price, hold="02:00:00", carrier="ups").save()
     assert (offer.price.get(), offer.hold.get()) == (Decimal("49.90"), timedelta(hours=2))
     assert offer.carrier.get() is Carrier.UPS
@@ -43,6 +46,58 @@ def test_unchanged_form_writes_nothing_although_it_shows_less(offer):
     form = sent(offer)
     form.save()
     assert (form.changed_data, offer.ends.version(), offer.price.version()) == ([], *versions)
+
+
+@pytest.mark.parametrize(
+    ("name", "entry", "value"),
+    [
+        ("title", " Sale\r\n", "Sale"),
+        ("remark", " null ", "null"),
+        ("mails", "a@example.com \r\n\r\n[b]\r\n", ["a@example.com", "[b]"]),
+        ("mails", '[" a"]', [" a"]),
+        ("carriers", ["dhl", "ups"], {Carrier.DHL, Carrier.UPS}),
+        ("deadlines", '{"a": "2030-01-01T00:00:00"}', {"a": datetime(2030, 1, 1, tzinfo=UTC)}),
+    ],
+)
+def test_entry_is_read_as_by_djangos_own_fields(offer, settings, name, entry, value):
+    settings.TIME_ZONE = "UTC"
+    sent(offer, **{name: entry}).save()
+    assert getattr(offer, name).get() == value
+
+
+def test_empty_input_means_none_or_no_items(offer):
+    before = {"remark": "a", "begins": datetime(2030, 1, 1, tzinfo=UTC), "mails": ["a"], "carriers": {Carrier.DHL}}
+    for name, value in before.items():
+        getattr(offer, name).set(value)
+    offer = Offer.objects.get()
+    assert " required" not in "".join(str(OfferForm(instance=offer)[name]) for name in before)
+    sent(offer, remark=" ", begins="", mails="", carriers=[]).save()
+    assert [getattr(offer, name).get() for name in before] == [None, None, [], set()]
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        *(("title", text) for text in ("a ", "a\n", "\na", "a\rb", "a\r\nb", " ")),
+        *(("remark", text) for text in ("", " ", "a\n")),
+        *(("mails", items) for items in ([""], ["a "], ["a\nb"], ['["a"]'], ["a", "a"])),
+        ("carriers", {Carrier.UPS}),
+        ("deadlines", {"a": datetime(2030, 1, 1)}),  # noqa: DTZ001
+    ],
+)
+def test_untouched_input_keeps_what_an_edit_would_tidy(offer, name, value):
+    ref = getattr(offer, name)
+    ref.set(value)
+    version = ref.version()
+    form = sent(Offer.objects.get())
+    form.save()
+    assert (form.changed_data, ref.version()) == ([], version)
+
+
+def test_trailing_space_can_be_removed(offer):
+    offer.title.set("Sale ")
+    sent(Offer.objects.get(), title="Sale").save()
+    assert offer.title.get() == "Sale"
 
 
 def test_mistake_is_named_with_an_example(offer):

@@ -1,15 +1,23 @@
 """What people type is read as they mean it, or refused with the cause."""
 
+from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Literal
 
 import pytest
+from django.core.management import call_command
 from django.utils import timezone, translation
 
-from dref_django import InvalidValue
+from dref_django import DRef, InvalidValue
 from dref_django.inputs.reader import read_json, read_text
+from dref_django.testing import isolate
 from tests.inputs.shop import Carrier, Contact, Level, Point, Sale, Shipping, Site
+
+
+@dataclass
+class Window:
+    opens: datetime
 
 
 @pytest.mark.parametrize(
@@ -114,6 +122,34 @@ def test_numbers_follow_the_language_and_are_never_guessed(settings, language, g
                 read_text("x", Decimal, text)
         else:
             assert str(read_text("x", Decimal, text)) == value
+
+
+@pytest.mark.parametrize(
+    ("type_", "text"),
+    [
+        (datetime, "2027-01-15 18:00"),
+        (datetime, '"2027-01-15 18:00"'),
+        (datetime | None, '"2027-01-15T18:00:00"'),
+        (list[datetime], '["2027-01-15T18:00:00"]'),
+        (dict[str, tuple[int, datetime]], '{"a": [1, "2027-01-15 18:00"]}'),
+        (Window, '{"opens": "2027-01-15T18:00:00"}'),
+    ],
+)
+def test_time_without_an_offset_is_in_the_projects_zone(settings, type_, text):
+    settings.TIME_ZONE = "Europe/Berlin"
+    assert "2027, 1, 15, 18, 0, tzinfo=zoneinfo.ZoneInfo(key='Europe/Berlin')" in repr(read_text("x", type_, text))
+    with pytest.raises(InvalidValue, match="ambiguous or it may not exist"):
+        read_text("x", type_, text.replace("01-15", "03-28").replace("18:00", "02:30"))
+
+
+@pytest.mark.parametrize("text", ["2027-01-15 18:00", '"2027-01-15 18:00"'])
+def test_time_is_naive_where_the_default_is(text):
+    with isolate():
+        opens = DRef("opens", datetime(2030, 1, 1))  # noqa: DTZ001
+        ends = DRef("ends", None, type=datetime | None)
+        for ref in (opens, ends):
+            call_command("dref", "set", ref.name, text)
+        assert (timezone.is_aware(opens.get()), timezone.is_aware(ends.get())) == (False, True)
 
 
 def test_numbers_of_json_mean_the_same_in_every_language(settings):

@@ -149,6 +149,12 @@ class Offer(models.Model):
     hold = DRefField(default=timedelta(hours=1))
     ends = DRefField(default=datetime(2030, 1, 1, tzinfo=UTC))
     carrier = DRefField(default=Carrier.DHL)
+    title = DRefField(default="")
+    remark = DRefField(default=None, type=str | None)
+    begins = DRefField(default=None, type=datetime | None)
+    mails = DRefField(default=list, type=list[str])
+    carriers = DRefField(default=set, type=set[Carrier])
+    deadlines = DRefField(default=dict, type=dict[str, datetime])
 
     def __str__(self) -> str:
         return str(self.pk)

@@ -1,0 +1,102 @@
+"""Inputs for several values: one item per line, or a checkbox for each choice."""
+
+from __future__ import annotations
+
+import json
+import re
+from contextlib import suppress
+from typing import Any, Final, get_args, get_origin
+
+from django import forms
+from django.core.exceptions import ValidationError
+from django.utils.translation import gettext as _
+
+from dref_django.exceptions import InvalidValue
+
+from .reader import read_json
+from .records import without_none
+from .scalars import Choice, Scalar, scalar_for, with_plain_lines
+
+_JSON_TEXTS: Final = re.compile(r'\[\s*["\]]')
+"""The start of a list in JSON. "[urgent]" is an item."""
+
+
+class Checkboxes(forms.CheckboxSelectMultiple):
+    """Its value is one text with a line for each tick, so that it is compared like that of any other input."""
+
+    def format_value(self, value: Any) -> list[str]:
+        return _lines(value or "")
+
+    def value_from_datadict(self, data: Any, files: Any, name: str) -> str:
+        ticked = super().value_from_datadict(data, files, name) or ""
+        return ticked if isinstance(ticked, str) else "\n".join(ticked)
+
+
+class Lines(Scalar):
+    """A list, tuple or set of texts or choices. It is shown as JSON if lines would lose something, such as a space."""
+
+    def __init__(self, kind: Any, item: Scalar, *, nullable: bool) -> None:
+        self._item = item
+        self._container = get_origin(kind)
+        self._is_set = self._container in (set, frozenset)
+        widget: forms.Widget = forms.Textarea({"rows": 4})
+        if self._is_set and isinstance(item, Choice) and all(_lines(text) == [text] for text, _label in item.choices):
+            widget = Checkboxes(choices=item.choices)
+        super().__init__(kind, forms.Field(widget=widget), None, nullable=nullable)
+
+    @property
+    def has_checkboxes(self) -> bool:
+        return isinstance(self.field.widget, Checkboxes)
+
+    @property
+    def hint(self) -> str:
+        return "" if self.has_checkboxes else _("One item per line.")
+
+    def text(self, value: Any) -> str:
+        if value is None:
+            return ""
+        items = self._ordered(value)
+        text = "\n".join(map(self._item.text, items))
+        with suppress(ValidationError):
+            if self.has_checkboxes or self.read(text) == value:
+                return text
+        return json.dumps([self._item.text(item) for item in items], indent=2, ensure_ascii=False)
+
+    def words(self, value: Any) -> str:
+        if isinstance(self._item, Choice) and value:
+            return ", ".join(map(self._item.words, self._ordered(value)))
+        return self.text(value)
+
+    def read(self, text: str, like: Any = None) -> Any:
+        text = text.strip()
+        if not text and self.nullable:
+            return None
+        try:
+            if _JSON_TEXTS.match(text):
+                return read_json(_("Value"), self.kind, text)
+        except InvalidValue as error:
+            raise ValidationError(str(error), code="invalid") from error
+        return self._container(self._item.read(line) for line in _lines(text))
+
+    def _ordered(self, value: Any) -> list[Any]:
+        """A set has no order, but its text must be the same in every process."""
+        if not self._is_set:
+            return list(value)
+        return (
+            [item for item in self._item.values if item in value] if isinstance(self._item, Choice) else sorted(value)
+        )
+
+
+def input_for(type_: Any) -> Scalar | None:
+    """How a form shows a value of this type. None for a type that is typed as JSON."""
+    kind, nullable = without_none(type_)
+    origin, args = get_origin(kind), get_args(kind)
+    if (origin in (list, set, frozenset) and args) or (origin is tuple and args[1:] == (...,)):
+        item = scalar_for(args[0])
+        if item is not None and not item.nullable and (item.kind is str or isinstance(item, Choice)):
+            return Lines(kind, item, nullable=nullable)
+    return scalar_for(type_)
+
+
+def _lines(text: str) -> list[str]:
+    return [item for line in with_plain_lines(text).split("\n") if (item := line.strip())]

@@ -80,7 +80,7 @@ class Subscription(Generic[T]):
         self._handled = 0  # the highest version that the callback has got, or did not need
         self._known: float | None = math.inf  # a snapshot up to this version is no change; None: not found out yet
         _register(self)
-        if self.started is None or not self.started.done():
+        if not self._has_snapshot():
             self._known = None
 
     def __call__(self, change: Change[T]) -> Any:
@@ -121,6 +121,9 @@ class Subscription(Generic[T]):
             if self._hub is not None and self._hub.backend is backend:
                 self._hub = self._buffer = None
                 self._handled = 0
+
+    def _has_snapshot(self) -> bool:
+        return self.started is not None and self.started.done()
 
     def _schedule(self) -> None:
         if not self._scheduled:

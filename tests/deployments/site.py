@@ -12,7 +12,7 @@ from django.contrib.contenttypes.models import ContentType
 from django.http import HttpRequest, JsonResponse
 from django.urls import path
 
-from dref_django import Counter, Election, Flag, Presence, lock, schedule, start_schedules
+from dref_django import Counter, Election, Flag, Presence, Series, lock, schedule, start_schedules
 from dref_django.locks import handle
 from tests.support.patience import FOR_EVER, PATIENCE
 
@@ -26,6 +26,7 @@ if settings.DREF_BACKEND["BACKEND"] == "raft":  # nor does it cut a handover sho
 maintenance = Flag("maintenance")
 visits = Counter("visits")
 views = Counter("views", flush_interval=FOR_EVER)
+revenue = Series("revenue", flush_interval=FOR_EVER)
 election = Election("boss", ttl=FOR_EVER)
 room = Presence("room", ttl=FOR_EVER)
 FOLDER: Final = Path(os.environ["DREF_SITE_DIR"])
@@ -91,7 +92,8 @@ def job() -> None:
 
 
 def settle(request: HttpRequest) -> JsonResponse:
-    """Begins what only an orderly stop ends well: a term, a presence, a scheduled job."""
+    """Begins what only an orderly stop ends well: a sale in a series, a term, a presence, a scheduled job."""
+    revenue.add(20)
     election.campaign(timeout=0)
     room.join("worker")
     schedule(every=1)(job)

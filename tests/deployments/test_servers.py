@@ -1,6 +1,6 @@
 """Under each server a flag is seen by all workers, no increment is lost, a lock has one holder, and queries work.
 
-After SIGTERM or Ctrl-C the buffered counts are written, a running job has ended, and no lease or presence is left.
+After SIGTERM or Ctrl-C the counts and series are written, a running job has ended, and no lease or presence is left.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from dref_django import Counter, Election, Presence, backends
+from dref_django import Counter, Election, Presence, Series, backends
 from dref_django.backends import settings as conf
 from tests.deployments.servers import COMMANDS, Process, Site, Worker
 from tests.support.effort import repeats
@@ -64,11 +64,14 @@ def stops_in_order(server: Process, stop: str, backend: dict[str, Any], views: i
     with installed(backends.make_backend(conf.parse("default", backend))):
         left = {
             "views": Counter("views").get(),
+            "revenue": Series("revenue").total("24h"),
             "leader": Election("boss").leader(),
             "present": Presence("room").list(),
             "job ended": (server.dir / "job ended").exists(),
         }
-    assert left == {"views": views, "leader": None, "present": {}, "job ended": True}, server.log_tail(60)
+    assert left == {"views": views, "revenue": 20, "leader": None, "present": {}, "job ended": True}, server.log_tail(
+        60
+    )
 
 
 def serves(site: Site) -> None:

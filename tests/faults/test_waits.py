@@ -19,11 +19,13 @@ GUARDS = {
     "semaphore": lambda **options: Semaphore("job", 1, ttl=FOR_EVER, **options),
     "rwlock": lambda **options: ReadWriteLock("job", ttl=FOR_EVER, **options).write(),
 }
+ANSWERED = set()
+"""The waiting threads that the back end has told to go on waiting."""
 
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
-    monkeypatch.setattr("dref_django.locks.lease.RECHECK", 0.05)
+    monkeypatch.setattr("dref_django.locks.lease.until_recheck", lambda *_: ANSWERED.add(threading.get_ident()) or 0.05)
     monkeypatch.setattr("dref_django.streams.outages.RETRY", 0.05)
 
 
@@ -56,8 +58,11 @@ def waiters(alias):
 
 
 @contextmanager
-def outage(lab, alias):
-    with time_limit(0.1, alias):
+def outage(lab, alias, waits=()):
+    with time_limit(0.3, alias):
+        ANSWERED.clear()
+        what = "the requests with the long TIMEOUT to end"
+        wait_until(lambda: len(ANSWERED) >= len(waits) or any(wait.done() for wait in waits), what, PATIENCE)
         lab.proxy.refuse()
         lab.proxy.cut()
         yield
@@ -77,7 +82,7 @@ def test_waiters_outlast_an_outage(lab, caplog):
         handles = [guard.acquire() for guard in guards]
         waits = [begin(enter, guard(timeout=FOR_EVER, using=alias)) for guard in GUARDS.values()]
         wait_until(lambda: waiters(direct) == len(waits), "all to be in their queues", PATIENCE)
-        with outage(lab, alias):
+        with outage(lab, alias, waits):
             wait_for_failed_requests(waits, caplog)
         for guard, held in zip(guards, handles, strict=True):
             guard.release(held)
@@ -116,7 +121,7 @@ def test_time_that_ends_in_an_outage_raises_unavailable(redis_lab, caplog, monke
     with redis_lab.here(proxied=False) as direct, redis_lab.here() as alias, lock("job", using=direct):
         wait = begin(enter, lock("job", timeout=40, using=alias))
         wait_until(lambda: waiters(direct), "the waiter to be in the queue", PATIENCE)
-        with outage(redis_lab, alias):
+        with outage(redis_lab, alias, [wait]):
             wait_for_failed_requests([wait], caplog)
             assert not wait.done()
             now[0] = 40
@@ -127,6 +132,16 @@ def test_wait_with_a_timeout_does_not_begin_in_an_outage(redis_lab):
     with redis_lab.here() as alias, outage(redis_lab, alias):
         assert isinstance(in_time(lock("job", timeout=FOR_EVER, using=alias).acquire), Unavailable)
         assert isinstance(in_time(Counter("n", using=alias).changes(timeout=FOR_EVER).__enter__), Unavailable)
+
+
+def test_update_that_queues_behind_other_writers_does_not_wait_for_the_back_end(redis_lab):
+    with redis_lab.here(proxied=False) as direct, redis_lab.here() as alias:
+        rival = Counter("n", using=direct)
+        with rival.edit():
+            update = begin(Counter("n", using=alias).update, lambda _: Counter("n", using=direct).increment())
+            wait_until(lambda: any(info.waiters for info in locks(kind="ref", using=direct)), "it to queue", PATIENCE)
+            with outage(redis_lab, alias, [update]):
+                assert isinstance(update.exception(PATIENCE), Unavailable)
 
 
 def test_closing_a_stream_ends_its_wait_for_the_back_end(redis_lab, caplog):

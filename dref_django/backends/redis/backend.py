@@ -34,6 +34,7 @@ from .options import read_options
 from .pools import LoopPools, ThreadPool, opened
 from .scripts import decode
 from .sentinel import Primary
+from .sharing import Claim
 from .topology import Topology
 
 if TYPE_CHECKING:
@@ -109,13 +110,25 @@ class RedisBackend(Backend):
     async def asend(self, commands: Sequence[Command], now: int | None, timeout: float) -> list[Reply]:
         started = time.monotonic()
         deadline = started + timeout
+        pools = self._loop_pools()
+        claim = Claim(pools.changing, commands)
         try:
             if started >= self._next_check:
-                await self.arun(self.operations.check_server(), deadline)
+                await self.arun(self.operations.check_server(), deadline, claim)
                 self._next_check = started + self.params.heartbeat
-            return await self.arun(self.operations.batch(commands, now, timeout), deadline)
+            if self.options.wait_replicas:  # WAIT would hold up the other calls of a shared write
+                return await self.arun(self.operations.batch(commands, now, timeout), deadline)
+            if not self._is_simple or self._nodes.has_slots or isinstance(commands[0], (Scan, ScanLeases)):
+                return await self.arun(self.operations.batch(commands, now, timeout), deadline, claim)
+            call = self.operations.call(commands, now)
+            (answer,) = await pools.exchange(None, call.packed(), 1, deadline, claim)
+            if isinstance(answer, RedisError):
+                return await self.arun(self.operations.finish(call, answer), deadline, claim)
+            return decode(answer)
         except UNREADABLE as error:
             self._explain(commands, error)
+        finally:
+            claim.release()
 
     def _explain(self, commands: Sequence[Command], error: Exception) -> NoReturn:
         """Raises the error, a generic one with the affected names. An unreadable answer to a change is ReplyLost."""
@@ -148,8 +161,8 @@ class RedisBackend(Backend):
 
         return run(operation, perform)
 
-    async def arun(self, operation: Operation[T], deadline: float) -> T:
-        """Runs an operation on the running loop."""
+    async def arun(self, operation: Operation[T], deadline: float, claim: Claim | None = None) -> T:
+        """Runs an operation on the running loop. With a `claim`, its requests may share writes with others."""
         pools, limit = self._loop_pools(), _TimeLimit(deadline)
 
         async def perform(request: Request) -> Any:
@@ -158,7 +171,8 @@ class RedisBackend(Backend):
                 return await self._in_thread(request, deadline)
             address = await self._aresolve(request.address, deadline)
             try:
-                return self._noted(address, await pools.exchange(address, request.payload, request.replies, deadline))
+                answers = await pools.exchange(address, request.payload, request.replies, deadline, claim)
+                return self._noted(address, answers)
             except (NotSent, ReplyLost):
                 self._failed(address)
                 raise

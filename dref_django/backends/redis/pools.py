@@ -18,12 +18,13 @@ from collections.abc import AsyncGenerator, Callable
 from typing import Any, Final, Generic, TypeVar
 from weakref import WeakSet
 
-from dref_django.backends.retry import NotSent
+from dref_django.backends.retry import NotSent, ReplyLost
 from dref_django.core import event_loop, lifecycle
 
 from . import errors
 from .connection import Address, LoopConnection, ThreadConnection
 from .options import Server
+from .sharing import LARGEST_WRITE, Claim, SharedWrite
 
 IDLE_SECONDS: Final = 10.0
 CLOSING_SECONDS: Final = 1.0
@@ -174,29 +175,66 @@ class LoopPool(Pool[LoopConnection]):
     def __init__(self, server: Server, address: Address, limit: int, on_break: Callable[[], None]) -> None:
         super().__init__(server, address, limit, on_break)
         self._slots = asyncio.Semaphore(limit)  # also bounds the connections: a task opens one only if none is idle
+        self._callers = 0
+        self._write: SharedWrite | None = None  # the newest
 
-    async def exchange(self, payload: bytes, count: int, deadline: float) -> list[Any]:
-        """As `ThreadPool.exchange`."""
+    async def exchange(self, payload: bytes, count: int, deadline: float, claim: Claim | None) -> list[Any]:
+        """As `ThreadPool.exchange`. If other calls are under way and `claim` allows it, it shares a write."""
+        self._callers += 1
         try:
-            async with asyncio.timeout(deadline - time.monotonic()):
-                await self._slots.acquire()
-        except TimeoutError:
-            raise self._exhausted() from None
+            if self._callers > 1 and claim is not None and claim.may_share() and len(payload) <= LARGEST_WRITE:
+                if self._write is None or not self._write.has_room(payload):
+                    self._write = SharedWrite(self)
+                replies = await self._write.exchange(payload, count, deadline, claim)
+                if replies is not None:
+                    return replies
+            return await self.use(await self.take(deadline), payload, count, deadline)
+        finally:
+            self._callers -= 1
+            if not self._callers:
+                self._write = None  # it holds the last replies
+
+    def unanswered(self, is_sent: bool) -> Exception:
+        """The error for a call that cannot wait any longer for its shared write."""
+        if is_sent:
+            self._on_break()
+            return ReplyLost(f"{self._server.where}: no reply within the time limit")
+        if self._slots.locked():
+            return self._exhausted()
+        return NotSent(f"{self._server.where}: no connection within the time limit")
+
+    async def take(self, deadline: float) -> LoopConnection:
+        """Takes a slot and a connection. The caller must pass it to `use` at once, which returns both."""
+        if not self._slots.locked():
+            await self._slots.acquire()  # does not wait, so it needs no timer
+        else:
+            try:
+                async with asyncio.timeout(deadline - time.monotonic()):
+                    await self._slots.acquire()
+            except TimeoutError:
+                raise self._exhausted() from None
         try:
             connection = self._take_idle()
             if connection is None:
                 connection = await opened(self._server, self._address, deadline)
                 with self._mutex:
                     self._open.add(connection)
-            try:
-                async with asyncio.timeout(deadline - time.monotonic()):
-                    replies = await connection.exchange(payload, count)
-            except BaseException as error:
-                self._close(connection)
-                if isinstance(error, errors.CONNECTION_ERRORS):
-                    self._on_break()
-                    raise errors.after_sending(error, self._server.where, count) from error
-                raise
+        except BaseException:
+            self._slots.release()
+            raise
+        return connection
+
+    async def use(self, connection: LoopConnection, payload: bytes, count: int, deadline: float) -> list[Any]:
+        try:
+            async with asyncio.timeout(deadline - time.monotonic()):
+                replies = await connection.exchange(payload, count) if count else []
+        except BaseException as error:
+            self._close(connection)
+            if isinstance(error, errors.CONNECTION_ERRORS):
+                self._on_break()
+                raise errors.after_sending(error, self._server.where, count) from error
+            raise
+        else:
             self._give_back(connection, replies)
         finally:
             self._slots.release()
@@ -231,15 +269,19 @@ class LoopPools:
         self._limit = limit
         self._pools: dict[Address, LoopPool] = {}
         self._until_loop_ends: AsyncGenerator[None, None] | None = None
+        self.changing: dict[str, int] = {}
+        """How many changes of each name are under way; see `Claim`."""
 
-    async def exchange(self, address: Address, payload: bytes, count: int, deadline: float) -> list[Any]:
+    async def exchange(
+        self, address: Address, payload: bytes, count: int, deadline: float, claim: Claim | None
+    ) -> list[Any]:
         if self._until_loop_ends is None:
             self._until_loop_ends = self._close_at_end()
             await anext(self._until_loop_ends)
         pool = self._pools.get(address)
         if pool is None:
             pool = self._pools[address] = LoopPool(self._server, address, self._limit, self._on_break)
-        return await pool.exchange(payload, count, deadline)
+        return await pool.exchange(payload, count, deadline, claim)
 
     async def _close_at_end(self) -> AsyncGenerator[None, None]:
         try:

@@ -1,10 +1,10 @@
-"""Anybody may watch the demo's refs and who is there, follow its chat, click, and switch the shop; nothing else."""
+"""Visitors may watch what their pages show. The script of the dashboard may also follow the chat, click and switch."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from dref_django.live.policy import COMPARE_AND_SET, FOLLOW, INCREMENT, JOIN, PRESENCE, WATCH, Policy
+from dref_django.live.policy import COMPARE_AND_SET, FOLLOW, INCREMENT, JOIN, PRESENCE, WATCH, AsRendered
 
 PUBLIC = "demo."
 ROOM = "demo"
@@ -13,7 +13,7 @@ WRITING = "demo.writing"
 CHANGES = {(INCREMENT, "demo.clicks"), (COMPARE_AND_SET, "demo.maintenance")}
 
 
-class DemoPolicy(Policy):
+class DemoPolicy(AsRendered):
     def allows(self, user: Any, ref_name: str, action: str) -> bool:
         if action == PRESENCE:
             return ref_name in {ROOM, WRITING}
@@ -21,7 +21,9 @@ class DemoPolicy(Policy):
             return ref_name == WRITING
         if (action, ref_name) in CHANGES:
             return True
-        return action == WATCH and ref_name.startswith(PUBLIC)
+        if action == WATCH and ref_name.startswith(PUBLIC):
+            return True
+        return super().allows(user, ref_name, action)
 
     def allows_prefix(self, user: Any, prefix: str, action: str) -> bool:
         return action == WATCH and prefix.startswith(PUBLIC)

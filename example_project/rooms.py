@@ -6,6 +6,7 @@ import contextlib
 from typing import Any, Final
 
 from channels.db import database_sync_to_async
+from django.urls import path
 
 from dref_django import DRefError, Presence
 from dref_django.live import limits
@@ -37,3 +38,6 @@ class DashboardConsumer(DRefConsumer):
 @database_sync_to_async  # type: ignore[untyped-decorator]
 def _visitor_of(scope: Any) -> str:
     return str(scope["session"].get(VISITOR, ""))
+
+
+websocket_urlpatterns = [path(limits.configured().url[1:], DashboardConsumer.as_asgi())]

@@ -21,7 +21,7 @@ from tests.live.serving import CLOCK, allow_many_files, resident
 GROUP = "fanout"
 DREF = {"dref": "as Python comes", "dref-gc": "collecting seldom"}
 SELDOM = (50_000, 20, 100)
-"""Thresholds of the garbage collector that docs/guide/live.md recommends for thousands of sockets."""
+"""Thresholds of the garbage collector that docs/reference/live.md recommends for thousands of sockets."""
 LAYERS = {
     "channels": "channels_redis.core.RedisChannelLayer",
     "channels-pubsub": "channels_redis.pubsub.RedisPubSubChannelLayer",
@@ -33,7 +33,7 @@ def configure(redis: str, postgres: str) -> None:
 
     harness.configure(harness.Servers(redis, postgres))
     settings.ALLOWED_HOSTS = ["*"]
-    settings.DREF_POLICY = "tests.live.client.OnlyTest"
+    settings.DREF_POLICY = "dref_django.live.policy.AsRendered"
     # Recent clients of Redis give up reading after 5 s, as long as an idle layer blocks, and open 100 connections only.
     host = {"address": redis, "socket_timeout": None, "max_connections": 5000}
     config = {"hosts": [host], "capacity": 10_000}

@@ -89,8 +89,8 @@ def allow_many_files() -> None:
 class LeanClient(asyncio.Protocol):
     """One websocket: shakes hands, watches `names`, answers pings, keeps the texts. `messages` counts what came."""
 
-    def __init__(self, names: list[str], host: str) -> None:
-        self._names, self._host = names, host
+    def __init__(self, names: list[str], host: str, rights: dict[str, str] | None = None) -> None:
+        self._names, self._host, self._rights = names, host, rights or {}
         self._buffer = b""
         self._open = False
         self._transport: asyncio.Transport | None = None
@@ -151,7 +151,7 @@ class LeanClient(asyncio.Protocol):
                 return
             assert b" 101 " in head, head
             self._open, self._buffer = True, rest
-            self.say("watch", names=self._names)
+            self.say("watch", names=self._names, rights=self._rights)
         while (frame := self._frame()) is not None:
             opcode, payload = frame
             if opcode == 1:
@@ -194,9 +194,9 @@ class LeanClient(asyncio.Protocol):
         self.messages += 1
 
 
-async def connect(port: int, names: list[str]) -> LeanClient:
+async def connect(port: int, names: list[str], rights: dict[str, str] | None = None) -> LeanClient:
     loop = asyncio.get_running_loop()
-    _, client = await loop.create_connection(lambda: LeanClient(names, f"127.0.0.1:{port}"), "127.0.0.1", port)
+    _, client = await loop.create_connection(lambda: LeanClient(names, f"127.0.0.1:{port}", rights), "127.0.0.1", port)
     return client
 
 

@@ -1,4 +1,7 @@
-"""A reader follows docs/guide/tutorial.md to the letter: every file, every command, two processes, one poll."""
+"""A reader follows docs/guide/tutorial.md to the letter: every file, every command, two processes, one poll.
+
+Another follows the first example of docs/guide/live.md.
+"""
 
 from __future__ import annotations
 
@@ -9,8 +12,10 @@ import signal
 import subprocess
 import sys
 import urllib.request
+from collections import defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any, Final
 
@@ -70,16 +75,30 @@ class RunServer(Server):
         wait_until(lambda: text in " ".join(self.page().split()), f"{self.url} to show {text!r}", TIMEOUT)
 
 
+class Uvicorn(RunServer):
+    """The page's own command line, on a free port."""
+
+    def __init__(self, reader: Reader, command: str) -> None:
+        super().__init__(reader)
+        self._words = command.split()
+
+    def _command(self) -> list[str]:
+        return [sys.executable, "-m", *self._words, "--port", str(self.port), "--app-dir", str(self._reader.directory)]
+
+    def _answers(self) -> bool:
+        return self.log_tail(100).count("Application startup complete") == 2
+
+
 class Reader:
     """Does what one section of the page says after the other."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, page: str) -> None:
         self.directory = directory
         self.environment = {name: value for name, value in os.environ.items() if name != "DJANGO_SETTINGS_MODULE"}
         self.environment |= {"PYTHONPATH": str(ROOT), "DJANGO_SUPERUSER_PASSWORD": PASSWORD}
         self.environment["HOME"] = str(directory)  # DATA_DIR is there
         self.servers: list[RunServer] = []
-        _, *sections = (ROOT / "docs/guide/tutorial.md").read_text().split("\n## ")
+        _, *sections = (ROOT / "docs/guide" / page).read_text().split("\n## ")
         self._sections = iter(sections)
 
     def follow_section(self) -> None:
@@ -98,8 +117,8 @@ class Reader:
     def _run(self, command: str) -> None:
         if command.startswith(INSTALLATION):
             return
-        if "runserver" in command:
-            self.servers.append(RunServer(self))
+        if "runserver" in command or command.startswith("uvicorn "):
+            self.servers.append(RunServer(self) if "runserver" in command else Uvicorn(self, command))
             self.servers[-1].start()
             return
         program, *arguments = command.split()
@@ -110,8 +129,8 @@ class Reader:
 
 
 @pytest.fixture
-def reader(tmp_path: Path) -> Iterator[Reader]:
-    reader = Reader(tmp_path)
+def reader(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Reader]:
+    reader = Reader(tmp_path, getattr(request, "param", "tutorial.md"))
     yield reader
     for server in reader.servers:
         server.close()
@@ -140,18 +159,22 @@ def vote(server: RunServer, drink: str) -> None:
 
 
 @contextmanager
-def watching(server: RunServer, *names: str) -> Iterator[Callable[[str], Any]]:
-    """A websocket as a page has it: a function that returns the next value of a name."""
+def watching(server: RunServer) -> Iterator[Callable[[str], Any]]:
+    """The websocket of the first page, with its rights: a function that returns the next value of a name."""
+    rights = dict(re.findall(r'name="([^"]*)" data-right="([^"]*)"', server.page()))
     address = f"{server.url.replace('http', 'ws', 1)}dref/ws/"
     with connect(address, origin=Origin(server.url.rstrip("/"))) as socket:
-        socket.send(json.dumps({"type": "watch", "names": names}))
+        socket.send(json.dumps({"type": "watch", "names": [*rights], "rights": rights}))
+
+        values: defaultdict[str, list[Any]] = defaultdict(list)
 
         def next_value(name: str) -> Any:
-            while True:
+            while not values[name]:
                 message = json.loads(socket.recv(timeout=TIMEOUT))
                 assert message["type"] != "error", message
-                if message["type"] == "snapshot" and message["name"] == name:
-                    return json.loads(message["text"])
+                if message["type"] == "snapshot":
+                    values[message["name"]].append(json.loads(message["text"]))
+            return values[name].pop(0)
 
         yield next_value
 
@@ -179,13 +202,14 @@ def test_the_tutorial_ends_with_a_live_poll_on_two_processes(reader: Reader) -> 
 
     reader.follow_section()
     for server in reader.servers:
-        server.shows("</dref-value>")
-    with watching(second, "poll.tea", "poll.open") as next_value:
+        server.shows("data-right=")
+    with watching(second) as next_value:
         assert next_value("poll.tea") == 2
         vote(first, "tea")
         assert next_value("poll.tea") == 3
+        assert next_value("dref.part:?:poll.open") is True
         switch_in_the_admin(staff, first, "false")
-        assert next_value("poll.open") is False
+        assert next_value("dref.part:?:poll.open") is False
     switch_in_the_admin(staff, first, "true")
 
     first.stop()
@@ -193,3 +217,29 @@ def test_the_tutorial_ends_with_a_live_poll_on_two_processes(reader: Reader) -> 
     second.shows(">4</dref-value>")
     reader.follow_section()
     second.shows("<dref-flag")
+
+
+@pytest.mark.parametrize("reader", ["live.md"], indirect=True)
+def test_a_new_project_has_a_moving_counter_under_two_uvicorn_workers(reader: Reader) -> None:
+    reader.follow_section()
+    (server,) = reader.servers
+    (script,) = re.findall(r'<script type="module" src="/([^"]*)"', server.page())
+    with urllib.request.urlopen(server.url + script, timeout=TIMEOUT) as answer:  # noqa: S310
+        assert answer.headers.get_content_type() == "text/javascript"
+    with watching(server) as next_value:
+        assert next_value("visits") in {1, 2}
+        first, second = (pid for pid in server.pids if b"spawn_main" in Path(f"/proc/{pid}/cmdline").read_bytes())
+        for visits, paused in ((3, first), (4, second)):  # so each worker counts one visit
+            os.kill(paused, signal.SIGSTOP)
+            try:
+                with closing(HTTPConnection("127.0.0.1", server.port, timeout=TIMEOUT)) as browser:
+                    browser.request("GET", "/static/dref_django/dref.js")
+                    browser.getresponse().read()
+                    os.kill(paused, signal.SIGCONT)  # it may hold the values; the connection stays with the other
+                    browser.request("GET", "/")
+                    assert browser.getresponse().status == 200
+            finally:
+                os.kill(paused, signal.SIGCONT)
+            while (shown := next_value("visits")) < visits:
+                pass
+            assert shown == visits

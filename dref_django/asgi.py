@@ -72,7 +72,7 @@ def _websocket_application(own_routes: Iterable[Any] | str) -> Application:
     from django.utils.module_loading import import_string
 
     routes = import_string(own_routes) if isinstance(own_routes, str) else own_routes
-    router = AuthMiddlewareStack(URLRouter([*routes, *routing.websocket_urlpatterns, re_path("", _no_route)]))  # type: ignore[call-overload]
+    router = AuthMiddlewareStack(URLRouter([*routes, *routing.websocket_urlpatterns, re_path("", _no_route)]))  # type: ignore[arg-type]
 
     async def checked(scope: Any, receive: Any, send: Any) -> None:
         if reason := origin.refusal(origin.request_of(scope), limits.configured().origins):

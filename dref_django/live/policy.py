@@ -112,7 +112,7 @@ class AsRendered(Policy):
     Pass `ref_name` on as it is: a name that is built from it has no right.
     """
 
-    max_age: float = 3600
+    max_age: int = 3600
     """Seconds for which a right is valid. Then the page requests its view again, for a new one."""
 
     def allows(self, user: Any, ref_name: str, action: str) -> bool:

@@ -63,7 +63,7 @@ class HeldRights:
     def has_expired(self, user: Any, key: str) -> bool:
         return self._holds(user, key, None) and not self._holds(user, key, self._max_age)
 
-    def _holds(self, user: Any, key: str, max_age: float | None) -> bool:
+    def _holds(self, user: Any, key: str, max_age: int | None) -> bool:
         if key not in self._rights:
             return False
         name, alias = split_key(key)

@@ -10,6 +10,8 @@ import re
 from datetime import timedelta
 from typing import Any, Final
 
+from dref_django.core.durations import SECOND, microseconds_of
+
 logger = logging.getLogger("dref_django")
 
 _BOOLEANS: Final = {
@@ -41,7 +43,9 @@ def as_number(value: Any) -> Any:
 
 
 def as_seconds(value: Any) -> Any:
-    """Reads a timedelta, or a number as text."""
+    """Reads a timedelta, a number as text, or text with units such as "1h30m"."""
+    if isinstance(value, str) and (microseconds := microseconds_of(bare(value))) is not None:
+        return microseconds / SECOND
     return value.total_seconds() if isinstance(value, timedelta) else as_number(value)
 
 

@@ -13,6 +13,7 @@ from typing import Any, Final, TypeAlias
 
 from dref_django.core.arguments import as_seconds
 from dref_django.core.deprecation import OldMember
+from dref_django.core.durations import EXAMPLES
 
 _MONOTONIC: Final[int | None] = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
 
@@ -45,7 +46,8 @@ def microseconds() -> int:
     return round(clock() * 1e6)
 
 
-Duration: TypeAlias = float | timedelta
+Duration: TypeAlias = float | timedelta | str
+"""Seconds, a timedelta, or text such as "5 min" and "1h30m"."""
 MAX_SECONDS: Final = 2**31
 UNDER_MAX: Final = f"under {MAX_SECONDS:,} (68 years)"
 
@@ -55,7 +57,8 @@ def seconds(what: str, value: Any, least: float) -> float:
     read = as_seconds(value)
     if isinstance(read, bool) or not isinstance(read, int | float) or not least <= read < MAX_SECONDS:
         raise ValueError(
-            f"{what} must be a timedelta or a number of seconds, {least:g} or more and {UNDER_MAX}, not {value!r}"
+            f"{what} must be a timedelta or a number of seconds, {least:g} or more and {UNDER_MAX}, not {value!r}. "
+            f"{EXAMPLES}"
         )
     return float(read)
 
@@ -64,5 +67,5 @@ def any_seconds(what: str, value: Any) -> float:
     """`seconds` for an option without limits, where infinity means for ever, and a negative time is over."""
     read = as_seconds(value)
     if not hasattr(read, "__float__"):
-        raise ValueError(f"{what} must be a timedelta or a number of seconds, not {value!r}")
+        raise ValueError(f"{what} must be a timedelta or a number of seconds, not {value!r}. {EXAMPLES}")
     return float(read)

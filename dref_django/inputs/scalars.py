@@ -20,8 +20,21 @@ from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 
 from dref_django.core.arguments import as_boolean
+from dref_django.core.durations import microseconds_of
 
 from .records import without_none
+
+
+class _DurationField(forms.DurationField):
+    """Also reads "4h" and "5 min"."""
+
+    def to_python(self, value: Any) -> timedelta | None:
+        microseconds = microseconds_of(value)
+        if microseconds is not None:
+            with suppress(OverflowError):
+                return timedelta(microseconds=microseconds)
+        return super().to_python(value)
+
 
 _FIELDS: Final[dict[Any, tuple[Callable[..., forms.Field], Any]]] = {
     str: (partial(forms.CharField, strip=False), "Hello"),
@@ -31,11 +44,11 @@ _FIELDS: Final[dict[Any, tuple[Callable[..., forms.Field], Any]]] = {
     date: (forms.DateField, date(2030, 12, 24)),
     time: (forms.TimeField, time(18, 30)),
     datetime: (forms.DateTimeField, datetime(2030, 12, 24, 18, 30)),  # noqa: DTZ001 -- shown as it is
-    timedelta: (forms.DurationField, timedelta(hours=2, minutes=30)),
+    timedelta: (_DurationField, timedelta(hours=2, minutes=30)),
     UUID: (forms.UUIDField, UUID("0f8fad5b-d9cb-469f-a165-70867728950e")),
 }
 """The form field of each type, and an example."""
-_VAGUE_DURATION: Final = re.compile(r"-?(\d+:\d+|\d+ (days?, )?-?\d+(:\d+)?|[1-9]\d{0,2}[.,]\d{3})")
+_VAGUE_DURATION: Final = re.compile(r"-?(\d+:\d+|\d+ (days?, )?-?\d+(:\d+)?|[1-9]\d{0,2}[.,]\d{3}(\s*[A-Za-z]+)?)")
 """Django reads 2:30 as minutes and seconds, also after days; 86 400 as 86 days and more; and 3,600 as 3.6 seconds."""
 LONGEST_LINE: Final = 100
 """Characters of a text that is still edited in an input of one line."""
@@ -54,6 +67,8 @@ class Scalar:
     @property
     def hint(self) -> str:
         """Shows what is valid."""
+        if self.kind is timedelta:
+            return _("For example: %(example)s or 2h30m") % {"example": self.text(self._example)}
         return _("For example: %(example)s") % {"example": self.text(self._example)}
 
     def text(self, value: Any) -> str:

@@ -4,28 +4,19 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from datetime import timedelta
-from fractions import Fraction
 from functools import lru_cache
 from typing import Final, TypeAlias
 
-from dref_django.core.arguments import bare
+from dref_django.core.arguments import as_seconds, bare
+from dref_django.core.clock import Duration
 from dref_django.core.commands import MAX_LIMIT, MAX_PERIOD, Window
+from dref_django.core.durations import SECOND, UNITS, largest_unit, microseconds_of
 
-Rate: TypeAlias = str | tuple[int, float | timedelta]
+Rate: TypeAlias = str | tuple[int, Duration]
 
 MOST_RATES: Final = 8
 """Of one limit. Each makes the entry of every key longer."""
 
-_SECOND: Final = 1_000_000
-_UNITS: Final = {
-    **dict.fromkeys(("ms", "msec", "millisecond", "milliseconds"), 1000),
-    **dict.fromkeys(("", "s", "sec", "secs", "second", "seconds"), _SECOND),
-    **dict.fromkeys(("m", "min", "mins", "minute", "minutes"), 60 * _SECOND),
-    **dict.fromkeys(("h", "hr", "hrs", "hour", "hours"), 3600 * _SECOND),
-    **dict.fromkeys(("d", "day", "days"), 86_400 * _SECOND),
-    **dict.fromkeys(("w", "wk", "week", "weeks"), 7 * 86_400 * _SECOND),
-}
 _UNEVEN: Final = {
     **dict.fromkeys(("mo", "mon", "month", "months"), "30d"),
     **dict.fromkeys(("y", "yr", "year", "years"), "365d"),
@@ -39,6 +30,7 @@ _RATE: Final = re.compile(
     \s* (?: / | per | every | each | in | an?\s )
     \s* (?P<times> [0-9]{1,15} (?:\.[0-9]{1,2})? )?  # not "1.500", which is 1500 in some countries
     \s* (?P<unit> [a-z]* )
+    (?P<more> (?(times) (?<=[a-z]) (?: \s* [0-9]{1,15} \s* [a-z]+ )+ ) )?  # the rest of "1h30m"
     """,
     re.VERBOSE | re.IGNORECASE,
 )
@@ -59,15 +51,14 @@ def windows_of(rates: Iterable[Rate]) -> tuple[Window, ...]:
 
 def spelt(window: Window) -> str:
     """The rate of a window, as in "10/5m"."""
-    unit = next(unit for unit in ("d", "h", "m", "s", "ms") if window.period % _UNITS[unit] == 0)
-    times = window.period // _UNITS[unit]
+    times, unit = largest_unit(window.period)
     return f"{window.limit}/{'' if times == 1 else times}{unit}"
 
 
 def is_rate(text: str) -> bool:
     """Whether a text begins with a rate that has a unit. "7/3" may well be a name."""
     match = _RATE.fullmatch(_BETWEEN.split(text)[0].strip())
-    return match is not None and match["unit"] != "" and match["unit"].lower() in _UNITS
+    return match is not None and match["unit"].lower() in UNITS.keys() - _UNEVEN
 
 
 @lru_cache(maxsize=256)  # a limit may be made for each request
@@ -85,23 +76,25 @@ def _of_part(part: str, text: str) -> Window:
         raise ValueError(f'{text!r}: "M" may mean minute or month. Write "{count}/minute" or "{count}/30d"')
     if unit in _UNEVEN:
         raise ValueError(f'{text!r}: a {match["unit"]} has no fixed length. Write days: "{count}/{_UNEVEN[unit]}"')
-    if unit not in _UNITS:
-        raise ValueError(f"{text!r}: {match['unit']!r} is none of second, minute, hour, day and week. {_EXAMPLES}")
-    return _checked(text, count, Fraction(match["times"] or 1) * _UNITS[unit])
+    units = match["unit"] + (match["more"] or "")
+    period = microseconds_of((match["times"] or "1") + (units or "s"))
+    if period is None:
+        raise ValueError(f"{text!r}: {units!r} is none of second, minute, hour, day and week. {_EXAMPLES}")
+    return _checked(text, count, period)
 
 
 def _of_pair(rate: object) -> Window:
     match rate:
-        case (int(count), timedelta() as period):
-            return _checked(rate, count, period // timedelta(microseconds=1))
-        case (int(count), int(seconds) | float(seconds)) if abs(seconds) < MAX_PERIOD:
-            return _checked(rate, count, round(seconds * _SECOND))
+        case (int(count), period):
+            seconds = as_seconds(period)
+            if isinstance(seconds, int | float) and abs(seconds) < MAX_PERIOD:
+                return _checked(rate, count, round(seconds * SECOND))
     raise ValueError(f'a rate is a text such as "5/m", or a count and its seconds such as (5, 60), not {rate!r}')
 
 
-def _checked(rate: object, count: int, period: Fraction | int) -> Window:
+def _checked(rate: object, count: int, period: int) -> Window:
     if not 0 <= count <= MAX_LIMIT:
         raise ValueError(f"{rate!r}: the count must be from 0 to {MAX_LIMIT:,}")
     if not 0 < period <= MAX_PERIOD or period % 1000:
         raise ValueError(f'{rate!r}: the period must be whole milliseconds, from 1 ms to ten years, as in "10/5m"')
-    return Window(int(period), count)
+    return Window(period, count)

@@ -80,7 +80,7 @@ class Lock(Generic[OtherwiseT]):
       `@lock("order:{order_id}")`, or compute the name, `@lock(lambda order_id: f"order:{order_id}")`; without a name it
       takes module.function.
     - `ttl`: the lease in seconds, 1 or more. It is renewed as long as the block runs. Others wait at most this long
-      when this process dies. All durations may be timedeltas.
+      when this process dies. All durations may be timedeltas, or text such as "5 min".
     - `timeout`: seconds to wait for the lock; 0 tries once; None waits for ever; default the setting LOCK_TIMEOUT.
       Raises `LockTimeout` (a `TimeoutError`) after that time.
     - `on_lost`: called without arguments on the process's callback thread.

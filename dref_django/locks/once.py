@@ -146,7 +146,7 @@ class Once:
     - `name`: may name arguments of the function, as that of a lock does: `@once("welcome:{user_id}")`.
     - `key`: identifies the run; a str, number, date ..., or a callable without arguments that is evaluated per call
       (`key=date.today`, without parentheses, in a decorator). None: the body runs once, and again after `keep`.
-    - `keep`: how long a success is remembered, a timedelta or seconds, 10 s at least; default 7 days.
+    - `keep`: how long a success is remembered, a duration such as "30d", 10 s at least; default 7 days.
     - `timeout`: seconds to wait while another host runs the body; if that host fails, this host runs it. Default: the
       setting LOCK_TIMEOUT; None waits for ever. After the timeout, `otherwise="skip"` (the default) leaves the body to
       the other host, and "raise" raises `LockTimeout`.

@@ -21,6 +21,7 @@ from dref_django.core.arguments import as_seconds
 from dref_django.core.clock import MAX_SECONDS, UNDER_MAX, Duration, any_seconds
 from dref_django.core.commands import ABSENT, KEEP, Add, Data, Delete, Expire, Read, Release, Reply, Status, Ttl, Write
 from dref_django.core.deprecation import OldMember
+from dref_django.core.durations import EXAMPLES
 from dref_django.core.lifecycle import same_process
 from dref_django.core.requests import is_refresh
 from dref_django.core.splices import make_splice
@@ -468,6 +469,7 @@ def _microseconds(ref: DRef[Any], ttl: Any) -> int | None:
     read = as_seconds(ttl)
     if isinstance(read, bool) or not isinstance(read, int | float) or not 0 < read < MAX_SECONDS:
         raise InvalidValue(
-            f"{ref.name!r}: ttl must be a positive number of seconds or a timedelta, {UNDER_MAX}, not {ttl!r}"
+            f"{ref.name!r}: ttl must be a positive number of seconds or a timedelta, {UNDER_MAX}, not {ttl!r}. "
+            f"{EXAMPLES}"
         )
     return max(int(read * 1_000_000), 1)

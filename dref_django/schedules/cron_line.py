@@ -12,6 +12,7 @@ from itertools import groupby
 from typing import Final, NamedTuple
 
 from dref_django.core.arguments import bare
+from dref_django.core.durations import microseconds_of
 
 
 class Field(NamedTuple):
@@ -47,9 +48,7 @@ NICKNAMES: Final = {
     "@midnight": "0 0 * * *",
     "@hourly": "0 * * * *",
 }
-_UNITS: Final = {"d": 86400, "h": 3600, "m": 60, "s": 1}
 _ZONE: Final = re.compile(r"(?:CRON_)?TZ\s*=\s*(\S+)\s*", re.IGNORECASE)
-_PERIOD: Final = re.compile(r"([0-9]{1,12}(?:\.[0-9]+)?)([dhms])")
 _RANGE: Final = re.compile(r"(\w+)-(\w+)(?:/(0*[1-9][0-9]{0,8}))?")
 
 
@@ -124,9 +123,10 @@ def _nickname(word: str) -> str:
 
 
 def _seconds(period: str) -> float:
-    if not period or _PERIOD.sub("", period):
-        raise ValueError("@every takes a period in d, h, m and s, such as @every 1h30m")
-    return sum(float(number) * _UNITS[unit] for number, unit in _PERIOD.findall(period))
+    microseconds = microseconds_of(period)
+    if microseconds is None:
+        raise ValueError("@every takes a period with units, such as @every 1h30m")
+    return microseconds / 1e6
 
 
 def _from_quartz(words: list[str]) -> list[str]:

@@ -121,7 +121,7 @@ def schedule(
 
     - `expression`: minute, hour, day of month, month, day of week, as in a crontab; "@daily"; or Celery's `crontab()`.
       It needs `dref-django[schedules]`. `timezone`: an IANA name or a ZoneInfo, by default the setting TIME_ZONE. Or
-      `every`: a timedelta or seconds, 1 or more, counted from 1970 in UTC.
+      `every`: a duration such as "5m", 1 s or more, counted from 1970 in UTC.
     - `name`: the schedule's state is stored under this name. The default is the function's module and name.
       `formerly`: its name before it was moved or renamed, or several. It keeps its state, also beside older releases.
     - `missed`: what happens to occurrences that no host started in time. "once" runs the newest; "skip" runs the newest

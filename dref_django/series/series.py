@@ -27,7 +27,7 @@ from . import reading
 from .buckets import LARGEST, Number, Statistic, checked_number, checked_statistic
 from .pages import entry_name
 from .pending import now_of, pending_series
-from .spans import Span, resolutions_of, span, spelt
+from .spans import resolutions_of, span, spelt
 
 if TYPE_CHECKING:
     from django.utils.functional import Promise
@@ -68,7 +68,7 @@ class Series:
     def __init__(
         self,
         name: str,
-        keep: Mapping[Any, Span] = DEFAULT_KEEP,
+        keep: Mapping[Any, Duration] = DEFAULT_KEEP,
         *,
         label: str | Promise = "",
         flush_interval: Duration = 1.0,
@@ -121,7 +121,7 @@ class Series:
     async def aflush(self) -> None:
         await asyncio.to_thread(self.flush)
 
-    def points(self, window: Span, of: Statistic = "sum", *, step: Span | None = None) -> list[Point]:
+    def points(self, window: Duration, of: Statistic = "sum", *, step: Duration | None = None) -> list[Point]:
         """One point for each step of the last `window`, the oldest first. The last one is still running.
 
         `of`: "sum", "count", "mean", "min" or "max". `step`: a multiple of a step of `keep`; by default the finest that
@@ -130,14 +130,14 @@ class Series:
         """
         return self._run(self._points(window, of, step))
 
-    async def apoints(self, window: Span, of: Statistic = "sum", *, step: Span | None = None) -> list[Point]:
+    async def apoints(self, window: Duration, of: Statistic = "sum", *, step: Duration | None = None) -> list[Point]:
         return await self._arun(self._points(window, of, step))
 
-    def total(self, window: Span, of: Statistic = "sum", *, step: Span | None = None) -> Any:
+    def total(self, window: Duration, of: Statistic = "sum", *, step: Duration | None = None) -> Any:
         """One figure for all of `points`. `total("1d", step="1d")` is the sum since midnight."""
         return self._run(self._total(window, of, step))
 
-    async def atotal(self, window: Span, of: Statistic = "sum", *, step: Span | None = None) -> Any:
+    async def atotal(self, window: Duration, of: Statistic = "sum", *, step: Duration | None = None) -> Any:
         return await self._arun(self._total(window, of, step))
 
     def delete(self) -> None:
@@ -166,13 +166,13 @@ class Series:
     def _read(self, query: reading.Query) -> Flow[reading.Reading]:
         return reading.read(self.name, self.resolutions, query, now_of(backends.get_backend(self.using)))
 
-    def _points(self, window: Span, of: Statistic, step: Span | None) -> Flow[list[Point]]:
+    def _points(self, window: Duration, of: Statistic, step: Duration | None) -> Flow[list[Point]]:
         checked_statistic(of)
         found = yield from self._read(_query(window, step))
         pairs = zip(found.times(), found.values(of), strict=True)
         return list(map(tuple.__new__, itertools.repeat(Point), pairs))  # `Point(...)` runs Python code for each
 
-    def _total(self, window: Span, of: Statistic, step: Span | None) -> Flow[Any]:
+    def _total(self, window: Duration, of: Statistic, step: Duration | None) -> Flow[Any]:
         checked_statistic(of)
         return (yield from self._read(_query(window, step))).total(of)
 
@@ -209,7 +209,7 @@ class SeriesOnCommit:
         after_commit(series, "add", flow(), self._using, self._robust)
 
 
-def _query(window: Span, step: Span | None) -> reading.Query:
+def _query(window: Duration, step: Duration | None) -> reading.Query:
     every = None if step is None else span("step", step)
     return reading.Query(span("window", window), every, timezone.get_current_timezone())
 

@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
-from datetime import timedelta
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
+from dref_django.core.arguments import as_seconds
 from dref_django.core.clock import MAX_SECONDS
-
-Span: TypeAlias = str | int | timedelta
+from dref_django.core.durations import SECOND, largest_unit
 
 DAY: Final = 86_400
-UNITS: Final = {"y": 365 * DAY, "w": 7 * DAY, "d": DAY, "h": 3600, "m": 60, "s": 1, "": 1}
-_SPAN: Final = re.compile(r"\s*([0-9]{1,12}(?:\.[0-9]{1,6})?)\s*([smhdwy]?)\s*")
 
 MOST_RESOLUTIONS: Final = 8
 MOST_BUCKETS: Final = 600_000
@@ -29,14 +25,9 @@ class Resolution(NamedTuple):
 
 def span(what: str, given: Any) -> int:
     """The length of time that a user gave for the option `what`, in whole seconds. Raises ValueError."""
-    seconds = 0.0
-    if isinstance(given, timedelta):
-        seconds = given.total_seconds()
-    elif isinstance(given, str) and (match := _SPAN.fullmatch(given)):
-        seconds = round(float(match[1]) * UNITS[match[2]], 6)
-    elif isinstance(given, int | float) and not isinstance(given, bool):
-        seconds = given
-    if not 1 <= seconds < MAX_SECONDS or seconds % 1:
+    seconds = as_seconds(given)
+    is_number = isinstance(seconds, int | float) and not isinstance(seconds, bool)
+    if not is_number or not 1 <= seconds < MAX_SECONDS or seconds % 1:
         raise ValueError(
             f'{what} must be whole seconds, from 1 s to 68 years, as in "10s", "5m", "24h", "90d", "4w", "1y" or a '
             f"timedelta, not {given!r}"
@@ -46,8 +37,8 @@ def span(what: str, given: Any) -> int:
 
 def spelt(seconds: int) -> str:
     """The reverse of `span`."""
-    unit = next(unit for unit in "dhms" if seconds % UNITS[unit] == 0)
-    return f"{seconds // UNITS[unit]}{unit}"
+    number, unit = largest_unit(seconds * SECOND)
+    return f"{number}{unit}"
 
 
 def resolutions_of(name: str, keep: Any) -> tuple[Resolution, ...]:

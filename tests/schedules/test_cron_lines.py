@@ -85,7 +85,7 @@ def test_spelling_has_the_times_of_the_plain_line(typed, plain):
         ("@reboot", "no moment at which it starts"),
         ("@dayly", "@daily"),
         ("@every 5", "such as @every 1h30m"),
-        ("@every 5ms", "such as @every 1h30m"),
+        ("@every 5ms", "1 or more"),
         ("@every 0s", "1 or more"),
         ("CRON_TZ=Asia/Tokyo @every 1d", "takes no time zone"),
         ("CRON_TZ=Europe/Berln 0 3 * * *", "'Europe/Berln' is not a known time zone"),

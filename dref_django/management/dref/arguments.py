@@ -6,13 +6,15 @@ import argparse
 import getpass
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from django.core.management.base import CommandError, CommandParser, OutputWrapper
 
 from dref_django.backends import settings as conf
-from dref_django.core.arguments import bare
+from dref_django.core.arguments import as_seconds, bare
 from dref_django.core.clock import MAX_SECONDS
+from dref_django.core.durations import EXAMPLES
 from dref_django.core.names import grouped
 from dref_django.refs import catalog
 
@@ -87,18 +89,17 @@ def doubt_about_name(options: dict[str, Any]) -> str:
     return f"{catalog.label(name)!r} is neither declared nor stored." + (f" Do you mean {similar}?" if similar else "")
 
 
-def number(least: float, what: str) -> Callable[[str], float]:
-    """A `type=` for numbers that are not below `least`."""
+def duration_from(least: float) -> Callable[[str], float]:
+    """A `type=` for seconds, or text such as "1h30m", of `least` seconds or more."""
 
     def parse(text: str) -> float:
-        value = float(bare(text))
-        if not least <= value < MAX_SECONDS:
-            raise argparse.ArgumentTypeError(
-                f"{what} must be a number, {least:g} or more and under {MAX_SECONDS:,}, not {text}"
-            )
-        return value
+        with suppress(ValueError):
+            if least <= (seconds := float(as_seconds(bare(text)))) < MAX_SECONDS:
+                return seconds
+        raise argparse.ArgumentTypeError(
+            f"seconds must be a number, {least:g} or more and under {MAX_SECONDS:,}, not {text}. {EXAMPLES}"
+        )
 
-    parse.__name__ = what
     return parse
 
 

@@ -19,7 +19,7 @@ from dref_django.backups.entries import Refused
 from dref_django.backups.file import Header, Reader
 from dref_django.exceptions import DRefError
 
-from .arguments import add_using, number
+from .arguments import add_using, duration_from
 from .transfer import Transfer
 
 
@@ -52,7 +52,7 @@ class Restore(Transfer):
         parser.add_argument("--check", action="store_true", help="only check the file")
         parser.add_argument(
             "--wait",
-            type=number(0, "seconds"),
+            type=duration_from(0),
             default=clocks.WAIT,
             help="seconds to wait for a server whose clock is behind the backup (default: %(default)g)",
         )

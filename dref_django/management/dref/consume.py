@@ -17,7 +17,7 @@ from dref_django.logs.consumers.declared import Consumer, consumers
 from dref_django.logs.consumers.worker import STOP_WITHIN, Workers
 
 from . import exits
-from .arguments import number
+from .arguments import duration_from
 from .signals import run_until_ended
 from .terminal import show_log
 
@@ -33,7 +33,7 @@ class Consume(BaseCommand):
         parser.add_argument("--drain", action="store_true", help="exit when the events that are there now are handled")
         parser.add_argument(
             "--grace",
-            type=number(0, "seconds"),
+            type=duration_from(0),
             default=STOP_WITHIN,
             help="seconds that running handlers have to end after SIGTERM (default: %(default)g)",
         )

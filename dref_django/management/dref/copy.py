@@ -23,7 +23,7 @@ from dref_django.core.waker import Waker
 from dref_django.exceptions import DRefError, OutcomeUnknown, Unavailable
 
 from . import exits
-from .arguments import number
+from .arguments import duration_from
 from .signals import SIGNAL_CHECK_INTERVAL
 from .transfer import Transfer, ending_with
 
@@ -36,7 +36,7 @@ class Copy(Transfer):
         parser.add_argument("--from", dest="source", required=True, metavar="BACKEND", help=where)
         parser.add_argument("--to", dest="target", required=True, metavar="BACKEND", help=where)
         parser.add_argument("--once", action="store_true", help="copy one moment, and do not follow changes")
-        parser.add_argument("--interval", type=number(0.1, "seconds"), default=1.0, help="polling interval in seconds")
+        parser.add_argument("--interval", type=duration_from(0.1), default=1.0, help="polling interval in seconds")
         parser.add_argument("--overwrite", action="store_true", help="copy even if the target has refs already")
         parser.add_argument("--forget", action="store_true", help="only delete the target's record of the move")
 

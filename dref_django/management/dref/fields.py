@@ -16,7 +16,7 @@ from dref_django.locks.inspection import LockInfo, lock_info
 from dref_django.refs.catalog import label
 
 from . import exits
-from .arguments import add_json, number
+from .arguments import add_json, duration_from
 from .printing import lock_record, name_record, write_json, write_table
 from .signals import run_until_ended
 from .terminal import one_line, show_count
@@ -64,7 +64,7 @@ class Mirror(BaseCommand):
         )
         parser.add_argument(
             "--lag",
-            type=number(0.1, "lag"),
+            type=duration_from(0.1),
             default=LAG,
             metavar="SECONDS",
             help="how long a column may lag behind its ref (default: %(default)g)",
@@ -140,7 +140,7 @@ class Prune(BaseCommand):
         parser.add_argument("--dry-run", action="store_true", help="only list them, as without --delete")
         parser.add_argument(
             "--older-than",
-            type=number(0, "older_than"),
+            type=duration_from(0),
             default=OLDER_THAN,
             metavar="SECONDS",
             help="skip refs changed within this time: their row may not be committed yet (default: %(default)g)",

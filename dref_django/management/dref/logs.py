@@ -24,7 +24,7 @@ from dref_django.logs.events import Event, position_in
 from dref_django.logs.log import Log, known_log
 
 from . import exits
-from .arguments import add_json, add_prefix, add_using, number, prefix_of
+from .arguments import add_json, add_prefix, add_using, duration_from, prefix_of
 from .printing import to_json_or_repr, value_record, write_json, write_table
 from .terminal import Printable, one_line
 
@@ -76,7 +76,7 @@ class OneLog(BaseCommand):
         parser.add_argument("--follow", action="store_true", help="then print each new event, until Ctrl-C")
         parser.add_argument("--count", type=_whole(1), metavar="N", help="exit after this many lines")
         parser.add_argument(
-            "--timeout", type=number(0, "seconds"), help="--follow: exit after this many seconds without an event"
+            "--timeout", type=duration_from(0), help="--follow: exit after this many seconds without an event"
         )
         parser.add_argument("--text", action="store_true", help="--append: take the value as plain text")
         parser.add_argument("--new", action="store_true", help="allow a log that is neither declared nor stored")

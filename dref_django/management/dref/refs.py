@@ -27,7 +27,7 @@ from .arguments import (
     add_ref,
     add_using,
     confirmed_name,
-    number,
+    duration_from,
     prefix_of,
     ref_name,
     user_name,
@@ -114,7 +114,7 @@ class Set(BaseCommand):
         add_new(parser)
         parser.add_argument("value", help='as in a form: 49.90, Hello, yes, 2026-05-01; or JSON: {"a": 1}')
         parser.add_argument("--text", action="store_true", help="take the value as plain text, without quotes")
-        parser.add_argument("--ttl", type=number(0.001, "seconds"), help="seconds until it is deleted (default: never)")
+        parser.add_argument("--ttl", type=duration_from(0.001), help="seconds until it is deleted (default: never)")
         condition = parser.add_mutually_exclusive_group()
         condition.add_argument("--if-version", type=int, metavar="N", help="only if the stored version is N")
         condition.add_argument("--if-absent", action="store_true", help="only if there is no value")
@@ -167,7 +167,7 @@ class Watch(BaseCommand):
         parser.add_argument("--count", type=int, help="exit after this many lines")
         parser.add_argument(
             "--timeout",
-            type=number(0, "seconds"),
+            type=duration_from(0),
             help="exit after this many seconds without a change (default: never)",
         )
         add_using(parser)

@@ -24,7 +24,7 @@ from dref_django.locks.election import Election
 from dref_django.locks.lock import Lock
 
 from . import exits
-from .arguments import add_using, number
+from .arguments import add_using, duration_from
 from .signals import handling
 
 if TYPE_CHECKING:
@@ -50,23 +50,21 @@ class Run(BaseCommand):
         what.add_argument("--leader", metavar="NAME", help="wait to be elected; after a lost lease wait again")
         parser.add_argument(
             "--ttl",
-            type=number(SHORTEST, "seconds"),
+            type=duration_from(SHORTEST),
             default=TTL,
             help="the lease in seconds (default: %(default)g): others wait so long when this host dies",
         )
         parser.add_argument(
             "--timeout",
-            type=number(0, "seconds"),
+            type=duration_from(0),
             help="seconds to wait (default: 0 for --lock, for ever for --leader)",
         )
         parser.add_argument(
             "--grace",
-            type=number(0, "seconds"),
+            type=duration_from(0),
             help=f"seconds between SIGTERM and SIGKILL (default: {GRACE:g}, and at most {MOST_GRACE:g} of the lease)",
         )
-        parser.add_argument(
-            "--at-least", type=number(0, "seconds"), default=0.0, help="keep the lock for so many seconds"
-        )
+        parser.add_argument("--at-least", type=duration_from(0), default=0.0, help="keep the lock for so many seconds")
         add_using(parser)
         parser.add_argument("command", nargs=argparse.REMAINDER, help="-- COMMAND [ARGUMENT ...]")
 

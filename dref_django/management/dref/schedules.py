@@ -23,7 +23,7 @@ from dref_django.schedules.times import Times, read_times
 from dref_django.schedules.timetable import Cron
 
 from . import exits
-from .arguments import add_json, number, user_name
+from .arguments import add_json, duration_from, user_name
 from .printing import duration, write_json, write_table
 from .signals import run_until_ended
 from .terminal import show_log
@@ -51,7 +51,7 @@ class Schedule(BaseCommand):
         )
         parser.add_argument(
             "--grace",
-            type=number(0, "seconds"),
+            type=duration_from(0),
             default=STOP_WITHIN,
             help="seconds that running functions have to end after SIGTERM (default: %(default)g)",
         )

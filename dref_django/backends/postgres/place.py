@@ -3,29 +3,28 @@
 from __future__ import annotations
 
 import select
-from typing import TypeAlias
 
 import psycopg
 
 from .connections import Prepared
 from .deadlines import AsyncConnection, Connection
 
-Kind: TypeAlias = type[Connection | AsyncConnection]
-
 
 class Place:
-    connection: Connection | AsyncConnection
+    connection: Connection
+    aconnection: AsyncConnection
+    """The same session as `connection`, for tasks. The two differ only in how they wait."""
     statements: Prepared
     key: tuple[object, ...]
     used = opened = 0.0
     is_blocked = False
     """Whether it waits for a row that another transaction holds. The pool may open another meanwhile."""
-
-    def __init__(self, kind: Kind) -> None:
-        self.kind = kind
+    is_out_of_turn = False
+    """Whether the background loop has taken it past the queue and the limit."""
 
     def fill(self, connection: Connection | AsyncConnection, key: tuple[object, ...]) -> None:
-        self.connection = connection
+        self.connection = Connection(connection.pgconn)
+        self.aconnection = AsyncConnection(connection.pgconn)
         self.statements = Prepared(connection)
         self.key = key
         self._poll = select.poll()

@@ -19,18 +19,20 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 import psycopg
+from psycopg.abc import PQGen
 from psycopg.pq import TransactionStatus
 
+from dref_django.backends.recipes import is_in_loop
 from dref_django.backends.retry import NotSent
+from dref_django.core import event_loop
 from dref_django.core.chance import chance
 from dref_django.core.waker import Waker
 
 from .address import Address
 from .blocked_rows import Attempts
 from .connections import HIGH_USAGE, SHARE_IN_USE, aopen_connection, open_connection
-from .deadlines import AsyncConnection, Connection
 from .engine import is_connecting
-from .place import Kind, Place
+from .place import Place
 from .refusals import Refusals, is_still_good
 from .statements import Rows
 
@@ -46,6 +48,8 @@ STUCK: Final = 0.5
 connections may be waiting for locked rows, or for replies that never come."""
 SILENT: Final = 2.0
 """Replaces `STUCK` while a connection is being opened: a busy server connects slowly and must not get more attempts."""
+STANDSTILL: Final = 0.05
+"""Seconds without any movement in the pool after which the background loop stops waiting for its turn."""
 RECHECK: Final = 0.25
 """Seconds after which a waiter checks again for a free place, in case a wake-up was lost."""
 OVERTAKING: Final = 0.01
@@ -59,6 +63,7 @@ class _Waiter(Waker):
     def __init__(self, deadline: float) -> None:
         super().__init__()
         self.deadline = deadline
+        self.is_queued = False
         self.overtaken_until = time.monotonic() + OVERTAKING
 
 
@@ -81,7 +86,7 @@ class Pool:
         """All places that are idle, in use, or being opened. Changed under the mutex only."""
         self._queue: deque[weakref.ref[_Waiter]] = deque()
         self._allowed = 1
-        """The current limit of connections per kind (sync, async). `size` limits both kinds together."""
+        """The current limit of connections, at most `size`."""
         self._is_short = False
         """Whether a caller found no free connection since `adapt` last queried the server."""
         self._next_usage_check = 0.0
@@ -94,12 +99,15 @@ class Pool:
 
     def take(self, deadline: float, *, reserve: int = 0) -> Place:
         """Raises NotSent if no place is free in time, or Unusable. `reserve`: extra places allowed beyond `size`."""
-        place = self._find(Connection, None, reserve)
+        place = self._find(None, reserve)
+        if place is None and is_in_loop():  # the loop's tasks cannot give a place back while this call blocks them
+            with self._mutex:
+                place = self._idle_or_new()
         if place is None:
             reserve += is_connecting()  # a receiver of `connection_created` must not wait for its own caller
             with self._waiting(deadline) as waiter:
-                while (place := self._find(Connection, waiter, reserve)) is None:
-                    waiter.wait(self._until_recheck(deadline))
+                while (place := self._find(waiter, reserve)) is None:
+                    waiter.wait(self._until_recheck(deadline, RECHECK))
                     waiter.clear()
         if place.used and self._is_current(place):
             return place
@@ -107,23 +115,27 @@ class Pool:
 
     async def atake(self, deadline: float, *, reserve: int = 0) -> Place:
         """`take` on the running loop."""
-        place = self._find(AsyncConnection, None, reserve)
+        place = self._find(None, reserve)
         if place is None:
+            is_background = event_loop.on_loop()
             with self._waiting(deadline) as waiter:
-                while (place := self._find(AsyncConnection, waiter, reserve)) is None:
-                    await waiter.await_(self._until_recheck(deadline))
+                while (place := self._find(waiter, reserve)) is None:
+                    if is_background and (place := self._out_of_turn()) is not None:
+                        break
+                    await waiter.await_(self._until_recheck(deadline, STANDSTILL if is_background else RECHECK))
                     waiter.clear()
         if place.used and self._is_current(place):
             return place
         return await self._aopen(place, deadline)
 
     def give(self, place: Place) -> None:
-        """Returns a healthy connection to the pool."""
-        if place.connection.pgconn.transaction_status != TransactionStatus.IDLE or place.used < self._closed_at:
+        """Returns a healthy connection to the pool, which keeps `size` of them and one in reserve."""
+        is_clean = place.connection.pgconn.transaction_status == TransactionStatus.IDLE
+        if not is_clean or place.used < self._closed_at or len(self._places) > self.size + 1:
             self.drop(place)
             return
         place.used = self._moved_at = time.monotonic()
-        place.is_blocked = False
+        place.is_blocked = place.is_out_of_turn = False
         with self._mutex:
             self._idle.append(place)
         if self._queue:
@@ -145,7 +157,8 @@ class Pool:
         """
         place = self.take(deadline, reserve=reserve)
         try:
-            rows: Rows = self._run(place, sql, params, deadline, attempts)
+            place.connection.deadline = deadline
+            rows = place.connection.wait(self._steps(place, sql, params, attempts))
         except BaseException as error:
             self._after_failure(place, error)
             raise
@@ -158,21 +171,21 @@ class Pool:
         """`execute` on the running loop."""
         place = await self.atake(deadline, reserve=reserve)
         try:
-            rows: Rows = await self._run(place, sql, params, deadline, attempts)
+            place.aconnection.deadline = deadline
+            rows = await place.aconnection.wait(self._steps(place, sql, params, attempts))
         except BaseException as error:
             self._after_failure(place, error)
             raise
         self.give(place)
         return rows
 
-    def _run(self, place: Place, sql: str, params: tuple[Any, ...], deadline: float, attempts: Attempts | None) -> Any:
+    def _steps(self, place: Place, sql: str, params: tuple[Any, ...], attempts: Attempts | None) -> PQGen[Rows]:
         if attempts is not None:
             sql, params = attempts.limited(sql, params)
             if attempts.is_long:
                 place.is_blocked = True
                 self._wake_first()
-        place.connection.deadline = deadline
-        return place.connection.wait(place.statements.execute(sql, params))
+        return place.statements.execute(sql, params)
 
     def _after_failure(self, place: Place, error: BaseException) -> None:
         if is_still_good(error, age=time.monotonic() - place.opened):
@@ -182,8 +195,8 @@ class Pool:
         if isinstance(error, psycopg.errors.ReadOnlySqlTransaction):
             self.close()  # a fail-over: the other connections would stay with the old primary
 
-    def _find(self, kind: Kind, waiter: _Waiter | None, reserve: int) -> Place | None:
-        """Returns an idle or new place of this kind. If the caller must wait, queues `waiter` and returns None."""
+    def _find(self, waiter: _Waiter | None, reserve: int) -> Place | None:
+        """Returns an idle or new place. If the caller must wait, queues `waiter` and returns None."""
         with self._mutex:
             first = self._first()
             if (
@@ -192,38 +205,50 @@ class Pool:
                 or (waiter is None and time.monotonic() < first.overtaken_until)
                 or (reserve and not self._idle)  # nobody waits for the reserve
             ):
-                place = self._free_place(kind, reserve)
+                place = self._free_place(reserve)
                 if place is not None:
                     if first is not None and first is waiter:
                         self._queue.popleft()
                     return place
-            if waiter is not None and not any(each() is waiter for each in self._queue):
+            if waiter is not None and not waiter.is_queued:
+                waiter.is_queued = True
                 self._queue.append(weakref.ref(waiter))
             return None
 
-    def _free_place(self, kind: Kind, reserve: int) -> Place | None:
-        now = time.monotonic()
-        for place in reversed(self._idle):
-            if place.kind is kind:
-                self._moved_at = now
-                self._idle.remove(place)
-                return place
-        ours = [place for place in self._places if place.kind is kind and not place.is_blocked]
-        is_stuck = now - self._moved_at > (STUCK if all(place.is_open() for place in ours) else SILENT)
-        if len(ours) >= self._allowed + reserve and not is_stuck:
+    def _free_place(self, reserve: int) -> Place | None:
+        if self._idle:
+            return self._idle_or_new()
+        working = [place for place in self._places if not place.is_blocked]
+        patience = STUCK if all(place.is_open() for place in working) else SILENT
+        is_stuck = time.monotonic() - self._moved_at > patience
+        if len(working) >= self._allowed + reserve and not is_stuck:
             if not self._is_short and self._allowed < self.size:
                 self._is_short = True
                 self._request_maintenance()
             return None
         if len(self._places) >= self.size + reserve:
-            if not self._idle:
+            return None
+        return self._idle_or_new()
+
+    def _out_of_turn(self) -> Place | None:
+        """Returns a place if the pool stands still, one at a time.
+
+        The tasks of a blocked event loop keep their places and their turns. Renewals must go on meanwhile, and the loop
+        may be blocked by a `peek()` that waits for a read of the background loop.
+        """
+        with self._mutex:
+            if time.monotonic() - self._moved_at < STANDSTILL or any(each.is_out_of_turn for each in self._places):
                 return None
-            other = self._idle.pop(0)
-            self._places.discard(other)
-            other.close()
-        place = Place(kind)
+            place = self._idle_or_new()
+            place.is_out_of_turn = True
+            return place
+
+    def _idle_or_new(self) -> Place:
+        self._moved_at = time.monotonic()
+        if self._idle:
+            return self._idle.pop()
+        place = Place()
         self._places.add(place)
-        self._moved_at = now
         return place
 
     @contextmanager
@@ -250,11 +275,11 @@ class Pool:
         if first is not None:
             first.set()
 
-    def _until_recheck(self, deadline: float) -> float:
+    def _until_recheck(self, deadline: float, interval: float) -> float:
         left = deadline - time.monotonic()
         if left <= 0:
             raise NotSent(f"all {len(self._places)} connections of the pool were in use (OPTIONS['POOL_SIZE'])")
-        return min(left, RECHECK)
+        return min(left, interval)
 
     # --- opening ------------------------------------------------------------------------------------------------
 

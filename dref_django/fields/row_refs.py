@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
 
 from django.core.validators import EMPTY_VALUES
 from django.db import models, router
+from django.utils.html import escape
 
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Executor, Flow
@@ -139,6 +140,9 @@ class RowRef(DRef[T]):
     def __str__(self) -> str:
         value = self.loaded
         return "" if value is None else str(value)
+
+    def __html__(self) -> str:
+        return escape(str(self))
 
     def __format__(self, spec: str) -> str:
         return format(self.loaded, spec) if spec else str(self)

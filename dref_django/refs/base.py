@@ -202,6 +202,13 @@ class BaseRef(Generic[T]):
         in_templates.last_called.set(in_templates.Called(self, value))
         return value
 
+    def __html__(self) -> str:
+        """The escaped value, so that `{{ ref }}` works in Jinja2, which does not call it."""
+        from django.utils.html import conditional_escape  # a process without pages does not need it
+
+        value = in_templates.value_of(self)
+        return "" if value is None else conditional_escape(value)
+
     @property
     def do_not_call_in_templates(self) -> bool:
         return in_templates.takes_refs.get()

@@ -11,6 +11,7 @@ For a log, <name> is the stored name of its open page, whose version rises with 
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any, Final
 
 from dref_django.backends.base import Backend
@@ -22,6 +23,8 @@ from dref_django.streams.hub import get_hub
 from .derived import DerivedValue
 
 PREFIX: Final = "dref.changed:"
+SOONEST: Final = 0.25
+"""Seconds from one message to the next, at least. A page refreshes only once a second, so more would be wasted."""
 
 
 def changed_of(name: str) -> str | None:
@@ -50,6 +53,8 @@ class ChangeSource:
         """The versions after it, in order, and whether each is known to be an echo. The note of that comes later."""
         self._echoes: frozenset[int] = frozenset()
         self._sent: tuple[int, int] | None = None
+        self._is_pausing = False
+        self._is_closed = False
 
     def open(self, receiver: Any) -> None:
         """The receiver is the fan-out's `Subscription`."""
@@ -58,6 +63,7 @@ class ChangeSource:
             self._hub.add(self, name=name).add_done_callback(receiver.opened)
 
     def close(self) -> None:
+        self._is_closed = True
         self._hub.remove(self)
 
     def end(self) -> None:
@@ -73,12 +79,19 @@ class ChangeSource:
             self._later[raw.version] = raw.version in self._echoes
             if len(self._later) > echoes.KEPT and not self._later.pop(oldest := next(iter(self._later))):
                 self._cause = oldest
-        if self._cause is not None:
+        if not self._is_pausing:
+            self._send_newest()
+
+    def _send_newest(self) -> None:
+        self._is_pausing = False
+        if self._cause is not None and not self._is_closed:
             causes = (version for version, is_echo in reversed(self._later.items()) if not is_echo)
             self._send(next(reversed(self._later), self._cause), next(causes, self._cause))
 
     def _send(self, version: int, cause: int) -> None:
         if self._sent != (version, cause):
             self._sent = version, cause
+            self._is_pausing = True
+            asyncio.get_running_loop().call_later(SOONEST, self._send_newest)
             count = len(self._receiver.outboxes)
             self._receiver.push(self._value.change_to({"version": version, "cause": cause, "pages": count}))

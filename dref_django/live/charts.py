@@ -60,6 +60,7 @@ class Chart(NamedTuple):
     series: Series
     query: reading.Query
     of: Statistic
+    only_total: bool = False
 
     @classmethod
     def named(cls, name: str, alias: str) -> Chart:
@@ -67,7 +68,8 @@ class Chart(NamedTuple):
         series, options = series_of(name) or "", dict(parse_qsl(name.rpartition("?")[2]))
         step = span("step", options["step"]) if "step" in options else None
         query = reading.Query(span("window", options.get("window")), step, _zone(options.get("tz")), USUAL_POINTS)
-        return cls(series_for(series, alias), query, checked_statistic(options.get("of", "sum")))
+        of = checked_statistic(options.get("of", "sum"))
+        return cls(series_for(series, alias), query, of, options.get("only") == "total")
 
     @property
     def name(self) -> str:
@@ -78,6 +80,7 @@ class Chart(NamedTuple):
             "step": step and spelt(step),
             "of": self.of != "sum" and self.of,
             "tz": (step or DAY) % DAY == 0 and zone_name(zone),
+            "only": self.only_total and "total",
         }
         query = urlencode({key: value for key, value in options.items() if value}, safe="/:")
         return f"{PREFIX}{self.series.name}?{query}"
@@ -91,9 +94,16 @@ class Chart(NamedTuple):
         numbers = [*found.values(self.of), found.total(self.of)]
         if self.of == "mean":
             numbers = [number if number is None else float(number) for number in numbers]
+        if self.only_total and isinstance(numbers[-1], float):
+            numbers[-1] = _rounded(numbers[-1])
         *values, total = view_of(numbers)
         times = {"start": edges[0]} if isinstance(edges, range) else {"edges": edges}
         return {"step": step, **times, "values": values, "total": total}
+
+
+def _rounded(total: float) -> float:
+    """For people: 0.1 + 0.2 is 0.3. Three places, or three digits of a small number."""
+    return round(total, 3) if abs(total) >= 1 else float(f"{total:.3g}")
 
 
 def zone_name(zone: tzinfo) -> str:
@@ -170,7 +180,7 @@ class Points:
         except (DRefError, ValueError) as error:
             self._fail(receiver, error)
             return backend.params.heartbeat if isinstance(error, ValueError) else RETRY
-        self._send(receiver, value)
+        self._send(receiver, {"total": value["total"]} if chart.only_total else value)
         end: int = value["edges"][-1] if "edges" in value else value["start"] + value["step"] * len(value["values"])
         return min(max(end - now_of(backend), SOONEST), backend.params.heartbeat)
 

@@ -1,6 +1,6 @@
 """The tag `dref_block`: a part of a page that is rendered again when one of its refs changes.
 
-It writes two comments around its content; `dref-block.js` says what is in them.
+It writes two empty `<template>` elements around its content; `dref-block.js` says what is in them.
 """
 
 from __future__ import annotations
@@ -9,12 +9,13 @@ import hashlib
 import json
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from django import template
 from django.db.models import Model
 from django.template import Context
 from django.template.base import FilterExpression, Parser, Token, token_kwargs
+from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
 from dref_django.core.clock import clock
@@ -33,6 +34,8 @@ CLOCK_SKEW: Final = 60.0
 """Seconds by which the back end's clock may be behind this host's."""
 
 _IN_COMMENT: Final = {ord("<"): r"\u003c", ord(">"): r"\u003e"}
+"""The page keeps a block's state in a comment."""
+_MARKED: Final = '<template data-dref-block="{}"></template>{}<template data-dref-block></template>'
 
 
 def dref_block(parser: Parser, token: Token) -> BlockNode:
@@ -48,10 +51,34 @@ def dref_block(parser: Parser, token: Token) -> BlockNode:
     options = token_kwargs(bits, parser)
     if not refs or bits or options.keys() - {"key", "url"}:
         raise template.TemplateSyntaxError("dref_block takes one or more refs or their names, and then key= or url=.")
-    number = parser.extra_data["dref_blocks"] = parser.extra_data.get("dref_blocks", 0) + 1
+    rest = [token, *reversed(parser.tokens)]
     content = parser.parse(("enddref_block",))
     parser.delete_first_token()
-    return BlockNode(refs, options, number, content)
+    source = _digest([each.contents for each in rest[: len(rest) - len(parser.tokens)]])
+    copies = parser.extra_data.setdefault("dref_blocks", {}).setdefault(source, [])
+    copies.append(_digest([each.contents for each in rest]))
+    return BlockNode(refs, options, _Place(source, len(copies), copies), content)
+
+
+class _Place(NamedTuple):
+    """Tells a block from the others of its template, also from those of another release."""
+
+    source: str
+    """A digest of the block's source."""
+    number: int
+    """Among the blocks with this source."""
+    copies: list[str]
+    """For each of those, a digest of the template from there to its end."""
+
+    def identity(self) -> list[object]:
+        """Equal blocks differ only in what stands around them, so a change of that makes them other blocks."""
+        if len(self.copies) == 1:
+            return [self.source]
+        return [self.source, self.number, self.copies]
+
+
+def _digest(parts: list[Any]) -> str:
+    return hashlib.sha256(json.dumps(parts, default=str).encode()).hexdigest()[:12]
 
 
 class BlockNode(template.Node):
@@ -59,10 +86,10 @@ class BlockNode(template.Node):
         self,
         refs: Sequence[RefArgument],
         options: Mapping[str, FilterExpression],
-        number: int,
+        place: _Place,
         content: template.NodeList,
     ) -> None:
-        self._refs, self._options, self._number = refs, options, number
+        self._refs, self._options, self._place = refs, options, place
         self.nodelist = content
 
     def render(self, context: Context) -> SafeString:
@@ -79,18 +106,18 @@ class BlockNode(template.Node):
         if hasattr(request, "META"):
             _prepare(request)
         keys = [options["key"]] if "key" in options else list(_rows_of_loops(context))
-        identity = [self.origin.template_name, self._number, *keys]
+        identity = [self.origin.template_name, self._place.identity(), *keys]
         url = _checked(options["url"]) if "url" in options else _url_of(request, serving)
         with showing(context):
             watched = [(ref, carried(ref, prefix=changed.PREFIX, view=url)) for ref in refs]
         state = {
-            "id": hashlib.sha256(json.dumps(identity, default=str).encode()).hexdigest()[:12],
+            "id": _digest(identity),
             "url": url,
             "refs": [{**each, "seen": _version_before(ref, serving)} for ref, each in watched],
             "refresh": refresh,
         }
         text = json.dumps(state, separators=(",", ":")).translate(_IN_COMMENT)
-        return SafeString(f"<!--dref-block {text}-->{self.nodelist.render(context)}<!--/dref-block-->")
+        return format_html(_MARKED, text, self.nodelist.render(context))
 
 
 def _watched(given: object) -> DRef[Any]:

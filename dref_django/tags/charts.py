@@ -9,12 +9,11 @@ from django import template
 from django.utils.safestring import SafeString
 
 from dref_django.backends import settings as conf
-from dref_django.refs.declared import known_ref
 from dref_django.refs.ref import DRef
-from dref_django.series.series import Series, declared_series
+from dref_django.series.series import Series
 
 from .elements import shown, warn_once
-from .series_charts import series_chart
+from .series_charts import series_chart, series_or_same
 
 _WINDOW: Final = re.compile(r"\s*(?=[\d.]*[1-9])\d+(\.\d+)?\s*(ms|[smhdwy]|)\s*")
 """What `seconds` of dref-chart.js understands."""
@@ -30,21 +29,16 @@ def dref_chart(ref: DRef[Any] | Series | str, *more: Any, **options: Any) -> Saf
     `label` names the chart. Without JavaScript the tag shows the totals of the series, or the ref's value.
     """
     using = options.get("using", conf.DEFAULT_ALIAS)
-    first = _series_or_same(ref, using)
+    first = series_or_same(ref, using)
     if not isinstance(first, Series):
         if any(isinstance(each, Series) for each in more):
             raise template.TemplateSyntaxError(f"dref_chart draws one ref or several series, but {ref!r} is no series.")
         return _ref_chart(first, *more, **options)
-    series = [first, *(_series_or_same(each, using) for each in more)]
+    series = [first, *(series_or_same(each, using) for each in more)]
     options.pop("using", None)
     if others := [each for each in series if not isinstance(each, Series)]:
         raise template.TemplateSyntaxError(f"dref_chart draws one ref or several series: {others[0]!r} is no series.")
     return series_chart(series, options.pop("window", "24h"), options.pop("label", ""), options)
-
-
-def _series_or_same(given: Any, using: str) -> Any:
-    is_free_name = isinstance(given, str) and known_ref(given, using) is None
-    return declared_series(using).get(given, given) if is_free_name else given
 
 
 def _ref_chart(

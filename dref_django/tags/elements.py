@@ -55,7 +55,9 @@ def as_ref(ref: object, using: str = conf.DEFAULT_ALIAS) -> DRef[Any]:
         if not ref:
             warn_once("a tag got an empty name, so it shows no value. Is its variable missing from the context?")
         elif (alias := declaring_alias(ref)) and known_ref(ref, using) is None:
-            warn_once(f"a tag takes {ref!r} for a ref, but it is a series: only dref_chart shows it, using={alias!r}")
+            warn_once(
+                f"a tag takes {ref!r} for a ref, but it is a series: only dref and dref_chart show it, using={alias!r}"
+            )
         elif logs.declaring_alias(ref) and known_ref(ref, using) is None:
             warn_once(f"a tag takes {ref!r} for a ref, but it is a log: pass the Log itself to dref_block")
         return ref_for(ref, using)

@@ -13,7 +13,6 @@ from django.utils.safestring import SafeString
 from dref_django.live import limits, tickets
 from dref_django.logs.log import Log
 
-from .blocks import BlockNode
 from .elements import attributes_of
 
 STATES: Final = ("idle", "connecting", "connected", "reconnecting", "stale")
@@ -21,7 +20,7 @@ STATES: Final = ("idle", "connecting", "connected", "reconnecting", "stale")
 # The files dref-<name>.js. The page names their addresses, because a storage that puts hashes into file names does not
 # rewrite imports: a browser would take an old module from its cache.
 MODULES: Final = ("connection", "elements", "format", "logs", "marks")
-MODULES_ON_DEMAND: Final = ("block", "chart", "events", "series", "morph", "rights")
+MODULES_ON_DEMAND: Final = ("block", "changes", "chart", "events", "series", "morph", "rights")
 
 
 def dref_status(text: str = "", **options: Any) -> SafeString:
@@ -52,10 +51,7 @@ def dref_script(context: Context, nonce: str = "") -> SafeString:
         own["data-dref-events-url"] = root + bounds.events_url
     modules = {name: static(f"dref_django/dref-{name}.js") for name in (*MODULES, *MODULES_ON_DEMAND)}
     own |= {f"data-dref-{name}": address for name, address in modules.items()}
-    if (page := getattr(context, "template", None)) and page.nodelist.get_nodes_by_type(BlockNode):
-        own["data-dref-has-blocks"] = ""
     allowed = {} if found is None else {"nonce": found}
     preloads = ([attributes_of({"rel": "modulepreload", "href": modules[name]}, allowed)] for name in MODULES)
     links = format_html_join("", "<link{}>", preloads)
-    # If this comment does not arrive, dref-elements.js knows that those of blocks were removed, too.
-    return format_html("<script{}></script><!--dref-->{}", attributes_of(own, allowed), links)
+    return format_html("<script{}></script>{}", attributes_of(own, allowed), links)

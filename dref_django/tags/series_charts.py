@@ -1,4 +1,4 @@
-"""What the tag `dref_chart` renders for series: an element that has all its points from the start."""
+"""What tags render for series: a chart that has all its points from the start, or a total."""
 
 from __future__ import annotations
 
@@ -24,16 +24,17 @@ from dref_django.core import event_loop
 from dref_django.core.commands import check_name
 from dref_django.exceptions import DRefError, Unavailable
 from dref_django.live.charts import PREFIX, USUAL_POINTS, Chart, zone_name
-from dref_django.live.render import EMPTY
+from dref_django.live.render import EMPTY, formatted
 from dref_django.live.view import to_json
 from dref_django.refs.base import LONGEST_BLOCK, undeclared
+from dref_django.refs.declared import known_ref
 from dref_django.refs.ref import DRef
 from dref_django.series.buckets import checked_statistic
 from dref_django.series.reading import Query, as_declared, plan_for
-from dref_django.series.series import Series
+from dref_django.series.series import Series, declared_series
 from dref_django.series.spans import span
 
-from .elements import attributes_of, carried
+from .elements import OPTIONS, attributes_of, carried
 
 logger = logging.getLogger("dref_django")
 
@@ -43,6 +44,32 @@ REST: Final = 5.0
 """Seconds for which pages do not wait for a back end again after it has failed one."""
 
 _failed_at: Final[WeakKeyDictionary[Backend, float]] = WeakKeyDictionary()
+
+
+def series_or_same(given: Any, using: str) -> Any:
+    """The declared series, for its name. A ref of the same name wins."""
+    is_free_name = isinstance(given, str) and known_ref(given, using) is None
+    return declared_series(using).get(given, given) if is_free_name else given
+
+
+def series_total(series: Series, options: Mapping[str, Any], context: template.Context | None) -> SafeString:
+    others = {key: value for key, value in options.items() if key != "using"}
+    words = {key: str(others.pop(key)) for key in OPTIONS if key in others}
+    window, of, step = others.pop("window", "24h"), others.pop("of", "sum"), others.pop("step", None) or None
+    try:
+        query = Query(
+            span("window", window), step and span("step", step), timezone.get_current_timezone(), USUAL_POINTS
+        )
+        (chart,), (value,) = _in_one_step([Chart(series, query, checked_statistic(of), only_total=True)])
+        watched = _carried(chart)
+    except ValueError as error:
+        raise template.TemplateSyntaxError(f"dref: {error}.") from error
+    total = value["total"] if value else None
+    if isinstance(total, str):
+        total = Decimal(total)
+    text, formats = formatted(total, {int, float, Decimal}, words, context=context)
+    own = {**watched, "field": "total", **words, **formats}
+    return format_html("<dref-value{}>{}</dref-value>", attributes_of(own, others), text)
 
 
 def series_chart(series: Sequence[Series], window: Any, label: str, options: Mapping[str, Any]) -> SafeString:

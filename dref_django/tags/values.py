@@ -18,9 +18,11 @@ from dref_django.live.view import to_json
 from dref_django.refs.declared import known_ref
 from dref_django.refs.ref import DRef
 from dref_django.rollouts.flag import Flag, flag_for
+from dref_django.series.series import Series
 
 from .elements import as_ref, attributes_of, carried, needs_its_parent, shown, warn_once
 from .if_flag import is_on_for_visitor
+from .series_charts import series_or_same, series_total
 
 _ENDS_A_PARAGRAPH: Final = re.compile(
     r"<(address|article|aside|blockquote|details|dialog|div|dl|fieldset|figure|footer|form|h[1-6]|header|hr|main|menu"
@@ -29,19 +31,32 @@ _ENDS_A_PARAGRAPH: Final = re.compile(
 )
 
 
-def dref(ref: DRef[Any] | str, field: str = "", **options: Any) -> SafeString:
+def dref(ref: DRef[Any] | Series | str, field: str = "", **options: Any) -> SafeString:
     """The current value of a ref (or of the ref of that name), escaped, in an element that dref.js keeps current.
 
     `field` is a dotted path into the value; `format="number"` groups digits; `on`, `off` are shown for a boolean,
     `empty` where there is no value. While the back end is down it shows the default, else `empty`. Further keyword
     arguments become attributes (`class`, `id`, `aria_live`).
+
+    Of a series it shows the total of the last `window` ("24h"), or another statistic with `of`.
     """
-    return shown("dref-value", ref, field, {}, options)
+    return _value(ref, field, options, None)
 
 
-def dref_value(context: Context, ref: DRef[Any] | str, field: str = "", **options: Any) -> SafeString:
+def dref_value(context: Context, ref: DRef[Any] | Series | str, field: str = "", **options: Any) -> SafeString:
     """`dref` in a template, where `{% localize %}` and `{% localtime %}` apply to it."""
-    return shown("dref-value", ref, field, {}, options, context)
+    return _value(ref, field, options, context)
+
+
+def _value(given: DRef[Any] | Series | str, field: str, options: dict[str, Any], context: Context | None) -> SafeString:
+    found = series_or_same(given, options.get("using", conf.DEFAULT_ALIAS))
+    if not isinstance(found, Series):
+        if "window" in options:
+            warn_once(f"dref ignores window=, since {given!r} is no declared series")
+        return shown("dref-value", found, field, {}, options, context)
+    if field:
+        raise template.TemplateSyntaxError(f"dref: a series has no fields, such as {field!r}. Use window= and of=.")
+    return series_total(found, options, context)
 
 
 def dref_flag(
@@ -64,10 +79,8 @@ def dref_flag(
         )
         element = format_html("<dref-flag{} data-fixed{}></dref-flag>", attributes_of(own, attributes), hidden)
         return element if hidden else format_html("{}{}", element, content)
-    if _ENDS_A_PARAGRAPH.search(
-        content
-    ):  # only the browser can tell whether we are in one: the comment is then cut off
-        html = "<dref-flag{} data-ends{}>{}<!--/dref-flag--></dref-flag>"
+    if _ENDS_A_PARAGRAPH.search(content):  # only the browser can tell whether we are in one: the end is then cut off
+        html = "<dref-flag{} data-ends{}>{}<template data-dref-end></template></dref-flag>"
     else:
         html = "<dref-flag{}{}>{}</dref-flag>"
     return format_html(html, attributes_of(own, attributes), hidden, content)

@@ -38,6 +38,7 @@ class Site:
     def __init__(self) -> None:
         self.address = ""
         self.body = ""
+        self.policy = STRICT
         self.context: dict[str, Any] = {}
         self.refreshes: list[str] = []
         self.before: Callable[[HttpRequest], HttpResponse | None] = lambda request: None
@@ -51,7 +52,7 @@ class Site:
         if response is None:
             response = HttpResponse(engines["django"].from_string(PAGE % self.body).render(self.context, request))
             self.after(request)
-        response["Content-Security-Policy"] = STRICT
+        response["Content-Security-Policy"] = self.policy
         return response
 
 

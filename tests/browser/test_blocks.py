@@ -1,5 +1,6 @@
 """`{% dref_block %}` in a real browser, under a policy that allows no inline code and no Trusted Types policy."""
 
+import hashlib
 import json
 import re
 import threading
@@ -12,7 +13,7 @@ from django.db import transaction
 from django.http import HttpResponse, HttpResponseRedirect
 from django.template import engines
 
-from dref_django import Counter, DRef, Series, is_refresh, track
+from dref_django import Counter, DRef, Flag, Series, is_refresh, track
 from dref_django.testing import isolate
 from tests.browser.site import PAGE, serving
 from tests.support.patience import PATIENCE
@@ -34,9 +35,6 @@ PROBE = """
 window.busy = 0;
 window.frames_ = [];
 window.waits = [];
-window.warned = [];
-const warn = console.warn;
-console.warn = (...given) => { warned.push(given[0]); warn(...given); };
 const later = setTimeout;
 window.setTimeout = (call, ms, ...more) => {
   if (call.name !== "refresh") return later(call, ms, ...more);
@@ -112,7 +110,6 @@ def test_one_request_serves_all_blocks_and_the_socket_carries_no_value(site, vis
     assert site.refreshes == ["/orders/?page=2&q=--%3E"]
     assert "confidential" not in page.evaluate("frames_.join()")
     assert not page.complaints
-    assert "minifier" not in page.evaluate("warned.join()")
 
 
 def test_thousand_rows_in_one_transaction_cost_one_request(site, visit):
@@ -248,13 +245,39 @@ def test_page_whose_module_for_blocks_does_not_load_is_not_live(site, chrome):
         page.wait_for(f"document.querySelector('#text').textContent === 'second' && {LIVE}")
 
 
-@pytest.mark.parametrize(("body", "state"), [(PLAIN, STALE), ("{% include inner %}", LIVE)], ids=["own", "included"])
-def test_page_says_that_a_minifier_has_removed_its_comments(site, visit, body, state):
-    site.context["inner"] = engines["django"].from_string("{% load dref %}" + PLAIN)
-    whole = engines["django"].from_string(PAGE % (body + "{% dref changed %}"))
+def test_block_needs_no_comments_and_leaves_no_element_for_selectors_to_count(site, visit):
+    whole = engines["django"].from_string(PAGE % f"<div>{PLAIN}</div>")
     site.before = lambda request: HttpResponse(re.sub("<!--.*?-->", "", whole.render(site.context, request)))
-    page = visit(until=state)
-    assert "HTML minifier" in page.evaluate("warned.join()")
+    page = visit()
+    change(site, text="second")
+    page.wait_for_text("#text:only-child", "second")
+
+
+def test_release_that_adds_a_block_puts_none_in_the_place_of_another(site, visit):
+    table, pager, total = (PLAIN.replace("'text'>", f"'{name}'>{name} ") for name in ("table", "pager", "total"))
+    page = visit(f"<main>{table}</main><nav>{pager}</nav>")
+    site.body = f"{total}<main>{table}</main><nav>{pager.replace('pager ', 'pages ')}</nav>"
+    change(site, text="second")
+    page.wait_for_text("main", "table second")
+    page.wait_for(f"pager.dataset.drefStale === 'missing' && {STALE}")
+    assert page.text("nav") == "pager first"
+
+
+def test_page_of_the_last_release_goes_stale_and_keeps_its_blocks(site, visit):
+    state = {"id": hashlib.sha256(b"[null, 1]").hexdigest()[:12], "url": "/", "refresh": ""}
+    state["refs"] = [{"name": "dref.changed:changed", "seen": 0}]
+    page = visit(f"<!--dref-block {json.dumps(state)}--><p id='old'>old</p><!--/dref-block-->")
+    site.body = PLAIN
+    change(site)
+    page.wait_for(f"old.dataset.drefStale === 'missing' && {STALE}")
+
+
+def test_flag_of_a_row_follows_in_a_block_of_its_own(site, visit):
+    site.context["urgent"] = urgent = Flag("urgent")
+    inner = "{% dref_block urgent %}{% if urgent %}urgent{% endif %}{% enddref_block %}"
+    page = visit("{% dref_block changed %}<p>" + inner + "</p>{% enddref_block %}")
+    urgent.set(True)
+    page.wait_for_text("p", "urgent")
 
 
 def test_block_whose_ref_is_denied_is_marked(visit):
@@ -308,6 +331,10 @@ def test_what_the_visitor_has_done_stays_with_its_row(site, visit):
 
     change(site, rows=["a", "c"])
     page.wait_for_text("h1", "2")
+    assert page.evaluate(entered)[1] == ["b", "typed", True, "L"]
+    page.wait_for(STALE)
+    page.evaluate("form.reset(); form.note.value = ''; form.note.blur()")
+    page.wait_for(f"!form.isConnected && {LIVE}")
     assert page.evaluate(entered) == [["a", "second", False, "S"], ["c", "left", False, "S"]]
     assert not page.complaints
 

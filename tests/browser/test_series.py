@@ -123,3 +123,27 @@ def test_looks(page, site, pictures):
         assert page.evaluate("document.documentElement.scrollWidth") <= width
         page.screenshot(pictures / f"series-{name}.png")
     assert not page.complaints
+
+
+def test_total_follows_the_series_and_its_window(page, site):
+    revenue = added(series("test.a"), Decimal("1.50"))
+    show(page, site, '{% dref revenue window="3m" %}', revenue=revenue)
+    assert page.text("dref-value") == "1.50"
+    added(revenue, Decimal("2.00"))
+    page.wait_for_text("dref-value", "3.50")
+    site.clock.advance(600)
+    page.wait_for("Number(document.querySelector('dref-value').textContent) === 0")
+
+
+@pytest.mark.parametrize("scheme", ["light", "dark"])
+def test_chart_without_css_has_a_title_a_height_and_a_colour(page, site, pictures, scheme):
+    site.html = '<!doctype html><meta name="color-scheme" content="light dark">{% dref_script %}'
+    site.html += '{% dref_chart revenue window="1h" step="5m" %}{% dref_chart visits label="Visits" %}'
+    site.context = {"revenue": added(series("test.a", label="Revenue"), 12), "visits": DRef("test.visits", 3)}
+    page.look(width=700, height=480, scheme=scheme)
+    page.open(site.url)
+    page.wait_for(DRAWN)
+    page.screenshot(pictures / f"unstyled-chart-{scheme}.png")
+    looks = """[...document.querySelectorAll("dref-chart")].map(({ shadowRoot, offsetHeight, chart }) =>
+        [shadowRoot.querySelector("[part=title]").innerText, offsetHeight, chart.plot.series[1].stroke()])"""
+    assert page.evaluate(looks) == [["Revenue", 224, "rgb(59, 125, 221)"], ["Visits", 224, "rgb(59, 125, 221)"]]

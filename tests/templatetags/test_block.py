@@ -3,6 +3,8 @@
 import contextvars
 import json
 import re
+from html import unescape
+from types import SimpleNamespace
 
 import pytest
 from django.http import HttpResponse
@@ -50,7 +52,7 @@ def wait_until_near(ref):
 
 
 def states(html):
-    return [json.loads(text) for text in re.findall(r"<!--dref-block ([^<>]*)-->", html)]
+    return [json.loads(unescape(text)) for text in re.findall(r'<template data-dref-block="([^<>"]*)">', html)]
 
 
 def test_a_prefix_is_logged_since_a_block_would_wait_for_ever(caplog):
@@ -61,7 +63,8 @@ def test_a_prefix_is_logged_since_a_block_would_wait_for_ever(caplog):
 
 def test_content_is_escaped_and_no_name_ends_the_comment():
     html = render("{% dref_block name %}{{ text }}{% enddref_block %}", name="--><script>", text="<b>")
-    assert html.endswith("-->&lt;b&gt;<!--/dref-block-->")
+    assert html.endswith("</template>&lt;b&gt;<template data-dref-block></template>")
+    assert "-->" not in unescape(html)
     assert states(html)[0]["refs"][0]["name"] == "dref.changed:--><script>"
 
 
@@ -76,6 +79,58 @@ def test_id_follows_the_key_not_the_position():
     first, second = ([each["id"] for each in states(render(loop, keys=keys))] for keys in ("ab", "ba"))
     assert len(set(first)) == 3
     assert second == [first[1], first[0], first[2]]
+
+
+def ids(source):
+    return [each["id"] for each in states(render(source))]
+
+
+def test_id_outlasts_a_release_that_adds_or_moves_other_blocks():
+    table, pager, total = (BLOCK.replace("text", name) for name in ("table", "pager", "total"))
+    before = ids(table + pager)
+    new, *after = ids(total + pager + "<hr>" + table)
+    assert after == before[::-1]
+    assert new not in before
+
+
+def test_equal_blocks_get_other_ids_when_a_release_exchanges_them():
+    first, second = ("{% with text=" + name + " %}" + BLOCK + "{% endwith %}" for name in ("open", "closed"))
+    assert ids(first + second) == ids(first + second)
+    assert len({*ids(first + second), *ids(second + first), *ids(first)}) == 5
+
+
+def test_pages_hear_of_a_busy_counter_once_per_pause_and_of_its_last_change(monkeypatch):
+    counter, told, pauses = Counter("changed"), [], []
+
+    class Pages:
+        outboxes = ()
+
+        def opened(self, future):
+            future.result()
+
+        def push(self, raw):
+            told.append(DRef("any")._decode("any", raw.data)["version"])
+
+    class Source(ChangeSource):
+        def push(self, raw):
+            super().push(raw)
+            heard.append(raw.version)
+
+    heard = []
+    loop = SimpleNamespace(call_later=lambda seconds, end: pauses.append(end))
+    monkeypatch.setattr("dref_django.live.changed.asyncio", SimpleNamespace(get_running_loop=lambda: loop))
+    source = Source("dref.changed:changed", backends.get_backend())
+    source.open(Pages())
+    try:
+        wait_until(lambda: told, "the first message", PATIENCE)
+        for _ in range(50):
+            counter.increment()
+        wait_until(lambda: counter.version() in heard, "the last change", PATIENCE)
+        assert told == [0]
+        pauses.pop()()
+        assert told == [0, counter.version()]
+    finally:
+        source.close()
 
 
 def test_only_a_version_from_before_the_request_counts_as_seen(client, serve):

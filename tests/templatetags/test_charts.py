@@ -107,7 +107,7 @@ def test_a_page_waits_once_for_a_back_end_that_is_away(request, monkeypatch, cap
 @pytest.mark.parametrize(
     ("tag", "warns"),
     [
-        ('{% dref "test.sales" %}', True),
+        ('{% dref "test.sales" %}', False),
         ('{% dref_block "test.sales" %}{% enddref_block %}', True),
         ('{% dref_chart "test.pageviews" %}', True),
         ('{% dref_chart "test.pageviews" using="stats" %}', False),

@@ -1,7 +1,8 @@
 /* dref-block.js: renders the blocks of {% dref_block %} again when their refs change. Apache-2.0. See docs/guide/blocks.md.
  *
- * A block lies between the comments <!--dref-block {...}--> and <!--/dref-block-->. The first one holds all its state,
- * so a block may come and go with any library that replaces HTML:
+ * In HTML a block lies between <template data-dref-block="{...}"> and <template data-dref-block>, since htmx's parser
+ * and minifiers drop comments. In the page they become the comments <!--dref-block {...}--> and <!--/dref-block-->,
+ * which :first-child does not count. The first one holds all the state, so a block may come and go with any library:
  *   id        finds the block in a new rendering
  *   url       of the view that renders it; "" for this page's, null if it cannot be asked again
  *   refs      what is watched (live/changed.py), each with the version `seen` that the block shows; null if unknown
@@ -20,13 +21,14 @@ const PAUSE = 1000; // between two requests, or twice the time that the last one
 const LONGEST_PAUSE = 30000; // after failures
 const SLOW = 10000; // until a block that waits for its answer is stale
 const TIMEOUT = 60000;
+const RECHECK = 250; // whether the visitor is done with what a refresh has held
 const CALM = 30000; // after a refresh for echoes, in which further echoes are ignored
 
 const PROBLEMS = {
   failed: "the request for it failed",
   slow: "its view has not answered yet",
   redirected: "its view answered with a redirect",
-  missing: "its view no longer renders it",
+  missing: "its view no longer renders it, or its template has changed; load the page again",
   cached: "it came from a cache; do not cache the HTML around a block",
   posted: "its page answered a POST, which is not repeated; give the block a url=",
 };
@@ -35,16 +37,21 @@ const watched = new Map(); // by keyOf(ref): { standIn, stop, heard: { version, 
 const views = new Map(); // by URL: { timer, isBusy, fails, pause, endedAt, wasForEchoes }
 const marked = new WeakSet(); // elements that have data-dref-stale from us
 const standIn = document.createElement("div"); // for all blocks, in the page's status
+const held = new Map(); // by element that a refresh has left as it is: { isInUse(), start } of its block
+const heldStandIn = document.createElement("div");
+let recheck = 0;
 let core;
+let changes; // dref-changes.js
 
-export function start(given) {
-  core = given;
+export function start(given, changesModule) {
+  [core, changes] = [given, changesModule];
   const isText = (node) => node.nodeType === Node.TEXT_NODE;
   const matters = ({ type, target, addedNodes, removedNodes }) =>
     type === "characterData" ? !isText(target) : ![...addedNodes, ...removedNodes].every(isText);
   const observer = new MutationObserver((records) => records.some(matters) && review());
   observer.observe(document, { childList: true, characterData: true, subtree: true });
   document.addEventListener("visibilitychange", hurry);
+  document.addEventListener("htmx:beforeHistorySave", () => changes.unnoted(markWithTemplates));
   addEventListener("online", hurry);
   addEventListener("focus", hurry); // the visitor may have signed in again
   review();
@@ -52,9 +59,10 @@ export function start(given) {
 
 /** The blocks of a document, outer ones first: { start, end, outer, state }. */
 function blocksIn(page) {
+  changes.unnoted(() => markWithComments(page));
   const blocks = [];
   const open = [];
-  const comments = page.createNodeIterator(page, NodeFilter.SHOW_COMMENT);
+  const comments = document.createNodeIterator(page, NodeFilter.SHOW_COMMENT);
   for (let comment; (comment = comments.nextNode()); ) {
     if (comment.data === CLOSE && open.length) open.pop().end = comment;
     if (!comment.data.startsWith(OPEN)) continue;
@@ -62,6 +70,25 @@ function blocksIn(page) {
     blocks.push(open.at(-1));
   }
   return blocks.filter(({ end }) => end).map(align);
+}
+
+function markWithComments(page) {
+  for (const marker of page.querySelectorAll("template[data-dref-block]")) {
+    const state = marker.getAttribute("data-dref-block");
+    marker.replaceWith(document.createComment(state ? OPEN + state : CLOSE));
+  }
+}
+
+/** For the moment in which the page is turned into HTML. */
+function markWithTemplates() {
+  for (const { start, end } of blocksIn(document)) {
+    for (const comment of [start, end]) {
+      const marker = document.createElement("template");
+      marker.dataset.drefBlock = comment === start ? start.data.slice(OPEN.length) : "";
+      comment.replaceWith(marker);
+    }
+  }
+  queueMicrotask(review);
 }
 
 /** Makes both comments siblings. The parser parts them where the template leaves out <tbody> or an end tag. */
@@ -197,7 +224,7 @@ async function refresh(url, view) {
   const token = Math.random().toString(36).slice(2, 14).padEnd(1, "0");
   const slow = setTimeout(() => failAll(url, "slow"), SLOW);
   try {
-    const [page, { morph }] = await Promise.all([download(url, token), core.load("morph")]);
+    const [page, { morph }] = await Promise.all([render(url, view, token), core.load("morph")]);
     show(blocksOf(url), blocksIn(page), { token, versions, morph });
     view.fails = 0;
     document.dispatchEvent(new CustomEvent("dref:refresh", { detail: { url } }));
@@ -214,10 +241,22 @@ async function refresh(url, view) {
 
 const problem = (name, message = "") => Object.assign(new Error(message), { problem: name });
 
+/** The view's answer as nodes. In a document, rows without their table would lose their tags, as a partial has them. */
+async function render(url, view, token) {
+  if (!view.isPartial) {
+    const page = await download(url, token, "document");
+    view.isPartial = !page.doctype && Boolean(page.querySelector(":is(head, body) > template[data-dref-block]"));
+    if (!view.isPartial) return page;
+  }
+  const partial = document.createElement("template");
+  partial.innerHTML = await download(url, token, "text");
+  return partial.content;
+}
+
 /** Not fetch(): under Trusted Types only XMLHttpRequest turns an answer into a document without a policy. */
-function download(url, token) {
+function download(url, token, responseType) {
   return new Promise((resolve, reject) => {
-    const request = Object.assign(new XMLHttpRequest(), { responseType: "document", timeout: TIMEOUT });
+    const request = Object.assign(new XMLHttpRequest(), { responseType, timeout: TIMEOUT });
     request.open("GET", url);
     request.setRequestHeader("Accept", "text/html");
     request.setRequestHeader("Cache-Control", "no-cache");
@@ -238,6 +277,36 @@ function byId(blocks) {
   return found;
 }
 
+function replaceContent(block, fresh, morph) {
+  const old = contentOf(block);
+  for (const element of held.keys()) if (old.some((node) => node.contains(element))) release(element);
+  for (const [element, isInUse] of changes.unnoted(() => morph(old, fresh, block.end, changes))) {
+    held.set(element, { isInUse, start: block.start });
+    element.dataset.drefHeld = "";
+  }
+  // htmx keeps the addresses that it has read first, and does not notice new elements.
+  for (const node of contentOf(block)) if (node.dataset) window.htmx?.process(node);
+  reviewHeld();
+}
+
+function release(element) {
+  held.delete(element);
+  delete element.dataset.drefHeld;
+}
+
+/** Asks for a block again when the visitor is done with a part that was held. No event tells of every way to close one. */
+function reviewHeld() {
+  for (const [element, { isInUse, start }] of held) {
+    if (isInUse()) continue;
+    release(element);
+    const block = blocksIn(document).find((each) => each.start === start);
+    if (block) save(block, { refs: block.state.refs.map((ref) => ({ ...ref, seen: null })) });
+  }
+  core.markStale(heldStandIn, held.size > 0 && "held");
+  clearTimeout(recheck);
+  if (held.size) recheck = setTimeout(reviewHeld, RECHECK);
+}
+
 /** Puts the fresh blocks in the place of the old ones. Throws if there is none: then the page is another one. */
 function show(old, fresh, { token, versions, morph }) {
   const [oldById, freshById] = [byId(old), byId(fresh)];
@@ -256,7 +325,7 @@ function show(old, fresh, { token, versions, morph }) {
   }
   for (const [block, partner] of pairs) {
     if (partner?.state.refresh === token) {
-      morph(contentOf(block), contentOf(partner), block.end);
+      replaceContent(block, contentOf(partner), morph);
       save(block, { refs: partner.state.refs, problem: undefined });
     } else if (isBehind(block)) {
       save(block, { refs: refsAt(versions, block) }); // it is asked for again with the next change

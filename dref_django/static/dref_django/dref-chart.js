@@ -13,7 +13,9 @@ const STEPS = [...Array(28).keys()].flatMap((power) => [1, 2, 5].map((step) => N
 const SHEET = new CSSStyleSheet();
 SHEET.replaceSync(`
   :host { display: block; position: relative; min-block-size: 5rem; }
+  :host { contain: size; contain-intrinsic-block-size: 14rem; } /* the height, unless the page's layout gives one */
   :host([hidden]) { display: none; }
+  .title { position: absolute; inset: 0 0 auto; font-weight: 600; white-space: nowrap; overflow: hidden; text-overflow: ellipsis; }
   .frame { position: absolute; inset: 0; overflow: hidden; }
   .uplot, .uplot * { box-sizing: border-box; }
   .u-wrap { position: relative; }
@@ -24,8 +26,8 @@ SHEET.replaceSync(`
   .u-cursor-x { block-size: 100%; border-inline-end: 1px dashed currentColor; opacity: 0.5; }
   .u-cursor-pt { border-radius: 50%; }
   .u-select, .u-cursor-y, .u-off { display: none; }
-  .line { color: var(--dref-chart-color, currentColor); }
-  .fill { color: color-mix(in srgb, var(--dref-chart-color, currentColor) 14%, transparent); }
+  .line { color: var(--dref-chart-color, #3b7ddd); } /* enough contrast on white and on black */
+  .fill { color: color-mix(in srgb, var(--dref-chart-color, #3b7ddd) 14%, transparent); }
   .grid { color: color-mix(in srgb, currentColor 14%, transparent); }
   .unseen { position: absolute; inline-size: 1px; block-size: 1px; overflow: hidden; clip-path: inset(50%); }
   output {
@@ -69,11 +71,14 @@ export class Figure {
     ];
     this.build();
     // htmx, Turbo and Unpoly remove attributes that the server's HTML does not have.
-    new MutationObserver(() => this.setRole()).observe(host, { attributeFilter: ["role", "tabindex", "aria-label"] });
+    new MutationObserver(() => this.setRole()).observe(host, { attributeFilter: ["role", "tabindex", "aria-label", "label"] });
   }
 
   build() {
     this.host.attachShadow({ mode: "open" }).adoptedStyleSheets = [SHEET];
+    this.title = this.part("div", "title");
+    this.title.part = "title";
+    this.title.setAttribute("aria-hidden", "true"); // it is the figure's name already
     this.frame = this.part("div", "frame");
     this.frame.setAttribute("aria-hidden", "true");
     this.inks = Object.fromEntries(["line", "fill", "grid"].map((name) => [name, this.part("i", name)]));
@@ -91,6 +96,7 @@ export class Figure {
   setRole() {
     const { host } = this;
     const label = host.getAttribute("label") || host.getAttribute("name");
+    this.title.textContent = label;
     const defaults = { role: "figure", tabindex: "0", "aria-label": `${label}, the last ${host.getAttribute("window") || "60s"}` };
     for (const [name, value] of Object.entries(defaults)) if (!host.hasAttribute(name)) host.setAttribute(name, value);
   }
@@ -143,6 +149,7 @@ export class Figure {
   }
 
   resize() {
+    this.frame.style.insetBlockStart = `${this.title.offsetHeight}px`;
     const { clientWidth: width, clientHeight: height } = this.frame;
     if (this.plot && width && height) this.plot.setSize({ width, height });
     else if (width && height) this.recolour();
@@ -150,6 +157,7 @@ export class Figure {
 
   /** Colours come from the page's style sheet, so that a change between light and dark needs another canvas. */
   recolour() {
+    this.frame.style.insetBlockStart = `${this.title.offsetHeight}px`;
     const { clientWidth: width, clientHeight: height } = this.frame;
     if (this.plot) this.plot.destroy();
     this.plot = null;

@@ -1,6 +1,7 @@
 /* dref-elements.js: the elements that the template tags write. dref.js loads it. Apache-2.0. */
 
 const TEXT = { childList: true, characterData: true, subtree: true };
+const BLOCK = "template[data-dref-block]";
 const DECIMAL = /^-?\d+(\.\d+)?(e[-+]?\d+)?$/i;
 
 const WORDS = {
@@ -26,6 +27,12 @@ export function define(core, OPTIONS) {
     static observedAttributes = [...DRefElement.observedAttributes, ...OPTIONS];
     static guarded = TEXT;
 
+    /** The total of a series comes with the reason why it is not current. */
+    restore(told = this.last) {
+      super.restore(told);
+      if (told && this.getAttribute("name").startsWith("dref.series:")) markStale(this, told[0]?.problem);
+    }
+
     show(value, change, source) {
       const options = { source, pick: (whole) => this.pick(whole) };
       for (const key of OPTIONS) {
@@ -45,6 +52,8 @@ export function define(core, OPTIONS) {
 
     connectedCallback() {
       super.connectedCallback();
+      // Not a comment, which htmx's parser drops. In the page it becomes one, which :last-child does not count.
+      for (const end of this.querySelectorAll("template[data-dref-end]")) end.replaceWith(new Comment("/dref-flag"));
       if (this.hasAttribute("data-ends") && !this.innerHTML.includes("<!--/dref-flag-->")) {
         misplaced(this, "has lost its content, which cannot stand inside a <p>");
       }
@@ -188,31 +197,23 @@ export function define(core, OPTIONS) {
   async function startBlocks() {
     const standIn = document.createElement("div");
     const late = setTimeout(markStale, 3000, standIn, "loading");
-    const { start } = await load("block");
+    const [{ start }, changes] = await Promise.all([load("block"), load("changes")]);
     clearTimeout(late);
-    start(core);
+    start(core, changes);
     markStale(standIn);
   }
 
-  // A block lies between two comments, which may stand where no element can, as in a table.
+  // A server of release 0.2.0 marks a block with a comment.
+  const hasComment = (node) => {
+    const comments = document.createNodeIterator(node, NodeFilter.SHOW_COMMENT);
+    for (let comment; (comment = comments.nextNode()); ) if (comment.data.startsWith("dref-block ")) return true;
+  };
   const findBlock = (nodes) => {
-    for (const node of nodes) {
-      const comments = document.createNodeIterator(node, NodeFilter.SHOW_COMMENT);
-      for (let comment; (comment = comments.nextNode()); ) {
-        if (!comment.data.startsWith("dref-block ")) continue;
-        finder.disconnect();
-        return startBlocks();
-      }
-    }
+    if (!nodes.some((node) => node.matches?.(BLOCK) || node.querySelector?.(BLOCK) || hasComment(node))) return;
+    finder.disconnect();
+    startBlocks();
   };
   const finder = new MutationObserver((records) => findBlock(records.flatMap(({ addedNodes }) => [...addedNodes])));
   finder.observe(document, { childList: true, subtree: true });
   findBlock([document]);
-
-  // {% dref_script %} writes a comment after its element. It knows of blocks only in the view's own template.
-  const script = document.querySelector("script[data-dref-block]");
-  if (script && ![...script.parentNode.childNodes].some((node) => node.nodeType === Node.COMMENT_NODE && node.data === "dref")) {
-    console.warn("dref: this page has lost its comments, so no {% dref_block %} can work in it. An HTML minifier must keep them.");
-    if (script.hasAttribute("data-dref-has-blocks")) markStale(document.createElement("div"), "minified");
-  }
 }

@@ -4,7 +4,8 @@ const MARK = "data-dref-stale";
 
 // In a layer, so that any rule of the page wins.
 const RULES = `@layer dref {
-  [${MARK}] { text-decoration: underline dotted; filter: grayscale(1); }
+  [${MARK}] { text-decoration: underline dotted; }
+  [${MARK}]:not(:has([aria-modal=true])) { filter: grayscale(1); } /* a filter would put a modal behind its backdrop */
 }`;
 
 /** `elements()` are those that may need a mark, and `why(element)` is its text. `soon()` brings all up to date. */

@@ -1,7 +1,6 @@
 /* dref-rights.js: gets new rights for a page from the views that rendered it. dref-connection.js loads it. Apache-2.0. */
 
 const TIMEOUT = 60000; // milliseconds
-const BLOCK = "dref-block ";
 
 /** Requests each view that has granted one of these names, and replaces the `rights` that it grants again. */
 export async function renew(names, rights, ALIAS) {
@@ -15,16 +14,16 @@ export async function renew(names, rights, ALIAS) {
   }
 }
 
-/** What the tags of a document carry: in attributes, in the JSON of an attribute, or in the comment of a block. */
+/** What the tags of a document carry: in attributes, or in the JSON of an attribute. */
 function* carriedIn(page) {
   for (const element of page.querySelectorAll("[data-right], dref-chart[series]")) {
     const own = Object.fromEntries([...element.attributes].map(({ name, value }) => [name, value]));
     yield own;
     for (const json of [own.series, own["data-may-roll-out"]]) if (json) yield* [JSON.parse(json)].flat();
   }
-  const comments = page.createNodeIterator(page, NodeFilter.SHOW_COMMENT);
-  for (let comment; (comment = comments.nextNode()); ) {
-    if (comment.data.startsWith(BLOCK)) yield* JSON.parse(comment.data.slice(BLOCK.length)).refs;
+  for (const marker of page.querySelectorAll("template[data-dref-block]")) {
+    const state = marker.getAttribute("data-dref-block");
+    if (state) yield* JSON.parse(state).refs;
   }
 }
 

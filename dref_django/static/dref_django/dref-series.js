@@ -8,11 +8,11 @@ const TICK_SPACE = 76; // pixels for a label of the time axis
 // The colours have enough contrast on white and on black.
 const SHEET = new CSSStyleSheet();
 SHEET.replaceSync(`
-  .ink-0 { color: var(--dref-chart-color, currentColor); }
+  .ink-0 { color: var(--dref-chart-color, #3b7ddd); }
   .ink-1 { color: var(--dref-chart-color-2, #d9680f); }
   .ink-2 { color: var(--dref-chart-color-3, #169c74); }
   .ink-3 { color: var(--dref-chart-color-4, #b45fc9); }
-  .ink-4 { color: var(--dref-chart-color-5, #3a8fd6); }
+  .ink-4 { color: var(--dref-chart-color-5, #a08400); }
   .ink-5 { color: var(--dref-chart-color-6, #dc4a68); }
   .legend { position: absolute; inset: auto 0 0; display: flex; flex-wrap: wrap; justify-content: center; gap: 0 1em; font-size: 0.8rem; }
   .legend i { display: inline-block; inline-size: 0.7em; block-size: 0.7em; margin-inline-end: 0.4em; border-radius: 0.15em; background: currentColor; }

@@ -57,7 +57,7 @@ def measured(demo: Demo, page: Page) -> list[float]:
     from websockets.sync.client import connect
     from websockets.typing import Origin
 
-    page.open(demo.addresses[0])
+    page.open(demo.addresses[0] + "cluster/")
     page.wait_for(LIVE)
     page.evaluate(NOTE)
     address = demo.addresses[-1]

@@ -1,39 +1,55 @@
-"""The articles: 100 rows with live view counts, sorted by a score that the database mirrors."""
+"""The articles: rows with live counters and a flag, sorted by a score that the database mirrors."""
 
 from __future__ import annotations
 
+from typing import Final
+
 from django.http import HttpRequest, HttpResponse
-from django.shortcuts import get_object_or_404, redirect, render
+from django.shortcuts import get_object_or_404
 from django.views.decorators.http import require_GET, require_POST
 
+from . import refs
 from .models import Article
-from .refs import articles_shown
+from .pages import back_to, page
 
-POINTS = 10
+POINTS: Final = 10
+VIEWS: Final = (4812, 3107, 2240, 1985, 1203, 866, 412, 97)
+"""Of the first articles, in a made-up past."""
 
 
 @require_GET
 def articles(request: HttpRequest) -> HttpResponse:
     """One query, and one round trip for all values."""
-    shown = max(articles_shown.peek(), 1)
-    rows = Article.objects.with_refs("views", "score").order_by("-score", "pk")[:shown]  # type: ignore[misc]
-    return render(request, "example_project/articles.html", {"articles": rows, "port": request.get_port()})
+    _make_up_readers()
+    shown = max(refs.articles_shown.peek(), 1)
+    rows = Article.objects.with_refs("views", "score", "featured").order_by("-score", "pk")[:shown]  # type: ignore[misc]
+    return page(request, "articles", articles=rows)
 
 
 @require_POST
 def read(request: HttpRequest, pk: int) -> HttpResponse:
     """Counts a view, without loading the row."""
     Article.views.at(pk).increment()
-    return _done(request)
+    return back_to("articles", request)
 
 
 @require_POST
 def like(request: HttpRequest, pk: int) -> HttpResponse:
     get_object_or_404(Article, pk=pk).score.increment(POINTS)
-    return _done(request)
+    return back_to("articles", request)
 
 
-def _done(request: HttpRequest) -> HttpResponse:
-    if request.headers.get("X-Requested-With") == "fetch":
-        return HttpResponse(status=204)
-    return redirect("articles")
+@require_POST
+def feature(request: HttpRequest, pk: int) -> HttpResponse:
+    get_object_or_404(Article, pk=pk).featured.toggle()
+    return back_to("articles", request)
+
+
+def _make_up_readers() -> None:
+    if refs.has_readers.peek():
+        return
+    for pk, views in enumerate(VIEWS, 1):
+        Article.views.at(pk).set_if_absent(views)
+        Article.score.at(pk).set_if_absent(POINTS - pk)
+    Article.featured.at(2).set_if_absent(True)
+    refs.has_readers.set(True)

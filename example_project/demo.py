@@ -185,8 +185,8 @@ class Visitor:
         self._cookies = http.cookiejar.CookieJar()
         self._opener = urllib.request.build_opener(urllib.request.HTTPCookieProcessor(self._cookies))
 
-    def load(self) -> str:
-        with self._opener.open(self.address, timeout=READY_TIMEOUT) as answer:
+    def load(self, path: str = "") -> str:
+        with self._opener.open(self.address + path, timeout=READY_TIMEOUT) as answer:
             page: bytes = answer.read()
         return page.decode()
 
@@ -229,11 +229,10 @@ def _next_value(socket: Any) -> int:
 
 
 def _announce(demo: Demo) -> None:
-    where = " and ".join(f"{address}shop/" for address in demo.addresses)
+    where = " and ".join(demo.addresses)
     both = "Open them side by side" if len(demo.addresses) > 1 else "Open it twice, side by side"
-    staff = f"{', '.join(people.RIGHTS)} or {people.SUPERUSER}"
+    staff = f"{people.OWNER}, {', '.join(people.RIGHTS)} or {people.SUPERUSER}"
     print(f"\n  The demo runs on the {demo.backend} back end:\n\n      {where}\n\n  {both}, and click. Ctrl-C ends it.")
-    print(f"  The processes, their leader and their locks are at {demo.addresses[0]}")
     print(f"  The admin is at {demo.addresses[0]}admin/ for {staff}; the password is {people.PASSWORD}.\n")
     sys.stdout.flush()
 

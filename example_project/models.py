@@ -7,18 +7,28 @@ from typing import ClassVar
 from django.db import models
 from django.utils import timezone
 
-from dref_django.fields import DRefCounterField, DRefManager
+from dref_django.fields import DRefCounterField, DRefFlagField, DRefManager
 
 
 class Article(models.Model):
     title = models.CharField(max_length=200)
     views = DRefCounterField(name="demo.article.{pk}.views")
     score = DRefCounterField(name="demo.article.{pk}.score", mirror=True)
+    featured = DRefFlagField(name="demo.article.{pk}.featured")
 
     objects = DRefManager()
 
     def __str__(self) -> str:
         return self.title
+
+
+class Item(models.TextChoices):
+    ASSAM = "Assam, 250 g", "Assam"
+    DARJEELING = "Darjeeling, 250 g", "Darjeeling"
+    SENCHA = "Sencha, 100 g", "Sencha"
+    MATCHA = "Matcha, 40 g", "Matcha"
+    TEAPOT = "Iron teapot", "Iron teapot"
+    TASTING_BOX = "Tasting box", "Tasting box"
 
 
 class Order(models.Model):

@@ -13,6 +13,8 @@ from typing import Final
 SUPERUSER: Final = "admin"
 RIGHTS: Final = {"viewer": "view_ref", "changer": "change_ref", "breaker": "break_lock"}
 """Staff who may do just that."""
+OWNER: Final = "owner"
+"""May change settings and flags, and nothing else."""
 PASSWORD: Final = "demo"
 
 
@@ -30,6 +32,9 @@ def main() -> None:
     for name, right in RIGHTS.items():
         permission = Permission.objects.get(content_type__app_label="dref_django", codename=right)
         User.objects.create(username=name, **staff).user_permissions.add(permission)
+    rights = Permission.objects.filter(content_type__app_label="dref_django")
+    owner = User.objects.create(username=OWNER, **staff)
+    owner.user_permissions.add(rights.get(codename="change_setting"), rights.get(codename="change_flag"))
 
 
 if __name__ == "__main__":

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from datetime import timedelta
 from decimal import Decimal
 from functools import cache
 from typing import Final
 
-from dref_django import Counter, DRef, Flag, Log, Series, track
+from django.core.validators import MaxLengthValidator, MaxValueValidator, MinLengthValidator, MinValueValidator
 
-from .models import Order
+from dref_django import Counter, DRef, Flag, Limit, Log, Series, track
+
+from .models import Item, Order
 
 ACTIVITIES: Final = 6
-ARTICLES: Final = 100
+ARTICLES: Final = 8
 MESSAGES: Final = 30  # that a page begins with
 MESSAGE_SIZE: Final = 200  # characters
 NODE_TTL: Final = 4.0  # seconds after its last word a process counts as gone
@@ -34,13 +37,12 @@ class Message:
 
 @dataclass(frozen=True)
 class Pulse:
-    """What the leader says once a second. `at`: when, in seconds since 1970; `write_ms`: how long the last one took."""
+    """What the leader says once a second. `at`: when, in seconds since 1970."""
 
     port: str = ""
     token: int = 0
     since: str = ""
     at: float = 0.0
-    write_ms: float = 0.0
 
 
 @dataclass(frozen=True)
@@ -58,8 +60,7 @@ class Node:
 class Report:
     """The job that runs once at a time; while it runs, who runs it and how far it is (percent)."""
 
-    port: str = ""
-    token: int = 0
+    by: str = ""
     progress: int = 0
 
 
@@ -79,13 +80,49 @@ class Shipping:
     total: int = 0
 
 
+class ShopSettings:
+    """One form in the admin."""
+
+    verbose_name = "The tea shop"
+
+    slogan = DRef("demo.settings.slogan", "Fresh leaves, sent today.", help_text="On top of the shop.", history=20)
+    tasting_box = DRef(
+        "demo.settings.tasting-box",
+        Decimal("39.95"),
+        label="Price of the tasting box",
+        help_text="In euros.",
+        validators=[MinValueValidator(1), MaxValueValidator(1000)],
+        history=20,
+    )
+    sold_out = DRef[set[Item]](
+        "demo.settings.sold-out",
+        set,
+        type=set[Item],
+        validators=[MaxLengthValidator(len(Item) - 1, "Leave something to sell.")],
+    )
+    customers = DRef[list[str]](
+        "demo.settings.customers",
+        ["Ada", "Bruno", "Chiara", "Dmitri", "Esi", "Farid", "Hiro", "Inés"],
+        type=list[str],
+        validators=[MinLengthValidator(1, "Name at least one.")],
+    )
+    packing = DRef(
+        "demo.settings.packing",
+        timedelta(milliseconds=400),
+        label="Time to pack a parcel",
+        help_text="Such as 2s or 500ms.",
+        validators=[MinValueValidator(timedelta()), MaxValueValidator(timedelta(minutes=1))],
+    )
+
+
 # The shop.
 orders_changed = track(Order, name="demo.shop.orders-changed")
 orders = Counter("demo.shop.orders")
 takings = DRef("demo.shop.takings", default=Decimal("0.00"))
 revenue = Series("demo.shop.revenue", keep={"1m": "1d", "1h": "90d"}, label="Revenue in euros")
 shipping = DRef("demo.shop.shipping", default=Shipping())
-has_past = Flag("demo.shop.has-past")
+has_past = DRef("demo.shop.has-past", default=False)
+has_readers = DRef("demo.shop.has-readers", default=False)
 
 # The cluster.
 page_views = Counter("demo.page-views")
@@ -99,6 +136,7 @@ activity = DRef[list[str]]("demo.activity", default=list, type=list[str])
 chat = Log("demo.chat", type=Message, keep=1000)
 pulse = DRef("demo.pulse", default=Pulse())
 report = DRef("demo.report", default=Report())
+tries = Limit("demo.tries", "10/10s")
 scheduled = DRef("demo.scheduled", default=Scheduled())
 truth = DRef[dict[str, str]]("demo.truth", default=dict, type=dict[str, str])
 """What the back end says of itself: its server, or the cluster that the processes are."""

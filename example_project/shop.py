@@ -14,14 +14,13 @@ from http import HTTPStatus
 from django.db import connections
 from django.db.models import Count, Sum
 from django.http import HttpRequest, HttpResponse
-from django.shortcuts import render
 from django.views.decorators.http import require_GET, require_POST
 
 from dref_django import DRefError
 
-from . import refs, trade
+from . import trade
 from .models import Order
-from .settings import BACKEND
+from .pages import page
 
 logger = logging.getLogger(__name__)
 
@@ -32,13 +31,12 @@ LATEST = 9
 def dashboard(request: HttpRequest) -> HttpResponse:
     """An ordinary view. Open pages ask it again when `orders_changed` has risen."""
     trade.make_up_a_past()
-    context = {
-        "refs": refs,
-        "backend": BACKEND,
-        "latest": Order.objects.order_by("-placed", "-pk")[:LATEST],
-        "unshipped": trade.unshipped().aggregate(count=Count("pk"), worth=Sum("total", default=0)),
-    }
-    return render(request, "example_project/shop.html", context)
+    return page(
+        request,
+        "shop",
+        latest=Order.objects.order_by("-placed", "-pk")[:LATEST],
+        unshipped=trade.unshipped().aggregate(count=Count("pk"), worth=Sum("total", default=0)),
+    )
 
 
 @require_POST

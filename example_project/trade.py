@@ -16,33 +16,18 @@ from django.utils import timezone
 from dref_django import lock
 
 from . import refs
-from .models import Order
+from .models import Item, Order
 
-CUSTOMERS: Final = (
-    "Ada",
-    "Bruno",
-    "Chiara",
-    "Dmitri",
-    "Esi",
-    "Farid",
-    "Grete",
-    "Hiro",
-    "Inés",
-    "Jonas",
-    "Kavya",
-    "Lars",
-)
 PRICES: Final = {
-    "Assam, 250 g": Decimal("12.40"),
-    "Darjeeling, 250 g": Decimal("18.90"),
-    "Sencha, 100 g": Decimal("9.80"),
-    "Matcha, 40 g": Decimal("27.50"),
-    "Iron teapot": Decimal("64.00"),
-    "Tasting box": Decimal("39.95"),
+    Item.ASSAM: Decimal("12.40"),
+    Item.DARJEELING: Decimal("18.90"),
+    Item.SENCHA: Decimal("9.80"),
+    Item.MATCHA: Decimal("27.50"),
+    Item.TEAPOT: Decimal("64.00"),
 }
 RUSH: Final = 20
 """Orders of one rush."""
-STEP: Final = 0.4  # seconds for each order of a rush or a shipment
+STEP: Final = 0.4  # seconds for each order of a rush
 UNSHIPPED: Final = 12
 """Orders of the made-up past that are not shipped yet."""
 
@@ -75,7 +60,7 @@ def ship_all() -> None:
         keys = list(unshipped().order_by("placed").values_list("pk", flat=True))
         refs.shipping.set(refs.Shipping(0, len(keys)))
         for done, key in enumerate(keys, 1):
-            time.sleep(STEP)
+            time.sleep(refs.ShopSettings.packing.peek().total_seconds())
             held.check()
             Order.objects.filter(pk=key).update(status=Order.Status.SHIPPED)
             refs.shipping.set(refs.Shipping(done, len(keys)))
@@ -111,5 +96,8 @@ def _moments_of_a_day() -> list[datetime]:
 
 
 def _some_order(placed: datetime) -> Order:
-    item = chance.choice(list(PRICES))
-    return Order(placed=placed, customer=chance.choice(CUSTOMERS), item=item, total=PRICES[item])
+    shop = refs.ShopSettings
+    prices = {**PRICES, Item.TASTING_BOX: round(shop.tasting_box.peek(), 2)}
+    item = chance.choice([item for item in prices if item not in shop.sold_out.peek()])
+    customer = chance.choice(shop.customers.peek())[:60]
+    return Order(placed=placed, customer=customer, item=item, total=prices[item])

@@ -14,7 +14,7 @@ from typing import Final
 
 from django.utils import timezone
 
-from dref_django import Change, DRefError, Election, LockTimeout, backends, lock
+from dref_django import Change, DRefError, Election, backends, lock
 
 from . import refs
 
@@ -26,9 +26,7 @@ SHY: Final = 2 * PERIOD
 """Seconds for which a leader that made room leaves the election to the others."""
 FACTS: Final = 5
 """Every so many beats the leader asks the back end about itself, and tells so many facts."""
-STEPS: Final = 10
 PROOFREADING: Final = float(os.environ.get("DREF_DEMO_PROOFREADING", "30"))  # seconds
-STEP: Final = 0.3  # seconds
 
 
 class Worker:
@@ -62,14 +60,12 @@ class Worker:
     def _lead(self) -> None:
         with self.election.lead(timeout=None) as term:
             since = timezone.now().isoformat(timespec="seconds")
-            write_ms, beat = 0.0, 0
+            beat = 0
             while refs.step_down.get() != term.token:
                 term.check()
                 self._asked.clear()
-                started = time.perf_counter()
-                word = refs.Pulse(self.port, term.token, since, time.time(), round(write_ms, 2))
+                word = refs.Pulse(self.port, term.token, since, time.time())
                 refs.pulse.set(word, ttl=LEASE)
-                write_ms = (time.perf_counter() - started) * 1000
                 if beat % FACTS == 0:
                     facts = list(backends.get_backend().facts().items())[:FACTS]
                     refs.truth.set({name: str(fact) for name, fact in facts}, ttl=10 * FACTS * PERIOD)
@@ -88,20 +84,6 @@ class Worker:
             word = refs.Node(os.getpid(), role, self._since, round(self._lag_ms, 1), beat)
             node.set(word, ttl=refs.NODE_TTL)
             time.sleep(PERIOD)
-
-
-def write_report(port: str) -> bool:
-    """A job of some seconds that runs in one process at a time. Returns False when it runs already."""
-    try:
-        with lock("demo.report", timeout=0, ttl=LEASE) as held:
-            for step in range(STEPS):
-                held.check()
-                refs.report.set(refs.Report(port, held.token, 100 * step // STEPS), ttl=LEASE)
-                time.sleep(STEP)
-            refs.report.delete()
-    except LockTimeout:
-        return False
-    return True
 
 
 def proofread() -> None:

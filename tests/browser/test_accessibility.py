@@ -44,7 +44,7 @@ def faults(page: Page, *, within: str = "html") -> list[Any]:
 def test_dashboard_has_no_fault(demo: Demo, chrome: Chrome, scheme: str, width: int) -> None:
     with chrome.page() as page:
         page.look(width=width, height=900, scheme=scheme)
-        page.open(demo.addresses[0])
+        page.open(demo.addresses[0] + "cluster/")
         page.wait_for(LIVE)
         page.wait_for(DRAWN)
         page.wait_for("document.getAnimations().length === 0")
@@ -54,7 +54,7 @@ def test_dashboard_has_no_fault(demo: Demo, chrome: Chrome, scheme: str, width: 
 def test_checker_sees_a_picture_without_a_name(demo: Demo, chrome: Chrome) -> None:
     """A chart would get its name back at once."""
     with chrome.page() as page:
-        page.open(demo.addresses[0])
+        page.open(demo.addresses[0] + "cluster/")
         page.wait_for(DRAWN)
         page.evaluate(
             "(() => { const picture = document.createElement('div'); picture.setAttribute('role', 'img');"

@@ -70,14 +70,14 @@ def test_change_of_what_changed_meanwhile_is_refused_and_history_takes_back(demo
 
         theirs.visit(change_page(SHOWN))
         assert theirs.value(VALUE) == "60"
-        assert re.search(r" to 60, between \d+ and 100$", theirs.texts(".dref-spark title")[0])
+        assert re.search(r" to 60, between 8 and \d+$", theirs.texts(".dref-spark title")[0])
         theirs.press("#content tbody tr:first-child button")  # back to what it was before the newest change
         assert theirs.value(VALUE) == "40"
         assert newest(theirs) == ["changer", "60", "40"]
         set_to(theirs, '"many"')
         assert "errornote" in str(theirs.page.evaluate("document.querySelector('#content').innerHTML"))
         theirs.visit(change_page(SHOWN))
-        set_to(theirs, 100)  # as it was
+        set_to(theirs, 8)  # as it was
 
         mine.visit("admin/logentry/")
         assert [cell for cell in mine.texts("#content tbody .field-change_message") if cell.startswith("Changed")]

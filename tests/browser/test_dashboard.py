@@ -1,4 +1,4 @@
-"""The dashboard in a real browser, served by real processes: what one page changes, the others show."""
+"""The demo's pages in a real browser, served by real processes: what one page changes, the others show."""
 
 import json
 import struct
@@ -26,8 +26,8 @@ SMALL_TALK = [
 ]
 
 
-def opened(page: Page, address: str) -> Page:
-    page.open(address)
+def opened(page: Page, address: str, path: str = "cluster/") -> Page:
+    page.open(address + path)
     page.wait_for(LIVE)
     return page
 
@@ -70,14 +70,14 @@ def test_http_request_to_one_process_moves_a_page_of_another(demo: Demo, chrome:
         before = number(watching, "#page-views")
         visitor = Visitor(demo.addresses[-1])
         for _ in range(3):
-            visitor.load()
+            visitor.load("cluster/")
         watching.wait_for_text("#page-views", f"{before + 3:,}")
 
 
 def test_flag_switched_on_one_page_switches_the_others(demo: Demo, chrome: Chrome) -> None:
     with chrome.page() as switching, chrome.page() as watching:
-        opened(switching, demo.addresses[0])
-        opened(watching, demo.addresses[-1])
+        opened(switching, demo.addresses[0], "settings/")
+        opened(watching, demo.addresses[-1], "settings/")
         other = {"open": "closed", "closed": "open"}[watching.text("#shop").strip()]
         switching.click("#maintenance")
         watching.wait_for_text("#shop", other)
@@ -93,8 +93,6 @@ def test_field_of_a_typed_value_moves_and_the_bar_follows(demo: Demo, chrome: Ch
         voting.click("[action$='moods/sunny/'] button")
         watching.wait_for_text("#sunny", f"{before + 1:,}")
         assert number(watching, "#stormy") == other
-        done = f"on port {demo.ports[-1]} voted sunny"
-        watching.wait_for(f"document.querySelector('#activity').textContent.includes('{done}')")
         watching.wait_for("parseFloat(document.querySelector('[data-mood=sunny]').style.inlineSize) > 0")
 
 
@@ -144,7 +142,7 @@ def test_value_is_on_the_page_without_javascript_and_forms_work(demo: Demo, chro
     visitor.load()
     visitor.post("click/")
     with chrome.page(scripts=False) as page:
-        page.open(demo.addresses[0])
+        page.open(demo.addresses[0] + "cluster/")
         page.wait_for("Number(document.querySelector('#clicks').textContent.replaceAll(',', '')) > 0")
         before = number(page, "#clicks")
         views = number(page, "#page-views")
@@ -193,9 +191,12 @@ def test_buttons_of_the_page_need_no_request_while_it_is_connected(chrome: Chrom
     with chrome.page() as page:
         opened(page, get_demo("memory").addresses[0])
         page.evaluate("void (window.fetch = () => { throw new Error('a request'); })")
-        before, shop = number(page, "#clicks"), page.text("#shop").strip()
+        before = number(page, "#clicks")
         page.click("#click")
         page.wait_for_text("#clicks", f"{before + 1:,}")
+        opened(page, get_demo("memory").addresses[0], "settings/")
+        page.evaluate("void (window.fetch = () => { throw new Error('a request'); })")
+        shop = page.text("#shop").strip()
         page.click("#maintenance")
         page.wait_for_text("#shop", {"open": "closed", "closed": "open"}[shop])
         assert not page.complaints
@@ -216,11 +217,10 @@ def test_page_says_how_many_are_writing(chrome: Chrome, get_demo: GetDemo) -> No
 def test_report_is_written_once_at_a_time(chrome: Chrome, get_demo: GetDemo) -> None:
     demo = get_demo("redis")
     with chrome.page() as page:
-        opened(page, demo.addresses[0])
-        ports = [str(port) for port in demo.ports]
-        has_begun = once(page, f"{ports}.includes(document.querySelector('#report').textContent)")
-        has_moved = once(page, "document.querySelector('#progress').value > 0")
-        was_refused = once(page, "document.querySelector('#activity').textContent.includes('that is being written')")
+        opened(page, demo.addresses[0], "lock/")
+        has_begun = once(page, "document.querySelector('#report').textContent !== 'nobody'")
+        has_moved = once(page, "document.querySelector('#progress progress').value > 0")
+        was_refused = once(page, "document.querySelector('#activity').textContent.includes('the lock is taken')")
         visitor = Visitor(demo.addresses[-1])
         visitor.load()
         page.click("#start-report")
@@ -233,8 +233,17 @@ def test_report_is_written_once_at_a_time(chrome: Chrome, get_demo: GetDemo) -> 
 
         wait_until(is_refused, "a second report to be refused", PATIENCE)
         page.wait_for(has_moved)
-        page.wait_for_text("#report", "idle")
+        page.wait_for_text("#report", "nobody")
         assert not page.complaints
+
+
+def test_rivals_get_the_lock_one_after_the_other(chrome: Chrome, get_demo: GetDemo) -> None:
+    with chrome.page() as page:
+        opened(page, get_demo("memory").addresses[0], "lock/")
+        page.click("#rivals")
+        page.wait_for("document.querySelector('#activity').textContent.split('has finished').length === 4")
+        lines = page.evaluate("[...document.querySelectorAll('#activity li')].map((line) => line.textContent)")
+        assert [line.split()[-1] for line in lines] == ["finished", "lock"] * 3
 
 
 def test_leader_that_is_asked_to_makes_room(chrome: Chrome, get_demo: GetDemo) -> None:
@@ -270,9 +279,6 @@ def test_pictures_of_the_cluster(chrome: Chrome, get_demo: GetDemo, pictures: Pa
             visitor.load()
             page.wait_for("!window.drawnAt || Date.now() - window.drawnAt > 6000")
             page.evaluate("void (window.drawnAt = Date.now())")
-        is_under_way = once(page, "document.querySelector('#progress').value >= 40")
-        visitors[-1].post("report/")
-        page.wait_for(is_under_way)
         for scheme, width in (("light", 1200), ("dark", 1200), ("light", 390)):
             page.look(width=width, height=900, scheme=scheme)
             page.wait_for(DRAWN)
@@ -288,7 +294,7 @@ def test_rollout_reaches_an_open_page(get_demo: GetDemo, chrome: Chrome) -> None
     visitor.load()
     visitor.post("roll-out/", percent="0")
     with chrome.page() as page:
-        page.open(address)
+        page.open(address + "settings/")
         for percent, checkout in (("100", "new"), ("0", "old")):
             visitor.post("roll-out/", percent=percent)
             page.wait_for(f"document.querySelector('#checkouts').innerText.includes('You see the {checkout} checkout')")

@@ -30,7 +30,7 @@ def demo(get_demo: GetDemo) -> Demo:
 def page(chrome: Chrome, demo: Demo) -> Iterator[Page]:
     with chrome.page() as opened:
         opened.call("Page.addScriptToEvaluateOnNewDocument", source=REFUSED)
-        opened.open(demo.addresses[0])
+        opened.open(demo.addresses[0] + "cluster/")
         opened.wait_for(LIVE)
         yield opened
 

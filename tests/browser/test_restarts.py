@@ -34,12 +34,12 @@ def test_leader_is_killed_and_its_pages_and_the_others_are_right_again(
     demo = get_demo(backend)
     ports = [str(port) for port in demo.ports]
     with chrome.page() as orphan, chrome.page() as other:
-        other.open(demo.addresses[0])
+        other.open(demo.addresses[0] + "cluster/")
         other.wait_for(leader_among(ports))
         old = other.text("#leader")
         number, rest = ports.index(old), [port for port in ports if port != old]
-        other.open(demo.addresses[ports.index(rest[0])])
-        orphan.open(demo.addresses[number])
+        other.open(demo.addresses[ports.index(rest[0])] + "cluster/")
+        orphan.open(demo.addresses[number] + "cluster/")
         for page in (other, orphan):
             page.wait_for(LIVE)
         visitor = orphan.text("label[for=text]").removeprefix("Say something as ")
@@ -70,10 +70,12 @@ def test_schedule_goes_on_when_the_process_that_ran_it_is_killed(
     demo = get_demo(backend)
     ports = [str(port) for port in demo.ports]
     with chrome.page() as page:
-        page.open(demo.addresses[0])
+        page.open(demo.addresses[0] + "cluster/")
         page.wait_for(f"{ports}.includes(document.querySelector('#scheduled-on').textContent)")
         old = page.text("#scheduled-on")
-        page.open(next(address for port, address in zip(ports, demo.addresses, strict=True) if port != old))
+        page.open(
+            next(address for port, address in zip(ports, demo.addresses, strict=True) if port != old) + "cluster/"
+        )
         page.wait_for(LIVE)
 
         demo.kill(ports.index(old))
@@ -98,7 +100,7 @@ def test_process_that_forgot_everything_sets_its_pages_back(chrome: Chrome, get_
     """On memory a restart is a new epoch: what the page has resumed from is worth nothing there."""
     demo = get_demo("memory")
     with chrome.page() as page:
-        page.open(demo.addresses[0])
+        page.open(demo.addresses[0] + "cluster/")
         page.wait_for(LIVE)
         assert int(clicked(demo, 0, page).replace(",", "")) >= 3
         demo.kill(0)

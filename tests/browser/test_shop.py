@@ -13,7 +13,7 @@ FIRST_ROW = "document.querySelector('#latest tbody tr')"
 
 
 def opened(page, address):
-    page.open(address + "shop/")
+    page.open(address)
     page.wait_for(f"{LIVE} && {DRAWN}")
     return page
 
@@ -80,8 +80,29 @@ def test_job_moves_its_bar_and_the_pictures_of_the_readme_are_taken(chrome, get_
             assert struct.unpack(">II", picture.read_bytes()[16:24])[0] == width
 
 
-def test_articles_fit_a_phone(chrome, get_demo):
+@pytest.mark.parametrize(("place", "label"), [(2, "Rows"), (3, "Lock"), (4, "Settings")])
+def test_menu_leads_to_pages_that_fit_and_are_accessible(chrome, get_demo, pictures, place, label):
     with chrome.page() as page:
-        page.look(width=320, height=900, scheme="light")
-        page.open(get_demo("memory").addresses[0] + "articles/")
-        assert page.evaluate("document.documentElement.scrollWidth") <= 320
+        opened(page, get_demo("memory").addresses[0])
+        page.click(f"nav a:nth-child({place})")
+        page.wait_for(f"document.querySelector('[aria-current]')?.textContent === '{label}' && {LIVE}")
+        for scheme, width in (("light", 1200), ("dark", 1200), ("light", 320)):
+            page.look(width=width, height=700, scheme=scheme)
+            page.wait_for("document.getAnimations().length === 0")
+            page.screenshot(pictures / f"{label.lower()}-{'phone' if width < 600 else scheme}.png")
+            assert page.evaluate("document.documentElement.scrollWidth") <= width
+            assert faults(page) == []
+        assert not page.complaints
+
+
+def test_featured_article_is_marked_on_another_page(chrome, get_demo):
+    address = get_demo("memory").addresses[0]
+    visitor = Visitor(address)
+    visitor.load()
+    with chrome.page() as page:
+        page.open(address + "articles/")
+        page.wait_for(LIVE)
+        marks = "document.querySelector('#articles').innerText.split('featured').length"
+        before = page.evaluate(marks)
+        visitor.post("articles/1/feature/")
+        page.wait_for(f"{marks} === {before + 1}")

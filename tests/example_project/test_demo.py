@@ -65,12 +65,22 @@ def test_unknown_back_end_is_refused() -> None:
     assert "memory" in done.stderr
 
 
+def test_demo_opens_on_the_shop_and_earlier_addresses_answer() -> None:
+    with Demo("memory") as demo:
+        visitor = Visitor(demo.addresses[0])
+        assert all("<h1>The tea shop</h1>" in visitor.load(path) for path in ("", "shop/"))
+        assert re.findall(r'<a href="/(\w*)/?"', visitor.load()) == ["", "articles", "lock", "settings", "cluster"]
+        for path in ("click/", "maintenance/", "moods/sunny/", "say/", "make-room/", "articles/99/like/"):
+            visitor.post(path)
+        wait_until(lambda: visitor.post("report/") or "reached the rate" in visitor.load("lock/"), "the limit", TIMEOUT)
+
+
 def test_shop_gives_two_visitors_different_checkouts() -> None:
     with Demo("memory") as demo:
         visitor = Visitor(demo.addresses[0])
 
         def checkouts() -> list[str]:
-            return re.findall(r"ia sees the <b>(\w+)", visitor.load())
+            return re.findall(r"ia sees the <b>(\w+)", visitor.load("settings/"))
 
         wait_until(lambda: checkouts() == ["new", "old"], "the rollout to begin", TIMEOUT)
         visitor.post("roll-out/", percent="80")

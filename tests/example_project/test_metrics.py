@@ -67,17 +67,17 @@ def test_operations_counted_equal_operations_done_and_sockets_are_seen() -> None
         before = [adds(scraped(address)) for address in demo.addresses]
         with ThreadPoolExecutor(THREADS) as pool:
             addresses = (demo.addresses * THREADS)[:THREADS]
-            list(pool.map(read, addresses, range(1, THREADS + 1)))
+            list(pool.map(read, addresses, range(21, THREADS + 21)))
         for address, earlier in zip(demo.addresses, before, strict=True):
             counted = [now - then for now, then in zip(adds(scraped(address)), earlier, strict=True)]
             assert counted == [THREADS // len(demo.addresses) * READS] * 2
 
         address = demo.addresses[0]
         with watching(address) as socket:
-            socket.send('{"type": "watch", "names": ["demo.article.1.views", "demo.article.2.views"]}')
+            socket.send('{"type": "watch", "names": ["demo.article.21.views", "demo.article.22.views"]}')
             for _ in range(2):
                 assert heard(socket)["text"] == str(READS)
-            read(address, 1)
+            read(address, 21)
             while heard(socket)["text"] != str(2 * READS):
                 pass
             samples = scraped(address)

@@ -8,19 +8,19 @@ from example_project.demo import Demo, Visitor
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
-TITLE = re.compile(r'<th scope="row">(.*?)</th>')
-ROW = r'<th scope="row">{}</th>\s*<td><dref-value[^>]*>(\d+)</dref-value></td>'
+TITLE = re.compile(r'<th scope="row">([^<]*)')
+ROW = r'<th scope="row">{}<.*</th>\s*<td><dref-value[^>]*>(\d+)</dref-value></td>'
 
 
 def test_articles_show_what_another_process_counted_and_are_sorted_by_the_mirrored_score() -> None:
     with Demo("redis") as demo:
         here, there = (Visitor(f"{address}articles/") for address in demo.addresses)
         titles = TITLE.findall(here.load())
-        assert len(titles) == 100
+        assert len(titles) == 8
         for _ in range(3):
             here.post("42/read/")
         here.post("42/like/")
-        chosen = titles[41]
+        chosen = "Queues in Delft"
         wait_until(lambda: TITLE.findall(there.load())[0] == chosen, "the liked article on top", PATIENCE)
         (views,) = re.findall(ROW.format(chosen), there.load())
         assert views == "3"

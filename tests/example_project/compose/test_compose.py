@@ -59,7 +59,7 @@ def test_what_one_replica_writes_all_read(replicas: list[Replica], name: str) ->
 def test_what_is_said_on_one_page_is_on_all(replicas: list[Replica], name: str) -> None:
     visitors = [replica.visitor() for replica in replicas]
     visitors[0].post("say/", text=name)
-    assert all(name in visitor.load() for visitor in visitors)
+    assert all(name in visitor.load("cluster/") for visitor in visitors)
 
 
 def test_killed_leader_is_followed_and_comes_back_as_itself(replicas: list[Replica], name: str) -> None:

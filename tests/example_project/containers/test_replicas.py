@@ -25,7 +25,7 @@ def say(replica: Replica, text: str) -> None:
 
 
 def reads(replica: Replica, text: str) -> bool:
-    return text in replica.visitor().load()
+    return text in replica.visitor().load("cluster/")
 
 
 def test_replicas_behind_one_name_are_one_cluster(stage: Stage) -> None:

@@ -1,6 +1,7 @@
-/* The parts of the dashboard that are more than an element of dref.js: forms, bars, lists, the map of processes. */
+/* The parts of the cluster's page that are more than an element of dref.js: bars, lists, the map of processes. */
 
-import { compareAndSet, DRefError, follow, increment, join, leave, status, watch } from "../dref_django/dref.js";
+import { follow, join, leave, watch } from "../dref_django/dref.js";
+import "./forms.js";
 
 const find = (id) => document.getElementById(id);
 
@@ -11,46 +12,6 @@ function make(tag, text = "", ...children) {
   element.append(...children);
   return element;
 }
-
-const shop = { closed: false, version: 0 };
-
-/** What a form with that `data-change` does over the page's own connection. */
-const changes = {
-  click: () => increment("demo.clicks"),
-  maintenance: () => compareAndSet("demo.maintenance", shop.version, !shop.closed),
-};
-
-/** Returns whether that settled it; else the form is posted. */
-async function settled(name) {
-  if (!changes[name] || status.state !== "connected") return false;
-  try {
-    await changes[name]();
-    return true;
-  } catch (error) {
-    if (!(error instanceof DRefError)) throw error;
-    // Else somebody was faster, or the page will show what came of it.
-    return error.code !== "forbidden" && error.code !== "unavailable";
-  }
-}
-
-for (const form of document.querySelectorAll("form:not([data-reload])")) {
-  form.addEventListener("submit", async (event) => {
-    event.preventDefault();
-    if (await settled(form.dataset.change)) return;
-    const body = new FormData(form);
-    for (const field of form.querySelectorAll("input:not([type=hidden])")) {
-      field.value = "";
-      field.dispatchEvent(new Event("input"));
-    }
-    const response = await fetch(form.action, { method: "POST", body, headers: { "X-Requested-With": "fetch" } });
-    if (!response.ok) location.reload();
-  });
-}
-
-watch("demo.maintenance", (closed, { version, deleted }) => {
-  Object.assign(shop, { closed, version: deleted ? 0 : version });
-  find("maintenance").setAttribute("aria-checked", String(closed));
-});
 
 /** Whoever has begun a message is in a room of its own, which all pages count. */
 let isWriting = false;
@@ -67,15 +28,6 @@ watch("demo.moods", (moods) => {
   for (const bar of document.querySelectorAll("[data-mood]")) {
     bar.style.inlineSize = `${(100 * moods[bar.dataset.mood]) / most}%`;
   }
-});
-
-watch("demo.report", ({ progress, token }) => {
-  find("progress").value = progress;
-  find("progress").dataset.running = String(Boolean(token));
-});
-
-watch("demo.activity", (lines) => {
-  find("activity").replaceChildren(...(lines.length ? lines : ["nothing yet"]).map((line) => make("li", line)));
 });
 
 const log = find("log");

@@ -32,9 +32,7 @@ def main() -> None:
     for name, right in RIGHTS.items():
         permission = Permission.objects.get(content_type__app_label="dref_django", codename=right)
         User.objects.create(username=name, **staff).user_permissions.add(permission)
-    rights = Permission.objects.filter(content_type__app_label="dref_django")
-    owner = User.objects.create(username=OWNER, **staff)
-    owner.user_permissions.add(rights.get(codename="change_setting"), rights.get(codename="change_flag"))
+    User.objects.create(username=OWNER, **staff)
 
 
 if __name__ == "__main__":

@@ -108,6 +108,7 @@ class Input:
         shown = posted.get(f"shown{self.name}")
         if shown is None or self.stored is None:
             return False
+        text: str | None
         if self.is_checkbox:
             text = "true" if self.name in posted else "false"
         else:

@@ -9,6 +9,7 @@ from django import template
 from django.utils.safestring import SafeString
 
 from dref_django.backends import settings as conf
+from dref_django.core.arguments import as_seconds
 from dref_django.refs.ref import DRef
 from dref_django.series.series import Series
 
@@ -44,6 +45,8 @@ def dref_chart(ref: DRef[Any] | Series | str, *more: Any, **options: Any) -> Saf
 def _ref_chart(
     ref: DRef[Any] | str, field: str = "", window: str = "60s", label: str = "", **options: Any
 ) -> SafeString:
+    if not _WINDOW.fullmatch(str(window)) and isinstance(seconds := as_seconds(window), float):
+        window = f"{seconds:.15g}s"
     if not _WINDOW.fullmatch(str(window)):
         warn_once(f'the chart of {ref!r} shows a minute: window={window!r} is not like "90s", "5m" or "1d"')
     if unused := [option for option in _OF_SERIES if option in options]:

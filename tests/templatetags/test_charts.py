@@ -77,6 +77,9 @@ class TestSeries:
         with pytest.raises(TemplateSyntaxError, match=message):
             chart(arguments, revenue=series(), visits=Counter("visits"))
 
+    def test_the_chart_of_a_ref_takes_any_duration(self):
+        assert 'window="5400s"' in chart('"visits" window="1h30m"')
+
     @pytest.mark.parametrize(("arguments", "warns"), [('window="1d"', 0), ('window="soon"', 1), ('kind="bars"', 1)])
     def test_the_chart_of_a_ref_warns_of_what_it_cannot_do(self, caplog, arguments, warns):
         warn_once.cache_clear()

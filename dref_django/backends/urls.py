@@ -15,7 +15,7 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
 _SCHEME: Final = re.compile(r"([A-Za-z][A-Za-z0-9+]*)://")
-_REDIS_OPTIONS: Final = ("CLUSTER", "MAX_CONNECTIONS", "WAIT_REPLICAS")
+_REDIS_OPTIONS: Final = ("CLUSTER", "MAX_CONNECTIONS", "WAIT_REPLICAS", "SHARDED_NOTICES")
 _THIS_HOST: Final = ("", "localhost", "127.0.0.1", "::1")
 _ENCODE: Final = "Percent-encode special characters in the password: %40 for @, %2F for /, %23 for #, %3F for ?."
 

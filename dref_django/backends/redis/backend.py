@@ -74,6 +74,8 @@ class RedisBackend(Backend):
         self.server = self.options.server
         self.keys = Keys(params.key_prefix, self.server.database)
         self._is_simple = not (self.server.sentinels or self.options.wait_replicas)
+        # While a slot moves, notices of one name arrive on two connections.
+        self.ordered_notices = not self.options.sharded_notices  # type: ignore[misc]
         self._start_anew()
 
     def _start_anew(self) -> None:

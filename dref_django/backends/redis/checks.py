@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 OLDEST: Final = (6, 2)
+SHARDED_FROM: Final = (7, 0)
 SHOWN: Final = {
     "redis_version": "version",
     "role": "role",
@@ -127,6 +128,7 @@ def _server(backend: RedisBackend) -> Iterator[CheckMessage]:
         if isinstance(information, RedisError):
             raise information
         channels, patterns = _subscribe(backend, deadline)
+        primaries = backend.run(backend.operations.nodes.primaries(), deadline)
     except (NotSent, ReplyLost, DRefError, *errors.CONNECTION_ERRORS) as error:
         yield Error(
             f"{where} cannot be used: {error}",
@@ -136,8 +138,15 @@ def _server(backend: RedisBackend) -> Iterator[CheckMessage]:
         return
     info = parse_info(information)
     version = info.get("redis_version", "")
-    if version and tuple(int(part) for part in version.split(".")[:2]) < OLDEST:
+    release = tuple(int(part) for part in version.split(".")[:2] if part)
+    if release and release < OLDEST:
         yield Error(f"{where} is Redis {version}; 6.2 or newer is needed.", id="dref.E024")
+    if len(primaries) > 1 and release >= SHARDED_FROM and not backend.options.sharded_notices:
+        yield Info(
+            f"{where} passes every change on to all its nodes, so more shards carry few more writes.",
+            hint="When all workers run 0.3.0 or later, set 'CLUSTER': True and 'SHARDED_NOTICES': True in OPTIONS.",
+            id="dref.I027",
+        )
     # Managed servers often forbid CONFIG; most of them report the policy in INFO.
     known = not isinstance(policy, RedisError) and len(policy) > 1
     evicting = info.get("maxmemory_policy") or (bytes(policy[1]).decode() if known else "")

@@ -44,6 +44,8 @@ if place > count then
   return bodies
 end
 
+-- include announce.lua
+
 local now = tonumber(ARGV[1])
 if not now then
   local clock = redis.call('TIME')
@@ -82,7 +84,7 @@ if count == 1 and (letter == 'A' or letter == 'W') then
       redis.call('HDEL', key, form == 'i' and 'b' or 'i')
     end
     local notice = ' ' .. version .. ' ' .. base .. ' -\n'
-    redis.pcall('PUBLISH', ARGV[#ARGV] .. ARGV[3], #data > 32768 and 'h' .. notice or form .. notice .. data)
+    announce(key, ARGV[3], #data > 32768 and 'h' .. notice or form .. notice .. data)
     return '0 ' .. version .. ' - 1 ' .. (letter == 'A' and 'i' .. data or '-')
   end
 end
@@ -112,7 +114,7 @@ if count == 1 and letter == 'P' and ARGV[4] ~= '' and #ARGV[6] <= 32760 then
       'HSET', key, 'v', version, 'b', head .. string.sub(bytes, 9), 'n', slot,
       'r' .. slot, op .. ' ' .. version .. ' ' .. number
     )
-    redis.pcall('PUBLISH', ARGV[#ARGV] .. ARGV[3], 's ' .. version .. ' ' .. base .. ' ' .. left .. ' 0 8\n' .. head)
+    announce(key, ARGV[3], 's ' .. version .. ' ' .. base .. ' ' .. left .. ' 0 8\n' .. head)
     return '0 ' .. version .. ' ' .. left .. ' 1 i' .. number
   end
 end
@@ -483,6 +485,6 @@ for _, step in ipairs(steps) do
   carry_out(step)
 end
 for _, step in ipairs(steps) do
-  redis.pcall('PUBLISH', channel .. step.name, step.notice)
+  announce(step.view.key, step.name, step.notice)
 end
 return answer(lines, bodies)

@@ -11,14 +11,17 @@ from dref_django.exceptions import DRefError, Unavailable
 
 CONNECTION_ERRORS: Final = (client.RedisError, OSError, TimeoutError)
 """What the network or the server makes a connection raise."""
+TROUBLE: Final = (*CONNECTION_ERRORS, NotSent, ReplyLost, DRefError)
+"""What a listener outlives."""
 OPENING_ERRORS: Final = (*CONNECTION_ERRORS, ValueError, TypeError, AttributeError, LookupError, RuntimeError)
 """Also what wrong arguments or a credential provider raise. Not `Exception`: a task's time limit must get through."""
 NOT_EXECUTED: Final = (client.AuthenticationError, client.BusyLoadingError)
 """Replies that redis-py raises as errors of the connection. The replies after them cannot be read."""
 NOT_PRIMARY: Final = (client.ReadOnlyError, client.MasterDownError)
 """After these errors the pool closes its connections: new connections may reach the new primary."""
+NOT_THIS_NODE: Final = (client.ClusterDownError, client.TryAgainError, client.AskError)  # MOVED, too
 # The server did not run the command, but a retry on this server or on its successor may succeed.
-TRANSIENT: Final = (*NOT_PRIMARY, client.ClusterDownError, client.TryAgainError, client.AskError)  # MOVED, too
+TRANSIENT: Final = (*NOT_PRIMARY, *NOT_THIS_NODE)
 # Scripts that are denied their first write carry the reason inside another message on older servers.
 TRANSIENT_WORDS: Final = ("LOADING ", "READONLY ", "MASTERDOWN ", "CLUSTERDOWN ", "TRYAGAIN ", "BUSY ", "NOREPLICAS ")
 DENIED_IN_SCRIPT: Final = ("ACL failure in script", "user executing the script")

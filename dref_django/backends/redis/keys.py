@@ -18,6 +18,7 @@ from dref_django.core.names import GROUP_SEPARATOR
 
 ESCAPES = str.maketrans({"%": "%25", "{": "%7B", "}": "%7D"})
 KEYS_REMEMBERED = 10_000
+LAST_SEGMENT = re.compile(rb"[^.:\x1f]*\Z")
 
 
 def escape(name: str) -> str:
@@ -48,6 +49,7 @@ class Keys:
         self.channels = f"{prefix}@{database}:".encode()
         self.wake_channels = f"{prefix}@{database}!wake:".encode()
         self.probe_channels = f"{prefix}@{database}!probe:".encode()
+        self._beacons = f"{prefix}@{database}!".encode()
         self.acl = f"~{self.opening}* &* +@all -@dangerous +info"
         """The rules for the server's user. `&prefix@*` is enough only where no prefix is watched: Redis compares the
         pattern of a subscription with the rules letter by letter."""
@@ -59,6 +61,17 @@ class Keys:
 
     def channel(self, name: str) -> bytes:
         return self.channels + name.encode()
+
+    def shard_channel(self, name: str) -> bytes:
+        """A channel in the slot of the name. It and the beacons must match announce_sharded.lua."""
+        return self.channels + self.entry(name)
+
+    def name_beacon(self, name: str) -> bytes:
+        return self._beacons + b"name:" + name.encode()
+
+    def prefix_beacon(self, prefix: str) -> bytes:
+        """The prefix counts up to its last separator, so that a script has few beacons to look for."""
+        return self._beacons + b"prefix:" + LAST_SEGMENT.sub(b"", prefix.encode())
 
     def _key(self, name: str, mark: str) -> bytes:
         group, separator, rest = name.partition(GROUP_SEPARATOR)

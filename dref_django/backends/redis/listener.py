@@ -12,15 +12,15 @@ import contextlib
 import logging
 import math
 import time
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Collection, Iterable
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn
 
 import msgpack
 from redis.exceptions import InvalidResponse, RedisError
 
 from dref_django.backends.base import Sink
-from dref_django.backends.retry import NotSent, ReplyLost
+from dref_django.backends.retry import NotSent
 from dref_django.core.backoff import Backoff
 from dref_django.core.commands import Data, Notice, Patch, Splice, Wake
 from dref_django.exceptions import DRefError
@@ -28,6 +28,7 @@ from dref_django.exceptions import DRefError
 from . import errors
 from .keys import escape_glob
 from .resp import pack
+from .shard_listener import ShardListener
 
 if TYPE_CHECKING:
     from .backend import RedisBackend
@@ -41,7 +42,10 @@ PROBES_MISSED: Final = 2
 STEADY_SECONDS: Final = 2.0
 """After a shorter session the pauses keep growing: the server may accept each connection and then end it."""
 UNREADABLE: Final = (ValueError, TypeError, LookupError, msgpack.UnpackException)
-TROUBLE: Final = (*errors.CONNECTION_ERRORS, NotSent, ReplyLost, DRefError)
+SHARDED_REMEMBERED: Final = 1024
+"""With SHARDED_NOTICES, a notice may arrive on two connections. So many others may come between."""
+HEADER_SIZE: Final = 64
+"""Bytes at the start of a notice that include its version."""
 PATCHES: Final = {"i": Patch.FULL, "b": Patch.FULL, "s": Patch.SPLICE, "d": Patch.GONE, "h": Patch.HINT}
 
 
@@ -77,7 +81,7 @@ class RedisFeed:
             self._session = session = Session(self._backend, self._sink, self._names, self._prefixes)
             try:
                 reason = await session.run()
-            except TROUBLE as error:
+            except errors.TROUBLE as error:
                 reason = str(error) or type(error).__name__
                 if isinstance(error, DRefError) and reason != refused:  # a retry will not fix it
                     refused = reason
@@ -124,7 +128,14 @@ class Session:
         self._probe = keys.probe_channels + f"{backend.node_id()}-{id(self):x}".encode()
         self._connection: LoopConnection | None = None
         self._waiting: deque[Pending] = deque()
-        self._latest: tuple[bytes, bytes] | None = None
+        self._latest: OrderedDict[tuple[bytes, bytes], None] = OrderedDict()
+        self._remembered = 1
+        self._shards: ShardListener | None = None
+        if backend.options.sharded_notices:
+            self._shards = ShardListener(backend, names, prefixes, self._on_message)
+            self._remembered = SHARDED_REMEMBERED
+        self._epoch = ""
+        self._went_up = asyncio.Event()
         self._probes_received = 0
         self._has_warned = False
         self.is_up = False
@@ -134,6 +145,8 @@ class Session:
         """Runs until the session ends; returns or raises the reason."""
         self._connection = connection = await self._backend.open_listener()
         tasks = [asyncio.create_task(connection.listen(self._receive)), asyncio.create_task(self._stay_up(connection))]
+        if self._shards is not None:
+            tasks.append(asyncio.create_task(self._follow(self._shards)))
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             return next(task for task in tasks if task.done()).result()
@@ -144,22 +157,33 @@ class Session:
                 task.cancel()
             while self._waiting:
                 self._confirm()
-            await asyncio.gather(*tasks, connection.closed(), return_exceptions=True)
+            closing = [connection.closed()]
+            if self._shards is not None:
+                closing.append(self._shards.close())
+            await asyncio.gather(*tasks, *closing, return_exceptions=True)
+
+    async def _follow(self, shards: ShardListener) -> NoReturn:
+        await self._went_up.wait()
+        await shards.follow(lambda: self._sink.up(self._epoch))
 
     async def _stay_up(self, connection: LoopConnection) -> str:
         """Subscribes to all that is wanted, then sends a probe every heartbeat until something is wrong."""
         async with asyncio.timeout(self._backend.params.timeout):
             await self._request(connection, b"SUBSCRIBE", self._names, self._prefixes, [self._probe, self._wakes])
+        if self._shards is not None:
+            await self._shards.start()
         state = await self._read_state()
         if not state.is_primary:
             return f"{self._backend.server.where} is a replica now"
         self.is_up, self.up_since = True, time.monotonic()
+        self._epoch = state.epoch
+        self._went_up.set()
         self._sink.up(state.epoch)
         missed = 0
         while missed < PROBES_MISSED:
             received = self._probes_received
             # An error counts only as a missed probe: this connection may work while the others fail.
-            with contextlib.suppress(*TROUBLE):
+            with contextlib.suppress(*errors.TROUBLE):
                 await self._ask(self._backend.operations.publish(self._probe, b""))
                 before, state = state, await self._read_state()
                 if state.epoch != before.epoch or not state.is_primary:
@@ -181,18 +205,22 @@ class Session:
 
     # --- subscriptions ------------------------------------------------------------------------------------------
 
-    async def subscribe(self, names: Iterable[str], prefixes: Iterable[str]) -> None:
+    async def subscribe(self, names: Collection[str], prefixes: Collection[str]) -> None:
         """Returns when the server has confirmed all of them, or the session has ended."""
         if self._connection is None:
             return
         request = self._request(self._connection, b"SUBSCRIBE", names, prefixes)
+        if self._shards is not None:
+            await self._shards.subscribe(names, prefixes)
         _, late = await asyncio.wait([request], timeout=self._backend.params.timeout)
         if late and self._connection is not None:  # the connection hangs; closing it starts a new session
             self._connection.close("a subscription was not confirmed in time")
 
-    def unsubscribe(self, names: Iterable[str], prefixes: Iterable[str]) -> None:
+    def unsubscribe(self, names: Collection[str], prefixes: Collection[str]) -> None:
         if self._connection is not None:
             self._request(self._connection, b"UNSUBSCRIBE", names, prefixes)
+        if self._shards is not None:
+            self._shards.unsubscribe(names, prefixes)
 
     def _request(
         self,
@@ -224,10 +252,7 @@ class Session:
     def _receive(self, reply: Any) -> None:
         match reply:
             case [b"message", channel, payload] | [b"pmessage", _, channel, payload]:
-                try:
-                    self._on_message(channel, payload)
-                except UNREADABLE as error:
-                    logger.warning("dref: ignored an invalid message on the channel %r: %s", channel, error)
+                self._on_message(channel, payload)
             case [b"pong", _] if self._waiting:
                 self._confirm()
             case [b"subscribe" | b"psubscribe" | b"unsubscribe" | b"punsubscribe", _, int()]:
@@ -248,12 +273,23 @@ class Session:
             logger.warning(text, self._backend.params.alias, self._backend.params.heartbeat, error)
 
     def _on_message(self, channel: bytes, payload: bytes) -> None:
+        try:
+            self._deliver(channel, payload)
+        except UNREADABLE as error:
+            logger.warning("dref: ignored an invalid message on the channel %r: %s", channel, error)
+
+    def _deliver(self, channel: bytes, payload: bytes) -> None:
         if channel == self._probe:
             self._probes_received += 1
         elif channel == self._wakes:
             name, owner = msgpack.unpackb(payload)
             self._sink.wake(Wake(name, owner))
-        elif self.is_up and (channel, payload) != self._latest:  # the resync after `up` covers earlier messages
+        elif self.is_up:  # the resync after `up` covers earlier messages
             # Redis delivers a message once for its channel and once for every pattern, one right after the other.
-            self._latest = channel, payload
+            mark = channel, payload[:HEADER_SIZE]
+            if mark in self._latest:
+                return
+            self._latest[mark] = None
+            if len(self._latest) > self._remembered:
+                self._latest.popitem(last=False)
             self._sink.notice([decode_notice(channel.decode()[len(self._channels) :], payload)])

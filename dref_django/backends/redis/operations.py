@@ -6,10 +6,11 @@ the calling thread or on an event loop (`core/runner.py`). It raises `NotSent`, 
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from redis.crc import key_slot
 from redis.exceptions import AskError, MovedError, NoScriptError, RedisError, TryAgainError
@@ -42,8 +43,8 @@ from .listing import INDEX_STEP, Lister
 from .nodes import REDIRECTS, Nodes
 from .options import Options
 from .resp import pack
-from .scripts import ENTRIES, LEASES, TAKE, Call, Encodable, Encoder, RowRead, Script, decode
-from .topology import Topology
+from .scripts import ENTRIES, LEASES, SHARDED_ENTRIES, TAKE, Call, Encodable, Encoder, RowRead, Script, decode
+from .topology import Node, Topology
 
 LAYOUT: Final = 1
 """The version of what the scripts store (docs/internals/format.md)."""
@@ -84,6 +85,8 @@ class Operations:
         self._where = options.server.where
         self.nodes = Nodes(options.server, keys, topology)
         self._replicas = options.wait_replicas
+        self._entries = SHARDED_ENTRIES if options.sharded_notices else ENTRIES
+        self._must_check_shards = options.sharded_notices
         self._indexed = self._encoders(keys.names, keys.leases)
         self._unindexed = self._encoders(b"", b"")
         self._takes = Encoder(TAKE, keys.entry, b"", b"")
@@ -92,7 +95,7 @@ class Operations:
 
     def _encoders(self, names: bytes, leases: bytes) -> tuple[Encoder, Encoder]:
         keys = self._keys
-        return Encoder(ENTRIES, keys.entry, names, keys.channels), Encoder(
+        return Encoder(self._entries, keys.entry, names, keys.channels), Encoder(
             LEASES, keys.lease, leases, keys.wake_channels
         )
 
@@ -281,6 +284,9 @@ class Operations:
         """
         try:
             yield from self.nodes.detect()
+            if self._must_check_shards:
+                yield from self.shards()
+                self._must_check_shards = False
             answers = yield from self._ask_for_layout()
         except ReplyLost as error:
             raise NotSent(str(error)) from error  # the caller's own commands were not sent yet
@@ -340,15 +346,28 @@ class Operations:
         return ServerState(epoch, is_primary, times[0])
 
     def publish(self, channel: bytes, payload: bytes) -> Operation[None]:
-        """Publishes on the first primary that answers."""
+        yield from self._ask_any(pack(b"PUBLISH", channel, payload), 1)
+
+    def shards(self) -> Operation[tuple[Node, Any, Any]]:
+        """A primary with its answers to CLUSTER SHARDS and CLUSTER SLOTS. Raises if it is too old for the first."""
+        try:
+            address, answers = yield from self._ask_any(pack(b"CLUSTER", b"SHARDS") + pack(b"CLUSTER", b"SLOTS"), 2)
+        except DRefError as error:
+            if "unknown subcommand" not in str(error).lower():
+                raise
+            raise DRefError(
+                f"SHARDED_NOTICES needs Redis 7 or Valkey, and {self._where} is older. Nothing was changed. "
+                "Remove the option, or upgrade the server."
+            ) from error
+        return cast("Node", address), answers[0], answers[1]
+
+    def _ask_any(self, payload: bytes, count: int) -> Operation[tuple[Address, list[Any]]]:
+        """The first primary that answers, and its answers."""
         primaries = yield from self.nodes.primaries()
-        for address in primaries:
-            try:
-                yield from self._ask_one_of(primaries, address, pack(b"PUBLISH", channel, payload), 1)
-                return
-            except (NotSent, ReplyLost):
-                if address == primaries[-1]:
-                    raise
+        for address in primaries[:-1]:
+            with contextlib.suppress(NotSent, ReplyLost):
+                return address, (yield from self._ask_one_of(primaries, address, payload, count))
+        return primaries[-1], (yield from self._ask_one_of(primaries, primaries[-1], payload, count))
 
     def _ask_one_of(self, nodes: list[Address], address: Address, payload: bytes, count: int) -> Operation[list[Any]]:
         """One of several nodes gets only a share of the time limit, as it may hang."""

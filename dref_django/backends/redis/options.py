@@ -30,6 +30,7 @@ KNOWN: Final = (
     "SENTINEL_KWARGS",
     "MAX_CONNECTIONS",
     "WAIT_REPLICAS",
+    "SHARDED_NOTICES",
     "CLIENT_KWARGS",
 )
 CONNECTION_ARGUMENTS: Final = (
@@ -128,6 +129,7 @@ class Options:
     server: Server
     max_connections: int
     wait_replicas: int
+    sharded_notices: bool
 
 
 def read_options(params: Params) -> Options:
@@ -173,7 +175,10 @@ def read_options(params: Params) -> Options:
         raise ImproperlyConfigured(
             f"{where}: WAIT_REPLICAS works on one primary (also with Sentinel), not on a cluster."
         )
-    return Options(server, _number(given, "MAX_CONNECTIONS", DEFAULT_MAX_CONNECTIONS, where), wait)
+    sharded = is_on(f"{where}['SHARDED_NOTICES']", given.get("SHARDED_NOTICES", False))
+    if sharded and not server.cluster:
+        raise ImproperlyConfigured(f"{where}: SHARDED_NOTICES is for a cluster. Add 'CLUSTER': True, or remove it.")
+    return Options(server, _number(given, "MAX_CONNECTIONS", DEFAULT_MAX_CONNECTIONS, where), wait, sharded)
 
 
 def _is_known(name: str) -> bool:

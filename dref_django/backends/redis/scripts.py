@@ -50,20 +50,22 @@ NO_OP: Final = b"redis.call('HDEL', KEYS[1], '')\n"
 
 
 class Script:
-    """One Lua script with the file that it includes."""
+    """One Lua script with the files that it includes."""
 
-    def __init__(self, filename: str, first_line: bytes = b"") -> None:
+    def __init__(self, filename: str, first_line: bytes = b"", announce: str = "announce.lua") -> None:
         folder = Path(__file__).parent
         common = (folder / "common.lua").read_bytes()
         source = first_line + (folder / filename).read_bytes().replace(b"-- include common.lua\n", common)
+        source = source.replace(b"-- include announce.lua\n", (folder / announce).read_bytes())
         sha = hashlib.sha1(source, usedforsecurity=False).hexdigest()  # Redis identifies scripts by SHA-1
         self.by_name = b"\r\n$7\r\nEVALSHA\r\n$40\r\n%b" % sha.encode()
         self.by_source = b"\r\n$4\r\nEVAL\r\n$%d\r\n%b" % (len(source), source)
-        self.without_memory = self if first_line else Script(filename, NO_OP)
+        self.without_memory = self if first_line else Script(filename, NO_OP, announce)
         """A variant of the script that runs even when `maxmemory` is reached."""
 
 
 ENTRIES: Final = Script("entries.lua")
+SHARDED_ENTRIES: Final = Script("entries.lua", announce="announce_sharded.lua")
 LEASES: Final = Script("leases.lua")
 TAKE: Final = Script("take.lua")
 

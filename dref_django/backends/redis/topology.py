@@ -139,3 +139,19 @@ def parse_slots(answer: Iterable[Any], asked: Node) -> tuple[dict[int, Node], se
         if nodes and nodes[0][0] != UNKNOWN_HOST:
             owners.update(dict.fromkeys(range(first, last + 1), addresses[0]))
     return owners, known
+
+
+def parse_shards(answer: Iterable[Any], asked: Node, tls: bool) -> set[Node]:
+    """All nodes in CLUSTER SHARDS. Unlike CLUSTER SLOTS, it also has those without slots."""
+    found = set()
+    for shard in answer:
+        for node in map(_fields, _fields(shard)[b"nodes"]):
+            host = node.get(b"endpoint")
+            port = node.get(b"tls-port" if tls else b"port")
+            if port and host != UNKNOWN_HOST:
+                found.add((host.decode() if host else asked[0], port))
+    return found
+
+
+def _fields(pairs: list[Any]) -> dict[bytes, Any]:
+    return dict(zip(pairs[::2], pairs[1::2], strict=True))

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 import pytest
+import redis
 
 from dref_django import backends
 from dref_django.backends import Backend, Params
@@ -17,7 +18,7 @@ from tests.support.patience import PATIENCE
 KINDS: Final = ("memory", "raft", "redis", "postgres")
 SERVED: Final = ("redis", "postgres", "nodes")
 """Those that several processes share. "nodes" is a Raft cluster of three processes, and who uses it is its client."""
-SHORT_NAMES: Final = {"cluster": "redis", "nodes": "raft"}
+SHORT_NAMES: Final = {"cluster": "redis", "sharded": "redis", "nodes": "raft"}
 """Of the back ends of those kinds that are not called like them."""
 
 
@@ -28,13 +29,18 @@ def options_of(kind: str, request: pytest.FixtureRequest) -> dict[str, Any]:
             return {"URL": request.getfixturevalue("redis_server").url}
         case "cluster":
             return {"URL": request.getfixturevalue("redis_cluster").url, "CLUSTER": True}
+        case "sharded":
+            options = options_of("cluster", request)
+            with redis.Redis.from_url(options["URL"]) as client:
+                if client.info("server")["redis_version"].startswith("6."):
+                    pytest.skip("needs Redis 7")
+            return {**options, "SHARDED_NOTICES": True}
         case "postgres":
             return {"DATABASE_ALIAS": request.getfixturevalue("postgres_tables")}
         case "raft":
             return {"DATA_DIR": request.getfixturevalue("raft_node")}
         case "nodes":
-            options: dict[str, Any] = request.getfixturevalue("raft_cluster").options()
-            return options
+            return dict(request.getfixturevalue("raft_cluster").options())
         case _:
             return {}
 

@@ -37,6 +37,11 @@ class TestRedisCluster(Served):
     kind = "cluster"
 
 
+@pytest.mark.trial
+class TestRedisClusterWithShardedNotices(Served):
+    kind = "sharded"
+
+
 class TestPostgres(Served):
     kind = "postgres"
 

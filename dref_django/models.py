@@ -1,10 +1,11 @@
-"""The model `Ref`, which has no table: it only carries the permissions that the live pages and the admin ask for."""
+"""Models without tables: they only carry the permissions that the live pages and the admin ask for."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
 from django.db import models
+from django.utils.translation import gettext_lazy
 
 if TYPE_CHECKING:
     _Manager = models.Manager["Ref"]
@@ -38,3 +39,25 @@ class Ref(models.Model):
 
     def __str__(self) -> str:
         return "distributed refs"
+
+
+class RefSettings(Ref):
+    """The entry "Settings" on the admin's index."""
+
+    class Meta:
+        proxy = True
+        default_permissions = ()
+        permissions = (("view_setting", "Can view settings"), ("change_setting", "Can change settings"))
+        verbose_name = gettext_lazy("setting")
+        verbose_name_plural = gettext_lazy("settings")
+
+
+class RefFlag(Ref):
+    """The entry "Flags" on the admin's index."""
+
+    class Meta:
+        proxy = True
+        default_permissions = ()
+        permissions = (("view_flag", "Can view flags"), ("change_flag", "Can change flags"))
+        verbose_name = gettext_lazy("flag")
+        verbose_name_plural = gettext_lazy("flags")

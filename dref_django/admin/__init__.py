@@ -9,9 +9,9 @@ from __future__ import annotations
 from django.contrib import admin
 from django.contrib.admin import AdminSite
 
-from dref_django.models import Ref
+from dref_django.models import Ref, RefFlag, RefSettings
 
-from .pages import RefAdmin
+from .pages import EntryAdmin, RefAdmin
 
 __all__ = ["RefAdmin", "register"]
 
@@ -19,6 +19,7 @@ __all__ = ["RefAdmin", "register"]
 def register(site: AdminSite) -> None:
     """Adds the pages to `site`."""
     site.register(Ref, RefAdmin)
+    site.register([RefSettings, RefFlag], EntryAdmin)
 
 
 register(admin.site)

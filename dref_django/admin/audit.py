@@ -25,18 +25,21 @@ class NothingDone(Exception):
 
 
 @contextmanager
-def recorded(request: HttpRequest, what: str, message: str, *, object_id: str = "") -> Iterator[None]:
+def recorded(
+    request: HttpRequest, what: str, message: str, *, object_id: str = "", entry: type[Ref] = Ref, title: str = ""
+) -> Iterator[None]:
     """Writes the entry, runs the block, and removes the entry again if the block raises.
 
     This order ensures that no change goes unrecorded. `object_id`: the name of the ref that the entry links to.
+    `entry` and `title` are for "Recent actions": among which pages the link leads, and its text if not `what`.
     """
     database = router.db_for_write(LogEntry)
     with transaction.atomic(using=database):
         LogEntry.objects.using(database).create(
             user_id=cast("int", request.user.pk),  # only logged-in users get here
-            content_type=ContentType.objects.db_manager(database).get_for_model(Ref),
+            content_type=ContentType.objects.db_manager(database).get_for_model(entry, for_concrete_model=False),
             object_id=object_id or None,
-            object_repr=what[:200],
+            object_repr=(title or what)[:200],
             action_flag=CHANGE,
             change_message=message,
         )

@@ -18,10 +18,9 @@ from dref_django.core.commands import ABSENT, Data
 from dref_django.exceptions import Conflict, CounterOverflow, DRefError, InvalidValue, ValueTooLarge
 from dref_django.refs import catalog
 from dref_django.refs.base import UNSET, BaseRef
-from dref_django.refs.history import acting
 from dref_django.refs.transactions import transaction
 
-from .audit import recorded
+from .frame import Frame
 from .inputs import Input, inputs_for, with_edits
 
 ATTEMPTS: Final = 3
@@ -44,7 +43,7 @@ class Editor:
         try:
             self._value = ref._decode_or_fail(stored.data)
         except DRefError as error:  # no value, or one that does not fit: the inputs start empty
-            self._value, self.error = UNSET, str(error) if stored.version else ""
+            self._value, self.error = UNSET, str(error).replace(stored.label, self.label) if stored.version else ""
         self.inputs = list(inputs_for(stored.name, ref._value_type(), self._value))
 
     @property
@@ -73,6 +72,10 @@ class Editor:
     @property
     def has_errors(self) -> bool:
         return self.is_edited and bool(self.error or any(each.error for each in self.inputs))
+
+    def is_in(self, posted: Mapping[str, Any]) -> bool:
+        """Whether the form has sent anything that `take` reads."""
+        return f"reset:{self.stored.name}" in posted or any(f"shown{each.name}" in posted for each in self.inputs)
 
     def take(self, posted: Mapping[str, Any]) -> None:
         """Reads and validates what was edited."""
@@ -126,9 +129,10 @@ class Editor:
 class Sheet:
     """The form of one or more refs of a back end. `refs` has each with the label to use if it has none."""
 
-    def __init__(self, refs: Sequence[tuple[BaseRef[Any], str]], using: str) -> None:
+    def __init__(self, refs: Sequence[tuple[BaseRef[Any], str]], frame: Frame) -> None:
         self._refs = refs
-        self._using = using
+        self._frame = frame
+        self._using = frame.using
         self._load()
 
     def _load(self) -> None:
@@ -187,9 +191,8 @@ class Sheet:
         for editors in slots.values():
             with ExitStack() as stack:
                 for editor in editors:
-                    stored = editor.stored
-                    stack.enter_context(recorded(request, stored.label, editor.trace(), object_id=stored.name))
-                with acting(request.user.get_username()), transaction(using=self._using):
+                    stack.enter_context(self._frame.changing(editor.stored.name, editor.label, editor.trace()))
+                with transaction(using=self._using):
                     for editor in editors:
                         editor.write()
             for editor in editors:

@@ -1,156 +1,255 @@
-"""The admin's pages of flags: the list, and the rollout of one flag."""
+"""The admin's pages of flags. A flag has one control: off, for some, on."""
 
 from __future__ import annotations
 
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from django.contrib import messages
-from django.contrib.auth import get_user_model
-from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
+from django.contrib.admin.utils import unquote
+from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect, JsonResponse
 from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
 
-from dref_django.core.arguments import as_list
 from dref_django.core.names import is_reserved
 from dref_django.exceptions import InvalidValue
-from dref_django.inputs.reader import read_text, refusals_of
-from dref_django.refs.catalog import StoredRef, label
+from dref_django.fields.row_refs import RowRef
+from dref_django.models import RefFlag
+from dref_django.refs import catalog
+from dref_django.refs.base import UNSET
 from dref_django.refs.declared import known_ref
-from dref_django.refs.history import acting
+from dref_django.refs.history import Missing, Record
 from dref_django.rollouts.audience import may_be_user_key, unknown_groups
 from dref_django.rollouts.flag import Flag, flag_for, flags_of
-from dref_django.rollouts.rollout import Condition, Rollout, Rules
-from dref_django.rollouts.texts import read_conditions
+from dref_django.rollouts.rollout import Rollout, changed
 
 from . import rights
-from .audit import recorded
+from .audit import NothingDone
+from .flag_form import edited_rules, form_for
 from .frame import Frame
+from .labels import in_words, setting_labels
+from .sparkline import sparkline
 
-CHANGES: Final = 20
-LISTS: Final = ("users", "groups", "exclude_users", "exclude_groups")
-CONDITIONS: Final = ("where", "exclude_where")
-
-
-def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
-    rights.demand(rights.may_see_refs(request))
-    prefix = request.GET.get("q", "")
-    found = [flag for flag in flags_of(frame.using) if prefix.strip().casefold() in flag.name.casefold()]
-    rows = [(label(flag.name), frame.url("change", object_id=flag.name), flag._state(_)) for flag in found]
-    return frame.render("flags.html", {"title": _("Flags"), "prefix": prefix, "rows": rows})
+CHANGES: Final = 50
+OFF, SOME, ON = "off", "some", "on"
+STATES: Final = {OFF: gettext_lazy("Off"), SOME: gettext_lazy("For some"), ON: gettext_lazy("On")}
 
 
-def flag_of(name: str, ref: StoredRef | None, using: str) -> Flag | None:
-    """Returns the flag with that stored name, if it supports a rollout."""
-    known = known_ref(name, using)
-    if isinstance(known, Flag):
-        return known if known.can_roll_out else None
-    if known is not None or is_reserved(name):
+class Switch:
+    """A flag as it is stored at one moment."""
+
+    def __init__(self, frame: Frame, request: HttpRequest, flag: Flag, labels: dict[str, str]) -> None:
+        self.flag = flag
+        self.name = catalog.label(flag.name)
+        unlabelled = self.name if rights.may_see_refs(request) else in_words(self.name)
+        self.title = str(flag._label) or labels.get(flag.name) or unlabelled
+        self.help_text = flag._help_text
+        self.url = frame.url("change", object_id=flag.name)
+        self.rules_url = frame.url("change", object_id=flag.name, rules=1)
+        self.states = {state: text for state, text in STATES.items() if state != SOME or flag.can_roll_out}
+        # The versions come first: a change after this line makes the form outdated, and is never overwritten.
+        self.version = catalog.find_all([flag.name], using=flag.using)[0].version  # 0 also after a deletion
+        self.seen = f"{self.version}-{flag.rollout.version()}"
+        self.rollout: Rollout | None = None
+        self.state = self.problem = ""
+        try:
+            value = flag.for_everybody.get()
+            self.rollout = flag.rollout.get() if flag.can_roll_out else None
+            self.state = self.state_for(UNSET if value is None else value, self.rollout)
+        except InvalidValue as error:  # it can still be switched off or on
+            self.problem = str(error).replace(self.name, self.title)
+
+    def state_for(self, value: Any, rollout: object) -> str:
+        if value is UNSET and rollout is not None:
+            return SOME
+        is_on = self.flag._default if value is UNSET else value
+        return ON if is_on else OFF
+
+    @property
+    def words(self) -> str:
+        return self.problem or self.flag._state(_)
+
+
+def _switchable(using: str) -> list[Flag]:
+    """Leaves out rules that remain under a name which is no flag's any more."""
+    return [flag for flag in flags_of(using) if known_ref(flag.name, using) is None or _is_declared(flag)]
+
+
+def _is_declared(flag: Flag) -> bool:
+    """Not the flag of a model's row, which has the permissions of its model or of refs."""
+    return known_ref(flag.name, flag.using) is flag and not isinstance(flag, RowRef)
+
+
+def flag_of(name: str, ref: catalog.StoredRef | None, using: str) -> Flag | None:
+    """Returns the flag with that stored name, for the inspector. An undeclared boolean counts as one."""
+    if is_reserved(name):
         return None
     flag = flag_for(name, using)
+    if known_ref(name, using) is not None:
+        return flag if _is_declared(flag) else None
     is_flag = flag.rollout.get() is not None if ref is None else ref.type == "bool"
     return flag if is_flag else None
 
 
-def rolled_out(ref: object) -> str:
-    """For whom a flag with a rollout is on; "" for any other ref."""
-    return ref._state(_) if isinstance(ref, Flag) and ref.can_roll_out and ref.rollout.get() is not None else ""
+def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
+    rights.demand(rights.may_see(request, RefFlag))
+    prefix, labels = request.GET.get("q", ""), setting_labels(frame.using)
+    switches = [Switch(frame, request, flag, labels) for flag in _switchable(frame.using)]
+    rows = [each for each in switches if prefix.strip().casefold() in f"{each.name} {each.title}".casefold()]
+    rows.sort(key=lambda each: each.title.casefold())
+    return frame.render("flags.html", {"title": _("Flags"), "prefix": prefix, "rows": rows})
 
 
-def rollout_of(flag: Flag) -> dict[str, Any]:
-    """What the page of a flag shows of its rollout."""
-    rollout = flag.rollout.get()
+def one(frame: Frame, request: HttpRequest, object_id: str) -> HttpResponse:
+    rights.demand(rights.may_see(request, RefFlag))
+    name = unquote(object_id)
+    flag = next((each for each in _switchable(frame.using) if each.name == name), None)
+    if flag is None:
+        raise Http404("there is no such flag")
+    return page(frame, request, flag)
+
+
+def page(frame: Frame, request: HttpRequest, flag: Flag, ref: catalog.StoredRef | None = None) -> HttpResponse:
+    """Shows the control, and takes its form, a click in the list, or a revert. `ref`: for the inspector's facts."""
+    switch = Switch(frame, request, flag, setting_labels(frame.using))
+    if request.method != "POST":
+        return _show(frame, switch, ref, SOME if "rules" in request.GET else switch.state)
+    rights.demand(rights.may_change(request, frame.entry))
+    if "preview" in request.POST:
+        return _preview(request, switch)
+    try:
+        if request.POST.get("seen") != switch.seen:
+            raise NothingDone
+        if "revert" in request.POST:
+            _revert(frame, switch, request.POST["revert"])
+        elif not _save(frame, request, switch):
+            messages.info(request, _("Nothing was changed."))
+            return _back(frame, request, switch)
+    except NothingDone:
+        messages.error(request, _("Somebody else changed it while you were looking. Nothing was changed."))
+        return _back(frame, request, switch)
+    except (InvalidValue, ValueError) as error:
+        refused = _("Nothing was changed: %(error)s") % {"error": error}
+        return _show(frame, switch, ref, SOME, form=form_for(switch.rollout, request.POST), refused=refused)
+    words = Switch(frame, request, flag, {}).words
+    messages.success(request, _("The flag %(name)s is %(state)s.") % {"name": switch.title, "state": words})
+    return _back(frame, request, switch)
+
+
+def _back(frame: Frame, request: HttpRequest, switch: Switch) -> HttpResponse:
+    is_from_list = "q" in request.POST
+    return HttpResponseRedirect(frame.url("changelist", q=request.POST["q"]) if is_from_list else switch.url)
+
+
+def _save(frame: Frame, request: HttpRequest, switch: Switch) -> bool:
+    """Returns whether anything was edited. The form of an earlier release has only rules."""
+    state = request.POST.get("state", switch.state if switch.problem else SOME)
+    has_rules = state == SOME and "q" not in request.POST
+    rules = edited_rules(request.POST, switch.rollout) if has_rules else {}
+    if not rules and state == switch.state:
+        return False
+    if state not in switch.states:
+        raise Http404("this flag has no such state")
+    if rules:
+        with frame.changing(switch.flag.name, switch.title, "Rollout changed"):
+            switch.flag.roll_out(**rules)
+    elif state != SOME:
+        _write(frame, switch, state == ON)
+    elif switch.rollout is not None:
+        _write(frame, switch, UNSET)
+    else:
+        raise InvalidValue(_("say who gets it: a percentage, groups, users or staff."))
+    return True
+
+
+def _write(frame: Frame, switch: Switch, value: Any) -> None:
+    """Sets the value for everybody; UNSET deletes it. Raises `NothingDone` if somebody else was first."""
+    name, using = switch.flag.name, frame.using
+    message = f"Changed from version {switch.version}" if switch.version else "Set for the first time"
+    with frame.changing(name, switch.title, message):
+        if value is UNSET:
+            is_done = not switch.version or catalog.remove(name, expect=switch.version, using=using)
+        else:
+            data = catalog.validated(name, value, using=using)
+            is_done = catalog.put(name, data, expect=switch.version, using=using) is None
+        if not is_done:
+            raise NothingDone
+
+
+def _revert(frame: Frame, switch: Switch, moment: str) -> None:
+    change = next((each for each in _changes(switch) if each["revert"] == moment), None)
+    if change is None:
+        raise Http404("there is no such change")
+    old = change["record"].old
+    if change["is_of_rules"]:
+        with frame.changing(switch.flag.name, switch.title, "Rollout changed"):
+            switch.flag.rollout.get_and_set(old)  # unlike set(), it keeps the rules of a later release
+    else:
+        _write(frame, switch, old)
+
+
+def _preview(request: HttpRequest, switch: Switch) -> HttpResponse:
+    """The sentence about rules that are not saved yet."""
+    try:
+        sentence = _sentence(changed(switch.rollout, edited_rules(request.POST, switch.rollout)))
+    except (InvalidValue, ValueError) as error:
+        sentence = str(error)
+    return JsonResponse({"sentence": sentence})
+
+
+def _sentence(rollout: Rollout | None) -> str:
+    if rollout is None or not rollout.has_audience:
+        return _("With these rules nobody gets it.")
+    return _("With these rules it is on for %(rules)s.") % {"rules": rollout.describe(_)}
+
+
+def _show(frame: Frame, switch: Switch, ref: catalog.StoredRef | None, chosen: str, **more: Any) -> HttpResponse:
+    rollout, changes = switch.rollout, _changes(switch)
     users = () if rollout is None else rollout.users | rollout.exclude_users
-    return {
-        "flag_state": flag._state(_),
-        "rollout": rollout,
-        "rules": _texts(rollout),
+    context = {
+        "title": switch.title,
+        "switch": switch,
+        "chosen": chosen if chosen in switch.states else switch.state,
+        "form": form_for(rollout),
+        "sentence": _sentence(rollout),
         "doubts": [] if rollout is None else rollout.doubts(_),
         "unknown_groups": unknown_groups(rollout),
         "unknown_users": sorted(key for key in users if not may_be_user_key(key)),
-        "seen": _seen(flag),
-        "rollout_changes": [
-            (record, record.when.isoformat(), _described(record.old), _described(record.new))
-            for record in flag.rollout.history()[:CHANGES]
-        ],
+        "changes": changes,
+        "editable": True,
+        "version": switch.version,
+        **more,
     }
+    if frame.is_inspector:
+        context |= {
+            "ref": ref,
+            "stored_name": switch.name,
+            "removal": frame.url("remove", object_id=switch.flag.name),
+            "has_default": _is_declared(switch.flag),
+        }
+        if rollout is None:  # a line of on and off cannot show a rollout
+            context["sparkline"] = sparkline(catalog.records(switch.flag.name, using=frame.using))
+    return frame.render("flag.html", context)
 
 
-def _described(rules: object) -> str:
-    return rules.describe(_) if isinstance(rules, Rollout) else _("none") if rules is None else str(rules)
+def _changes(switch: Switch) -> list[dict[str, Any]]:
+    """The changes of the state and of the rules, the newest first."""
+    flag = switch.flag
+    of_rules = flag.rollout.history()
+    found = [_change(each, _rules_in_words(each.old), _rules_in_words(each.new), True) for each in of_rules]
+    for record in catalog.records(flag.name, using=flag.using, absent=UNSET):
+        rollout = next((each.new for each in of_rules if each.when <= record.when), None)
+        old, new = (str(STATES[switch.state_for(value, rollout)]) for value in (record.old, record.new))
+        found.append(_change(record, old, new, False))
+    return sorted(found, key=lambda each: each["record"].when, reverse=True)[:CHANGES]
 
 
-def _seen(flag: Flag) -> str:
-    """Returns the versions of the flag and its rollout. The form sends them back, to detect concurrent changes."""
-    return f"{flag.version()}-{flag.rollout.version()}"
+def _change(record: Record, old: str, new: str, is_of_rules: bool) -> dict[str, Any]:
+    moment = None if isinstance(record.old, Missing) else record.when.isoformat()
+    fields = [(_("Rules") if is_of_rules else "", old, new)]
+    return {"record": record, "fields": fields, "revert": moment, "is_of_rules": is_of_rules}
 
 
-def change(frame: Frame, request: HttpRequest, flag: Flag) -> HttpResponse:
-    """Saves the form of the rollout, or brings back the rules from before a change."""
-    name = flag.name
-    if request.POST.get("seen") != _seen(flag):
-        messages.error(request, _("Somebody else changed it while you were looking. Nothing was changed."))
-    else:
-        try:
-            with recorded(request, label(name), "Rollout changed", object_id=name), acting(request.user.get_username()):
-                _apply(flag, request)
-            text = _("The flag %(name)s is %(state)s.")
-            messages.success(request, text % {"name": label(name), "state": flag._state(_)})
-        except (InvalidValue, ValueError) as error:
-            messages.error(request, _("Nothing was changed: %(error)s") % {"error": error})
-    return HttpResponseRedirect(frame.url("change", object_id=name))
-
-
-def _apply(flag: Flag, request: HttpRequest) -> None:
-    if "revert" not in request.POST:
-        flag.roll_out(**_edited(request, flag.rollout.get()))
-        return
-    record = next((each for each in flag.rollout.history() if each.when.isoformat() == request.POST["revert"]), None)
-    if record is None:
-        raise Http404("there is no such change")
-    flag.rollout.get_and_set(record.old)  # unlike set(), it keeps the rules of a later release
-
-
-def _texts(rollout: Rollout | None) -> dict[str, str]:
-    """What the inputs of the form show."""
-    rollout = rollout or Rollout()
-    return {
-        "percent": repr(rollout.share).removesuffix(".0"),
-        "percent_by": rollout.percent_by,
-        **{rule: ", ".join(sorted(getattr(rollout, rule))) for rule in LISTS},
-        **{rule: "\n".join(map(_line, getattr(rollout, rule))) for rule in CONDITIONS},
-    }
-
-
-def _line(condition: Condition) -> str:
-    return f"{condition.attribute} = {', '.join(sorted(condition.values))}"
-
-
-def _edited(request: HttpRequest, rollout: Rollout | None) -> Rules:
-    """Only the rules that were edited: the text of the others may not say all, as for a group with a comma.
-
-    A field that was not sent is not edited. The form of an earlier release lacks some.
-    """
-    before, shown = rollout or Rollout(), _texts(rollout)
-    posted = {field: "\n".join(request.POST.get(field, text).splitlines()) for field, text in shown.items()}
-    edited = {field: text for field, text in posted.items() if text != shown[field]}
-    rules: dict[str, Any] = {"staff": "staff" in request.POST}
-    if "percent" in edited or "where" in edited:  # without a percentage, a new condition would mean 100 %
-        rules["percent"] = read_text(_("Percent of all visitors"), float, posted["percent"])
-    if "percent_by" in edited:
-        rules["percent_by"] = edited["percent_by"].strip()
-    rules |= {rule: as_list(edited[rule]) for rule in LISTS if rule in edited}
-    rules |= {rule: _conditions(edited[rule], getattr(before, rule)) for rule in CONDITIONS if rule in edited}
-    for key in {*rules.get("users", ()), *rules.get("exclude_users", ())} - before.users - before.exclude_users:
-        if "@" in key:  # the usual mistake; it is a key only where users have such keys
-            with refusals_of(_("Users, by primary key")):
-                get_user_model()._meta.pk.to_python(key)
-    return cast("Rules", rules)
-
-
-def _conditions(text: str, before: tuple[Condition, ...]) -> dict[str, list[str]]:
-    """One condition per line. A line that was not edited keeps its exact values."""
-    known = {_line(each): {each.attribute: each.values} for each in before}
-    conditions: dict[str, list[str]] = {}
-    for line in filter(str.strip, text.splitlines()):
-        for attribute, values in (known.get(line) or read_conditions([line])).items():
-            conditions.setdefault(attribute, []).extend(values)
-    return conditions
+def _rules_in_words(rules: object) -> str:
+    if isinstance(rules, Rollout):
+        return rules.describe(_)
+    return _("none") if rules is None else str(rules)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from http import HTTPStatus
 from importlib.util import find_spec
 from typing import Any
@@ -20,40 +21,67 @@ from django.utils.translation import gettext as _
 from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.identity.comparison import Loss
+from dref_django.models import Ref, RefFlag
+from dref_django.refs.catalog import label
+from dref_django.refs.declared import known_ref
+from dref_django.refs.history import acting
+from dref_django.rollouts.flag import Flag
 
-from . import rights
+from . import rights, tabs
+from .audit import recorded
 
 
 class Frame:
-    """One request: the site it came through, and the back end it is about."""
+    """One request: the site it came through, the back end it is about, and its entry of the admin's index."""
 
-    def __init__(self, model_admin: ModelAdmin[Any], request: HttpRequest, using: str) -> None:
+    def __init__(self, model_admin: ModelAdmin[Any], request: HttpRequest, using: str, entry: type[Ref] = Ref) -> None:
         self.using = using
+        self.entry = entry
+        self.is_inspector = entry is Ref
         self._admin = model_admin
         self._request = request
         request.current_app = model_admin.admin_site.name
 
-    def url(self, page: str, *, object_id: str | None = None, **query: object) -> str:
-        """The address of a page of this site, about the same back end."""
+    def url(self, page: str, *, object_id: str | None = None, entry: type[Ref] | None = None, **query: object) -> str:
+        """The address of a page of this site, about the same back end; by default of the same entry."""
         args = [] if object_id is None else [quote(object_id)]
-        address = reverse(f"admin:dref_django_ref_{page}", args=args, current_app=self._admin.admin_site.name)
+        model_name = (entry or self.entry)._meta.model_name
+        address = reverse(f"admin:dref_django_{model_name}_{page}", args=args, current_app=self._admin.admin_site.name)
         if self.using != conf.DEFAULT_ALIAS:
             query["using"] = self.using
         shown = {key: value for key, value in query.items() if value != ""}
         return f"{address}?{urlencode(shown)}" if shown else address
 
+    @contextmanager
+    def changing(self, name: str, title: str, message: str) -> Iterator[None]:
+        """A block that changes one ref: the admin's log and the ref's history name the user."""
+        entry = self.entry
+        if self.is_inspector:
+            title = ""
+        elif isinstance(known_ref(name, self.using), Flag):  # also one on a settings form
+            entry = RefFlag
+        with (
+            recorded(self._request, label(name), message, object_id=name, entry=entry, title=title),
+            acting(self._request.user.get_username()),
+        ):
+            yield
+
     def render(self, template: str, context: Mapping[str, Any], status: int = HTTPStatus.OK) -> TemplateResponse:
         request = self._request
         own = {
-            "opts": self._admin.opts,
-            "tabs": self._tabs(),
+            "opts": self.entry._meta,
+            "entry_url": self.url("changelist"),
+            "is_inspector": self.is_inspector,
+            "may_inspect": rights.may_see_refs(request),
+            "tabs": self._tabs(status) if self.is_inspector else [],
             "loss": self._loss() if status == HTTPStatus.OK else None,
-            "accept_url": self.url("accept"),
+            "accept_url": self.url("accept", entry=Ref),
+            "may_accept": rights.may(request, rights.CHANGE),
             "using": self.using,
             "aliases": conf.aliases(),
             "default_alias": conf.DEFAULT_ALIAS,
             "is_live": _may_have_websocket(request),
-            "may_change": rights.may(request, rights.CHANGE),
+            "may_change": rights.may_change(request, self.entry),
             "may_delete": rights.may(request, rights.DELETE),
             "may_break": rights.may(request, rights.BREAK),
         }
@@ -72,15 +100,19 @@ class Frame:
             return None  # the health page shows it
         return None if guard is None else guard.loss()
 
-    def _tabs(self) -> list[tuple[str, str, bool]]:
+    def _tabs(self, status: int) -> list[tuple[str, str, bool]]:
         """(title, address, whether it is this page)."""
-        here = self._request.path
-        names = {"changelist": _("Refs"), "settings": _("Settings"), "flags": _("Flags"), "locks": _("Locks")}
-        names |= {"elections": _("Elections"), "presence": _("Presence"), "schedules": _("Schedules")}
-        names |= {"series": _("Series"), "logs": _("Logs"), "limits": _("Limits"), "health": _("Health")}
+        is_reachable = status != HTTPStatus.SERVICE_UNAVAILABLE
+        shown = tabs.in_use(self.using) if is_reachable else tabs.ALWAYS
         if not rights.may_see_refs(self._request):
-            names = {page: title for page, title in names.items() if page in ("locks", "elections")}
-        return [(title, self.url(page), here == self.url(page).partition("?")[0]) for page, title in names.items()]
+            shown &= {"locks", "elections"}
+        found = []
+        for page, title in tabs.TITLES.items():
+            address = self.url(page)
+            is_here = self._request.path == address.partition("?")[0]
+            if is_here or page in shown:
+                found.append((str(title), address, is_here))
+        return found
 
 
 def _may_have_websocket(request: HttpRequest) -> bool:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from django.utils.translation import gettext as _
-
 from dref_django.exceptions import DRefError
 from dref_django.live import render
 from dref_django.live.view import view_of
@@ -13,7 +11,6 @@ from dref_django.refs import catalog
 from dref_django.refs.base import UNSET
 from dref_django.refs.declared import known_ref
 from dref_django.refs.history import Missing
-from dref_django.rollouts.flag import Flag
 
 from .inputs import inputs_for
 
@@ -23,13 +20,10 @@ def changes_of(name: str, using: str) -> list[dict[str, Any]]:
     ref = known_ref(name, using)
     type_ = None if ref is None else ref._value_type()
     default = UNSET if ref is None or ref._default is UNSET else ref._decode_or_fail(None)
-    is_rolled_out = isinstance(ref, Flag) and ref.can_roll_out and ref.rollout.version() > 0
     found = []
     for record in catalog.records(name, using=using, absent=UNSET):
         old, new = (default if value is UNSET else value for value in (record.old, record.new))
         fields = _differences(name, type_, old, new)
-        if is_rolled_out and UNSET in (record.old, record.new):  # no value does not mean off
-            fields = [("", _flag_in_words(record.old), _flag_in_words(record.new))]
         can_revert = record.old is not UNSET and not isinstance(record.old, Missing)
         found.append(
             {
@@ -42,10 +36,6 @@ def changes_of(name: str, using: str) -> list[dict[str, Any]]:
             }
         )
     return found
-
-
-def _flag_in_words(value: Any) -> str:
-    return _("by the rollout") if value is UNSET else _("on") if value is True else _("off")
 
 
 def _differences(name: str, type_: Any, old: Any, new: Any) -> list[tuple[str, str, str]]:

@@ -7,6 +7,7 @@ from typing import Any, Final
 from django.contrib import messages
 from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
 from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
 
 from dref_django.exceptions import InvalidName
 from dref_django.locks import inspection
@@ -19,7 +20,13 @@ from .frame import Frame
 
 PAGE: Final = 100
 ELECTION: Final = "election"
-KINDS: Final = ("lock", "ref", "semaphore", "rwlock")
+TITLES: Final = {
+    "lock": gettext_lazy("Locks"),
+    "ref": gettext_lazy("Refs being edited"),
+    "semaphore": gettext_lazy("Semaphores"),
+    "rwlock": gettext_lazy("Read-write locks"),
+}
+KINDS: Final = tuple(TITLES)
 """The kinds on the page of locks. "ref" is a ref's own lock, which `edit()` and queued updates take."""
 
 
@@ -43,7 +50,7 @@ def _listing(frame: Frame, request: HttpRequest, kind: str, page: str, template:
         "title": title,
         "prefix": prefix,
         "kind": kind,
-        "kinds": [(each, frame.url("locks", kind=each)) for each in KINDS],
+        "kinds": [(each, text, frame.url("locks", kind=each)) for each, text in TITLES.items()],
         "rows": [_row(frame, info) for info in found],
         "first": frame.url(page, **query) if after else "",
         "following": frame.url(page, **query, after=following) if following else "",
@@ -71,7 +78,7 @@ def breaking(frame: Frame, request: HttpRequest) -> HttpResponse:
         messages.warning(request, text % {"what": what, "token": token})
         return HttpResponseRedirect(back)
     if request.method != "POST":
-        title = _("Break %(what)s?") % {"what": what}
+        title = _("Take %(what)s from its holder?") % {"what": what}
         return frame.render("break.html", {"title": title, "info": info, "what": what, "back": back})
     try:
         with recorded(request, what, f"Taken from {info.host} pid {info.pid} (token {token})"):

@@ -12,24 +12,56 @@ from django.urls import URLPattern, path, reverse
 from django.utils.module_loading import import_string
 
 from dref_django.exceptions import DRefError
+from dref_django.models import Ref, RefFlag, RefSettings
 
 from . import rights
 
 View = Callable[..., HttpResponse]
 
 
-class RefAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
+class EntryAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
+    """An entry of the admin's index. Its pages are among those of `RefAdmin`."""
+
+    def get_urls(self) -> list[URLPattern]:
+        return []
+
+    def has_module_permission(self, request: HttpRequest) -> bool:
+        """A project that unregisters `Ref` has none of the pages."""
+        return self.admin_site.is_registered(Ref) and super().has_module_permission(request)
+
+    def has_add_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        return False
+
+    def has_delete_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        return False
+
+    def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        return rights.may_change(request, self.model)
+
+    def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        return rights.may_see(request, self.model)
+
+
+class RefAdmin(EntryAdmin):
     """Pages over what the back ends hold. The model has no table; none of its own pages are used."""
 
     def get_urls(self) -> list[URLPattern]:
-        def page(route: str, view: str, name: str) -> URLPattern:
-            return path(route, self.admin_site.admin_view(self._framed(view)), name=f"dref_django_ref_{name}")
+        def page(route: str, view: str, name: str, entry: type[Ref] = Ref) -> URLPattern:
+            framed = self.admin_site.admin_view(self._framed(view, entry))
+            return path(route, framed, name=f"dref_django_{entry._meta.model_name}_{name}")
+
+        def also_named(pattern: URLPattern, name: str) -> list[URLPattern]:
+            """Projects may reverse the name that the page has among those of refs."""
+            return [pattern, path(str(pattern.pattern), pattern.callback, name=f"dref_django_ref_{name}")]
 
         return [
             page("", "refs.listing", "changelist"),
-            page("settings/", "settings.listing", "settings"),
-            page("settings/<str:object_id>/form/", "settings.form", "settings_form"),
-            page("flags/", "flags.listing", "flags"),
+            *also_named(page("settings/", "settings.listing", "changelist", RefSettings), "settings"),
+            *also_named(page("settings/<str:object_id>/form/", "settings.form", "form", RefSettings), "settings_form"),
+            page("settings/<str:object_id>/change/", "ref.one", "change", RefSettings),
+            page("settings/<str:object_id>/reset/", "ref.remove", "remove", RefSettings),
+            *also_named(page("flags/", "flags.listing", "changelist", RefFlag), "flags"),
+            page("flags/<str:object_id>/change/", "flags.one", "change", RefFlag),
             page("locks/", "locks.listing", "locks"),
             page("locks/break/", "locks.breaking", "break"),
             page("elections/", "locks.elections", "elections"),
@@ -48,20 +80,11 @@ class RefAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
             page("<path:object_id>/delete/", "ref.remove", "remove"),
         ]
 
-    def has_add_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        return False
-
-    def has_delete_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        return False
-
-    def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        return rights.may(request, rights.CHANGE)
-
     def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
         """Whether the user may see at least one page. Each page also checks its own permission."""
         return rights.may_see_locks(request)
 
-    def _framed(self, dotted: str) -> View:
+    def _framed(self, dotted: str, entry: type[Ref]) -> View:
         """Imports the page at its first request: every process of a project with the admin loads this module."""
 
         def framed(request: HttpRequest, **kwargs: Any) -> HttpResponse:
@@ -70,7 +93,7 @@ class RefAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
             view: View = import_string(f"{__package__}.{dotted}")
             if dotted == "refs.listing" and rights.may_see_locks(request) and not rights.may_see_refs(request):
                 return HttpResponseRedirect(reverse("admin:dref_django_ref_locks", current_app=self.admin_site.name))
-            frame = Frame(self, request, _alias(request))
+            frame = Frame(self, request, _alias(request), entry)
             try:
                 return view(frame, request, **kwargs)
             except DRefError as error:

@@ -1,4 +1,4 @@
-"""The admin's page of one ref: its value, its history, and the forms that change, reset and delete it."""
+"""The admin's page of one ref or setting: its value, its history, and the forms that change, reset and delete it."""
 
 from __future__ import annotations
 
@@ -14,19 +14,21 @@ from django.utils.translation import gettext as _
 from dref_django.core.commands import ABSENT
 from dref_django.core.names import is_reserved
 from dref_django.exceptions import CounterOverflow, DRefError, InvalidName, InvalidValue, NotFound, ValueTooLarge
+from dref_django.inputs.scalars import with_plain_lines
 from dref_django.live import render
 from dref_django.live.view import view_of
 from dref_django.refs import catalog
 from dref_django.refs.base import UNSET
 from dref_django.refs.declared import known_ref
-from dref_django.refs.history import acting
+from dref_django.rollouts.flag import Flag, running_rollout
 
 from . import flags, rights
-from .audit import NothingDone, recorded
+from .audit import NothingDone
 from .editor import Sheet
 from .frame import Frame
 from .history import changes_of
 from .inputs import MOST_ROWS
+from .labels import setting_labels
 from .sparkline import sparkline
 
 LEAST_ROWS: Final = 4
@@ -38,25 +40,32 @@ def one(frame: Frame, request: HttpRequest, object_id: str) -> HttpResponse:
 
     A declared ref that was never set shows its default, and can be set here.
     """
-    rights.demand(rights.may_see_refs(request))
-    name = unquote(object_id)
+    name = _permitted_name(frame, request, object_id)
     ref = _find(frame, name)
     flag = flags.flag_of(name, ref, frame.using)
-    # An empty checkbox that is saved unchanged writes nothing, so it could not switch a rollout off.
-    is_whole = "json" in request.GET or "value" in request.POST or (flag is not None and flags.rolled_out(flag) != "")
+    is_posted_as_value = "version" in request.POST and "seen" not in request.POST
+    if flag is not None and not is_posted_as_value:
+        return flags.page(frame, request, flag, ref)
+    is_whole = ("json" in request.GET and frame.is_inspector) or "value" in request.POST
     sheet = None if is_whole else _sheet(frame, name)
     if request.method == "POST":
-        rights.demand(rights.may(request, rights.CHANGE))
-        if flag is not None and "seen" in request.POST:
-            return flags.change(frame, request, flag)
+        rights.demand(rights.may_change(request, frame.entry))
         if sheet is None:
             return _change(frame, request, name, ref)
         if sheet.save(request):
             return HttpResponseRedirect(frame.url("change", object_id=name))
-    if ref is None and flag is None:
+    if ref is None:
         raise Http404(f"{catalog.label(name)} has no value")
-    more = {} if flag is None else flags.rollout_of(flag)
-    return _show(frame, ref, name, sheet=sheet, conflict=sheet is not None and sheet.is_contested, **more)
+    return _show(frame, ref, name, sheet=sheet, conflict=sheet is not None and sheet.is_contested)
+
+
+def _permitted_name(frame: Frame, request: HttpRequest, object_id: str) -> str:
+    """The pages of settings reach only the refs of settings forms, and of those no flags."""
+    rights.demand(rights.may_see(request, frame.entry))
+    name = unquote(object_id)
+    if not frame.is_inspector:
+        rights.demand(name in setting_labels(frame.using) and not isinstance(known_ref(name, frame.using), Flag))
+    return name
 
 
 def _find(frame: Frame, name: str) -> catalog.StoredRef | None:
@@ -67,15 +76,18 @@ def _find(frame: Frame, name: str) -> catalog.StoredRef | None:
 
 
 def _sheet(frame: Frame, name: str) -> Sheet | None:
-    """None where the type gives no better form than JSON."""
+    """None where the type gives the inspector no better form than JSON."""
     declared = known_ref(name, frame.using)
-    sheet = None if declared is None or is_reserved(name) else Sheet([(declared, "")], frame.using)
-    if sheet is None or (sheet.editors[0].inputs[0].is_json and not sheet.editors[0].is_record):
-        return None
-    return sheet
+    sheet = None if declared is None or is_reserved(name) else Sheet([(declared, _title(frame, name))], frame)
+    if sheet is None or not frame.is_inspector:
+        return sheet
+    (editor,) = sheet.editors
+    return None if editor.inputs[0].is_json and not editor.is_record else sheet
 
 
 def _title(frame: Frame, name: str) -> str:
+    if not frame.is_inspector:
+        return setting_labels(frame.using)[name]
     declared = known_ref(name, frame.using)
     return ("" if declared is None else str(declared._label)) or catalog.label(name)
 
@@ -99,7 +111,7 @@ def _show(frame: Frame, ref: catalog.StoredRef | None, name: str, **more: Any) -
         "pretty": "" if ref is None else _pretty(ref),
         "reserved": is_reserved(name),
         "editable": not is_reserved(name) and (ref is None or ref.version == ABSENT or text is not None),
-        "entered": "" if text is None else json.dumps(json.loads(text), indent=2, ensure_ascii=False),
+        "entered": _indented(text),
         "back": frame.url("changelist"),
         "here": frame.url("change", object_id=name),
         "as_json": frame.url("change", object_id=name, json=1),
@@ -113,6 +125,10 @@ def _show(frame: Frame, ref: catalog.StoredRef | None, name: str, **more: Any) -
     return frame.render("ref.html", context, HTTPStatus.CONFLICT if more.get("conflict") else HTTPStatus.OK)
 
 
+def _indented(text: str | None) -> str:
+    return "" if text is None else json.dumps(json.loads(text), indent=2, ensure_ascii=False)
+
+
 def _seen_version(request: HttpRequest) -> int:
     seen = request.POST.get("version", "")
     if not seen.isdecimal() or len(seen) > 19:
@@ -123,13 +139,17 @@ def _seen_version(request: HttpRequest) -> int:
 def _change(frame: Frame, request: HttpRequest, name: str, before: catalog.StoredRef | None) -> HttpResponse:
     """Saves a whole value, only if the version is unchanged."""
     entered, seen = request.POST.get("value", ""), _seen_version(request)
+    is_current = before is not None and before.version == seen and not running_rollout(name, frame.using)
+    if before is not None and is_current and with_plain_lines(entered) == _indented(before.text()):
+        messages.info(request, _("Nothing was changed."))
+        return HttpResponseRedirect(frame.url("change", object_id=name))
     try:
         data = catalog.encoded(name, entered, using=frame.using)
     except (CounterOverflow, InvalidName, InvalidValue, ValueTooLarge) as error:
         return _show(frame, before, name, entered=entered, version=seen, refused=str(error))
     message = f"Changed from version {seen}" if seen else "Set for the first time"
     try:
-        with recorded(request, catalog.label(name), message, object_id=name), acting(request.user.get_username()):
+        with frame.changing(name, _title(frame, name), message):
             other = catalog.put(name, data, expect=seen, using=frame.using)
             if other is not None:
                 raise NothingDone
@@ -141,21 +161,22 @@ def _change(frame: Frame, request: HttpRequest, name: str, before: catalog.Store
 
 def remove(frame: Frame, request: HttpRequest, object_id: str) -> HttpResponse:
     """Asks, then deletes the stored value. For a ref with a declared default that is a change: a reset."""
-    rights.demand(rights.may_see_refs(request))
-    name = unquote(object_id)
+    name = _permitted_name(frame, request, object_id)
     ref, resets, title = _find(frame, name), _has_default(frame, name), _title(frame, name)
-    rights.demand(rights.may(request, rights.CHANGE if resets else rights.DELETE) and not is_reserved(name))
+    is_allowed = rights.may_change(request, frame.entry) if resets else rights.may(request, rights.DELETE)
+    rights.demand(is_allowed and not is_reserved(name))
     page = frame.url("change", object_id=name)
     after = page if resets else frame.url("changelist")
     if ref is None or ref.version == ABSENT:
         messages.info(request, _("Nothing was changed."))
         return HttpResponseRedirect(after)
     if request.method != "POST":
-        context = {"title": title, "ref": ref, "pretty": _pretty(ref), "resets": resets, "back": page}
-        return frame.render("remove.html", context)
+        question = _("Reset %(name)s to its default?") if resets else _("Delete %(name)s?")
+        context = {"ref": ref, "pretty": _pretty(ref), "resets": resets, "back": page}
+        return frame.render("remove.html", {"title": question % {"name": title}, **context})
     seen, message = _seen_version(request), "Reset to its default" if resets else "Deleted"
     try:
-        with recorded(request, catalog.label(name), message, object_id=name), acting(request.user.get_username()):
+        with frame.changing(name, _title(frame, name), message):
             if not catalog.remove(name, expect=seen, using=frame.using):
                 raise NothingDone
     except NothingDone:

@@ -14,6 +14,7 @@ from dref_django.live.parts import classes_at
 from dref_django.refs import catalog
 from dref_django.refs.declared import known_ref
 from dref_django.refs.ref import ref_for
+from dref_django.rollouts.flag import ROLLOUTS, running_rollout
 from dref_django.tags.elements import carried
 
 from . import rights
@@ -54,12 +55,17 @@ def _row(frame: Frame, ref: catalog.StoredRef) -> dict[str, Any]:
     is_large = ref.size > SHOWN
     shown, attributes = ("", {}) if is_large else _shown(frame, ref)
     is_live = not is_large and not ref.group
+    changed = ref.changed
+    if not ref.version and (state := running_rollout(ref.name, frame.using, _)):
+        shown, is_live = state, False
+        changed = catalog.find_all([ROLLOUTS + ref.name], using=frame.using)[0].changed
     if is_live:
         attributes |= carried(ref_for(ref.name, frame.using), "")
         del attributes["name"]  # the template writes it
     return {
         "ref": ref,
         "url": frame.url("change", object_id=ref.name),
+        "changed": changed,
         "is_large": is_large,
         "shown": shown,
         "attributes": flatatt(attributes),

@@ -7,10 +7,24 @@ from typing import Final
 from django.core.exceptions import PermissionDenied
 from django.http import HttpRequest
 
+from dref_django.models import Ref, RefFlag, RefSettings
+
 VIEW: Final = "dref_django.view_ref"
 CHANGE: Final = "dref_django.change_ref"
 DELETE: Final = "dref_django.delete_ref"
 BREAK: Final = "dref_django.break_lock"
+
+_CHANGING: Final[dict[type[Ref], tuple[str, ...]]] = {
+    Ref: (CHANGE,),
+    RefSettings: (CHANGE, "dref_django.change_setting"),
+    RefFlag: (CHANGE, "dref_django.change_flag"),
+}
+"""By entry of the admin's index. Settings and flags are refs, so the permissions of refs include them."""
+_VIEWING: Final[dict[type[Ref], tuple[str, ...]]] = {
+    Ref: (VIEW,),
+    RefSettings: (VIEW, "dref_django.view_setting"),
+    RefFlag: (VIEW, "dref_django.view_flag"),
+}
 
 
 def may(request: HttpRequest, *permissions: str) -> bool:
@@ -19,9 +33,17 @@ def may(request: HttpRequest, *permissions: str) -> bool:
     return user.is_active and any(user.has_perm(permission) for permission in permissions)
 
 
-def may_see_refs(request: HttpRequest) -> bool:
+def may_change(request: HttpRequest, entry: type[Ref]) -> bool:
+    return may(request, *_CHANGING[entry])
+
+
+def may_see(request: HttpRequest, entry: type[Ref]) -> bool:
     """The change permission includes viewing, as everywhere in Django's admin."""
-    return may(request, VIEW, CHANGE)
+    return may(request, *_VIEWING[entry], *_CHANGING[entry])
+
+
+def may_see_refs(request: HttpRequest) -> bool:
+    return may_see(request, Ref)
 
 
 def may_see_locks(request: HttpRequest) -> bool:

@@ -108,7 +108,9 @@ def _save(frame: Frame, request: HttpRequest, schedule: Schedule, entered: Times
     name = schedule.name
     try:
         with recorded(request, f"schedule {name}", f"It was given the times: {entered.timetable.words}."):
-            if not records.change_times(name, request.user.get_username(), **entered.cleaned_data):
+            if not entered.has_changed():  # stored, the declared times would outlast a new declaration
+                raise NothingDone
+            if not records.change_times_and_zone(name, request.user.get_username(), **entered.cleaned_data):
                 raise NothingDone
         messages.success(request, _("The times of the schedule %(name)s were changed.") % {"name": name})
     except NothingDone:

@@ -285,6 +285,19 @@ def _undeclared_flag(name: str, using: str) -> Flag:
     return undeclared(Flag(using=using), name)
 
 
+def running_rollout(name: str, using: str = conf.DEFAULT_ALIAS, _: Callable[[str], str] = str) -> str:
+    """The state of a declared flag that is on for some visitors, else "". Lists must not show its default, off."""
+    flag = known_ref(name, using)
+    if not isinstance(flag, Flag) or not flag.can_roll_out:
+        return ""
+    try:
+        if flag.rollout.get() is None or flag.for_everybody.get() is not None:
+            return ""
+    except InvalidValue:  # with damaged rules it is off
+        return ""
+    return flag._state(_)
+
+
 def declared_flags() -> list[Flag]:
     """Returns all flags that this process has declared, except those of model rows."""
     refs = [known_ref(name, using) for using in conf.aliases() for name in declared_names(using=using)]

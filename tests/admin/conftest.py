@@ -13,8 +13,10 @@ from django.test import Client
 from tests.support.probes import patient_probes  # noqa: F401
 
 ROOT = "/admin/dref_django/ref/"
-KINDS_OF_USER = ("superuser", "viewer", "changer", "breaker", "staff", "nobody")
+KINDS_OF_USER = ("superuser", "viewer", "changer", "breaker", "owner", "staff", "nobody")
 RIGHTS = {"viewer": "view_ref", "changer": "change_ref", "breaker": "break_lock"}
+RIGHTS |= {"owner": "change_setting change_flag", "onlooker": "view_setting view_flag"}
+RIGHTS |= {"pricer": "change_setting", "switcher": "change_flag"}
 
 ClientOf = Callable[[str], Client]
 
@@ -28,8 +30,8 @@ def client_of(db: None) -> ClientOf:
         if kind == "nobody":
             return client
         user = User.objects.create_user(kind, password="secret", is_staff=True, is_superuser=kind == "superuser")
-        if kind in RIGHTS:
-            permission = Permission.objects.get(content_type__app_label="dref_django", codename=RIGHTS[kind])
+        for codename in RIGHTS.get(kind, "").split():
+            permission = Permission.objects.get(content_type__app_label="dref_django", codename=codename)
             user.user_permissions.add(permission)
         client.force_login(user)
         return client

@@ -3,6 +3,10 @@
 from html.parser import HTMLParser
 
 
+def _as_parsed(text):
+    return text.replace("\r\n", "\n").replace("\r", "\n").replace("\0", "\ufffd")
+
+
 class Form(HTMLParser):
     """What the page's forms of values would send. Inputs are found by their labels."""
 
@@ -20,11 +24,16 @@ class Form(HTMLParser):
             return
         name = attrs.get("name")
         self._names[attrs.get("id")] = name
-        if attrs.get("type") == "checkbox":
+        if attrs.get("type") == "radio":
+            self.data |= {name: attrs["value"]} if "checked" in attrs else {}
+        elif attrs.get("type") == "checkbox" and "value" in attrs:
+            self.data.setdefault(name, []).extend([attrs["value"]] if "checked" in attrs else [])
+        elif attrs.get("type") == "checkbox":
             self._boxes.add(name)
             self.data |= {name: "on"} if "checked" in attrs else {}
         elif tag == "input" and name:
-            self.data[name] = attrs.get("value", "")
+            text = _as_parsed(attrs.get("value", ""))
+            self.data[name] = text.replace("\n", "\r\n" if attrs.get("type") == "hidden" else "")
         elif tag in ("textarea", "select", "label"):
             self._open = (tag, name or attrs.get("for"))
         elif tag == "option" and ("selected" in attrs or self._open[1] not in self.data):
@@ -33,10 +42,9 @@ class Form(HTMLParser):
     def handle_data(self, text):
         tag, name = self._open or (None, None)
         if tag == "label":
-            self._labels[text.strip()] = name
+            self._labels[text.strip().removesuffix(":")] = name
         elif tag == "textarea":
-            text = text.replace("\r\n", "\n").replace("\r", "\n").replace("\0", "\ufffd")
-            self.data[name] = text.removeprefix("\n").replace("\n", "\r\n")
+            self.data[name] = _as_parsed(text).removeprefix("\n").replace("\n", "\r\n")
 
     def handle_endtag(self, tag):
         if self._open and tag == self._open[0]:

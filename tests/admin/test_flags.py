@@ -14,8 +14,10 @@ from django.utils import translation
 from dref_django import Flag
 from dref_django.refs.history import acting
 from tests.admin.conftest import ROOT, ClientOf, change_url
+from tests.admin.forms import Form
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("any_backend")]
+FLAGS = f"{ROOT}flags/"
 FORM = {"percent": "25", "groups": "beta, press", "users": "7", "staff": "on"}
 
 
@@ -35,7 +37,8 @@ def test_list_shows_for_whom_each_is_on(superuser: Client) -> None:
     declared = Flag("declared")
     page = text_of(superuser.get(f"{ROOT}flags/"))
     assert "on for 10 %, staff" in page
-    assert f">{declared.name}</a></th><td>off for everybody<" in page
+    assert f">{declared.name}</a>" in page
+    assert re.findall(r'aria-current="true">(\w[^<]*)<', page.partition(">declared</a>")[2])[0] == "Off"
     assert "declared" not in text_of(superuser.get(f"{ROOT}flags/", {"q": "unknown"}))
     assert superuser.get(change_url("unknown-here")).status_code == 200
 
@@ -54,7 +57,7 @@ def test_keeps_the_rules_that_the_form_does_not_show(superuser: Client) -> None:
     checkout = Flag("new-checkout")
     checkout.roll_out(where={"plan": "pro"}, variants={"blue": 1})
     page = superuser.get(change_url("new-checkout"))
-    assert 'value="100"' in text_of(page)
+    assert Form(page)["Percent of visitors"] == "100"
     superuser.post(change_url("new-checkout"), form(page, percent="50"))
     assert checkout.explain({"key": 1, "plan": "free"}).on is False
     assert str(checkout.rollout.get()) == "50 % with plan pro"
@@ -108,7 +111,7 @@ def test_rules_that_were_not_edited_stay_exact(superuser: Client) -> None:
     checkout = Flag("new-checkout")
     checkout.roll_out(percent=0.4, groups=["Smith, Jones"])
     page = superuser.get(change_url("new-checkout"))
-    assert 'name="percent" min="0" max="100" step="any" value="0.4"' in text_of(page)
+    assert Form(page)["Percent of visitors"] == "0.4"
     superuser.post(change_url("new-checkout"), form(page, percent="0.4", groups="Smith, Jones", users="7; 8"))
     assert str(checkout.rollout.get()) == "0.4 %, user 7 or 8, group Smith, Jones"
 
@@ -125,9 +128,74 @@ def test_flag_that_is_rolled_out_can_be_switched_off(superuser: Client) -> None:
     checkout = Flag("new-checkout")
     checkout.roll_out(percent=100)
     page = superuser.get(change_url("new-checkout"))
-    assert '<select id="dref-value" name="value">' in text_of(page)
-    superuser.post(change_url("new-checkout"), {"version": page.context["version"], "value": "false"})
+    assert Form(page).data["state"] == "some"
+    superuser.post(change_url("new-checkout"), Form(page).data | {"state": "off"})
+    assert checkout.state() == "off for everybody; suspended: 100 %"
+
+
+def test_page_of_an_earlier_release_switches_a_rollout_off(superuser):
+    checkout = Flag("new-checkout")
+    checkout.roll_out(percent=100)
+    superuser.post(change_url("new-checkout"), {"version": 0, "value": "false"})
     assert not checkout.on(7)
+
+
+def click(client, flag, state):
+    page = client.get(FLAGS, {"q": flag.name})
+    return client.post(f"{FLAGS}{flag.name}/change/", form(page, q=flag.name, state=state), follow=True)
+
+
+def test_list_switches_in_one_click_and_keeps_the_rules(client_of):
+    checkout, client = Flag("new-checkout"), client_of("switcher")
+    checkout.roll_out(percent=10, staff=True)
+    states = {"on": "on for everybody; suspended:", "off": "off for everybody; suspended:", "some": "on for"}
+    for state, words in states.items():
+        answer = click(client, checkout, state)
+        assert answer.redirect_chain == [(f"{FLAGS}?q=new-checkout", 302)]
+        assert checkout.state() == f"{words} 10 %, staff"
+
+
+def test_flag_that_is_on_by_default_is_listed_with_two_states(superuser):
+    is_open = Flag("is-open", default=True)
+    assert "For some" not in text_of(click(superuser, is_open, "off"))
+    assert click(superuser, is_open, "some").status_code == 404
+    assert is_open.get() is False
+
+
+def test_for_some_needs_somebody(superuser):
+    checkout, address = Flag("new-checkout"), change_url("new-checkout")
+    checkout.set(True)
+    answer = superuser.post(address, Form(superuser.get(address)).data | {"state": "some"})
+    assert "say who gets it" in text_of(answer)
+    assert checkout.get() is True
+
+
+def test_mistake_keeps_the_entries(superuser):
+    checkout, address = Flag("new-checkout"), change_url("new-checkout")
+    entries = Form(superuser.get(address)).edited({"Percent of visitors": "101", "Groups": "beta"})
+    shown = Form(superuser.post(address, entries | {"state": "some"}))
+    assert (shown.data["state"], shown["Groups"], checkout.rollout.get()) == ("some", "beta", None)
+
+
+def test_revert_of_a_rollout_brings_back_on_for_everybody(superuser):
+    checkout, address = Flag("new-checkout"), change_url("new-checkout")
+    checkout.set(True)
+    checkout.roll_out(percent=10)
+    page = superuser.get(address)
+    answer = superuser.post(address, form(page, revert=page.context["changes"][0]["revert"]), follow=True)
+    assert [str(each) for each in answer.context["messages"]] == [
+        "The flag new-checkout is on for everybody; suspended: 10 %."
+    ]
+    assert checkout.get() is True
+
+
+def test_list_of_refs_does_not_call_a_rollout_off(superuser):
+    checkout = Flag("new-checkout")
+    checkout.set(False)
+    checkout.roll_out(percent=50)
+    page = text_of(superuser.get(ROOT, {"q": checkout.name}))
+    assert '"dref-value">on for 50 %<' in page
+    assert "never set" not in page
 
 
 def test_summary_of_a_rollout_is_translated_in_the_admin_only(superuser: Client) -> None:
@@ -147,8 +215,8 @@ def test_exclusions_and_a_percentage_by_attribute(superuser):
     )
     rules = "by company with plan pro, not user 7 or 8, not group press, not with company 1 or 2, not with country us"
     assert checkout.state() == f"on for 50 % {rules}"
-    assert f"<td>50 % {rules}</td>" in text_of(page)
-    assert ">company = 1, 2\ncountry = us</textarea>" in text_of(page)
+    assert f"</strong> 50 % {rules}</div>" in text_of(page)
+    assert ">\ncompany = 1, 2\ncountry = us</textarea>" in text_of(page)
     assert "do not exist, so they match nobody: press" in text_of(page)
     page = superuser.post(change_url("new-checkout"), form(page, percent="60"), follow=True)  # an earlier form
     assert checkout.state() == f"on for 60 % {rules}"
@@ -195,4 +263,4 @@ def test_history_tells_a_running_rollout_from_off(superuser):
     checkout.set(False)
     checkout.delete()
     cells = re.findall(r'"dref-change"><div>(.*?)</div>', text_of(superuser.get(change_url(checkout.name))))
-    assert cells == ["off", "by the rollout", "by the rollout", "off"]
+    assert cells[:4] == ["Off", "For some", "For some", "Off"]

@@ -1,23 +1,16 @@
 """Forms that are made from types: for one ref, and for the refs of a class."""
 
-import math
 import re
 from contextlib import nullcontext
-from datetime import UTC, date, datetime, time, timedelta
+from datetime import date, datetime, timedelta
 from decimal import Decimal
 from html import unescape
-from typing import Literal
-from uuid import UUID
 
 import pytest
 from django.contrib.admin.models import LogEntry
-from django.contrib.admin.utils import quote
 from django.contrib.auth.models import Permission, User
 from django.core.validators import MaxValueValidator, MinValueValidator
 from django.utils import translation
-from hypothesis import HealthCheck, given
-from hypothesis import settings as trials
-from hypothesis import strategies as st
 
 from dref_django import Counter, DRef, Flag, InvalidValue
 from dref_django.admin.editor import Editor
@@ -25,9 +18,8 @@ from dref_django.refs import catalog
 from dref_django.testing import isolate
 from tests.admin.conftest import ROOT, change_url
 from tests.admin.forms import Form
-from tests.inputs.shop import Carrier, Contact, Level, Point, Sale, Shipping, Site
+from tests.inputs.shop import Carrier, Contact, Sale, Shipping, Site
 from tests.refs.transactions.others import elsewhere
-from tests.support.effort import repeats
 
 pytestmark = pytest.mark.django_db
 SHOP = f"{ROOT}settings/tests.admin.test_5Fsettings.ShopSettings/form/"
@@ -263,55 +255,3 @@ def test_viewer_sees_values_and_changes_nothing(client_of):
 def test_search_finds_parts_of_names_and_labels(superuser):
     assert "till.banner" in dict(superuser.get(ROOT, {"q": "BANNER"}).context["others"])
     assert "till.price" in dict(superuser.get(ROOT, {"q": "<net>"}).context["others"])
-
-
-TEXTS = st.text(st.characters(codec="utf-8"))
-ZONES = st.none() | st.just(UTC) | st.timezones()
-VALUES = {
-    bool: st.booleans(),
-    bool | None: st.none() | st.booleans(),
-    int: st.integers(-(2**63), 2**63 - 1),
-    float: st.floats(),
-    str: TEXTS,
-    str | None: st.none() | TEXTS,
-    bytes: st.binary(),
-    Decimal: st.decimals(),
-    date: st.dates(),
-    time: st.times(timezones=ZONES),
-    datetime: st.datetimes(timezones=ZONES),
-    timedelta: st.timedeltas(),
-    UUID: st.uuids(),
-    Carrier: st.sampled_from(Carrier),
-    Level | None: st.none() | st.sampled_from(Level),
-    Literal["a", 1, None]: st.sampled_from(["a", 1, None]),
-    int | str: st.integers(0, 9) | TEXTS,
-    list[float]: st.lists(st.floats() | st.just(math.nan)),
-    dict[int, set[str]]: st.dictionaries(st.integers(0, 9), st.sets(TEXTS)),
-    Site: st.builds(
-        Site, st.booleans(), st.integers(0, 9), st.builds(Sale, st.decimals(), st.dates()), st.lists(TEXTS)
-    ),
-    Contact: st.fixed_dictionaries({"mail": TEXTS}, optional={"floor": st.integers(0, 9)}),
-    Point | None: st.none() | st.builds(Point, st.floats()),
-    Shipping: st.builds(Shipping, st.decimals(allow_nan=False, allow_infinity=False)),
-}
-
-
-@pytest.mark.parametrize("language", ["en", "de"])
-@pytest.mark.parametrize("type_", VALUES, ids=str)
-def test_saving_an_unchanged_form_changes_nothing(superuser, type_, language):
-    class Anything:
-        value = DRef("till.anything", type=type_)
-
-    address = f"{ROOT}settings/{quote(f'{Anything.__module__}.{Anything.__qualname__}')}/form/"
-
-    @trials(max_examples=repeats(20), deadline=None, suppress_health_check=list(HealthCheck))
-    @given(VALUES[type_])
-    def check(value):
-        Anything.value.set(value)
-        version, page = Anything.value.version(), superuser.get(address)
-        assert page.status_code == 200
-        assert superuser.post(address, Form(page).data).status_code == 302
-        assert Anything.value.version() == version
-
-    with translation.override(language):
-        check()

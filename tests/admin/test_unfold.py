@@ -21,6 +21,9 @@ EXPECTED = {
     "presence/": (200, "alice"),
     "schedules/": (200, "There are no schedules."),
     "health/": (200, "READY"),
+    "settings/": (200, "Default: 5"),
+    "flags/": (200, "on for 10 %"),
+    "flag": (200, "Who gets it"),
 }
 
 
@@ -36,4 +39,4 @@ def test_every_page_is_shown_within_its_frame() -> None:
         assert text in shown, page
         assert "unfold/css/styles.css" in shown, page
         assert "dref_django/admin.css" in shown, page
-        assert 'class="dref-tabs"' in shown, page
+        assert ('class="dref-tabs"' in shown) == (page not in ("settings/", "flags/", "flag")), page

@@ -45,7 +45,7 @@ def test_broken_lock_goes_to_the_next_one_with_a_higher_token_and_the_log_names_
         assert before[WAITING] == "1"
 
         breaker.press(f"#content a[href*='name={LOCK}&']")
-        assert breaker.texts("#content h2") == [f"Take lock {LOCK} from its holder?"]
+        assert breaker.texts("#content h1") == [f"Take lock {LOCK} from its holder?"]
         breaker.follow("No, go back")
         assert breaker.row(LOCK)[TOKEN] == before[TOKEN]
         breaker.press(f"#content a[href*='name={LOCK}&']")

@@ -74,13 +74,13 @@ def test_owner_errs_corrects_and_takes_back(
         assert len(staff.texts(".dref-wrong")) == len(INPUTS)
         look(staff, "mistakes", tmp_path)
 
-        enter(staff, [price, day, "02:30:00", "ups", "Tea for two\nuntil Sunday"])
+        enter(staff, [price, day, "02:30:00", "ups", "Tea for two until Sunday"])
         assert [ref.get() for ref in (Shop.price, Shop.sale_ends, Shop.cart_is_kept, Shop.carrier, Shop.banner)] == [
             Decimal("49.90"),
             date(2030, 12, 24),
             timedelta(minutes=150),
             Carrier.UPS,
-            "Tea for two\nuntil Sunday",
+            "Tea for two until Sunday",
         ]
         staff.visit(staff.here)
         assert [staff.value(selector) for selector in INPUTS[:2]] == [price, day]

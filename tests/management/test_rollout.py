@@ -22,6 +22,17 @@ def test_turns_a_flag_on_for_some_and_says_so() -> None:
     assert record == {"name": "new-checkout", "for_everybody": False, "state": "off for everybody; suspended: 10 %"}
 
 
+def test_list_and_get_do_not_call_a_rollout_off():
+    checkout = Flag("new-checkout")
+    checkout.roll_out(percent=50)
+    listed = dref("list", checkout.name, "--values").out
+    assert "on for 50 %" in listed
+    assert "never set" not in listed
+    assert dref("list", checkout.name, "--json").records[0]["state"] == "on for 50 %"
+    outcome = dref("get", checkout.name)
+    assert (outcome.out, "on for 50 %" in outcome.err) == ("false\n", True)
+
+
 def test_refuses_what_is_probably_a_typing_error() -> None:
     outcome = dref("rollout", "new-chekout", "--percent", "10")
     assert outcome.code == 2

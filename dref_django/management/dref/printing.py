@@ -15,6 +15,7 @@ from dref_django.exceptions import DRefError
 from dref_django.live.view import view_of
 from dref_django.locks.inspection import LockInfo
 from dref_django.refs.catalog import StoredRef, label
+from dref_django.rollouts.flag import running_rollout
 
 from .terminal import one_line
 
@@ -66,6 +67,8 @@ def ref_record(ref: StoredRef) -> dict[str, Any]:
         "ttl": ref.left,
         "changed": ref.changed,
     }
+    if not ref.version and (state := running_rollout(ref.name, ref.using)):
+        record["state"] = state
     return record if ref.data is None and ref.version else record | value_record(ref.value)
 
 

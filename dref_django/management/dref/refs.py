@@ -17,6 +17,7 @@ from dref_django.refs import catalog
 from dref_django.refs.counter import BufferedCounter, counter_for
 from dref_django.refs.history import acting
 from dref_django.refs.ref import watch
+from dref_django.rollouts.flag import running_rollout
 from dref_django.streams.change import Change
 
 from . import exits
@@ -82,8 +83,11 @@ def _refs(prefix: str, options: dict[str, Any]) -> Iterator[catalog.StoredRef]:
 
 
 def _row(ref: catalog.StoredRef, values: bool) -> list[Any]:
-    row = [ref.label, ref.changed or "never set", ref.size, duration(ref.left)]
-    return [*row, shown_value(ref)] if values else row
+    state = "" if ref.version else running_rollout(ref.name, ref.using)
+    row = [ref.label, ref.changed or ("rolled out" if state else "never set"), ref.size, duration(ref.left)]
+    if values:
+        row.append(state or shown_value(ref))
+    return row
 
 
 class Get(BaseCommand):
@@ -104,6 +108,8 @@ class Get(BaseCommand):
         except (InvalidValue, NotFound) as error:
             self.stderr.write(str(error))
             sys.exit(exits.NO)
+        if state := running_rollout(ref.name, ref.using):
+            self.stderr.write(one_line(f"That is its value for everybody. It is {state}."))
 
 
 class Set(BaseCommand):

@@ -1,0 +1,122 @@
+"""The form of a flag: its state, and the rules of its rollout as text."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final, cast
+
+from django import forms
+from django.contrib.auth import get_user_model
+from django.utils.translation import gettext_lazy as _
+
+from dref_django.core.arguments import as_list
+from dref_django.inputs.reader import read_text, refusals_of
+from dref_django.rollouts.rollout import Condition, Rollout, Rules
+from dref_django.rollouts.texts import read_conditions
+
+LISTS: Final = ("users", "groups", "exclude_users", "exclude_groups")
+CONDITIONS: Final = ("where", "exclude_where")
+
+
+def _text(label: Any, help_text: Any, *, lines: bool = False) -> forms.CharField:
+    attrs: dict[str, Any] = {"class": "vTextField"}
+    widget = forms.Textarea(attrs | {"rows": 2}) if lines else forms.TextInput(attrs)
+    return forms.CharField(label=label, help_text=help_text, widget=widget, required=False)
+
+
+class RulesForm(forms.Form):
+    """Renders the inputs. `edited_rules` reads them."""
+
+    percent = forms.CharField(
+        label=_("Percent of visitors"),
+        help_text=_("A higher percentage never takes the flag away from anybody."),
+        widget=forms.NumberInput({"min": 0, "max": 100, "step": "any"}),
+        required=False,
+    )
+    groups = _text(_("Groups"), _("Their members get it too. Names, with commas between them."))
+    users = _text(_("Users"), _("They get it too. Primary keys, with commas between them."))
+    staff = forms.BooleanField(label=_("Staff get it too"), required=False)
+    where = _text(
+        _("Among visitors with"),
+        _("The percentage counts only these. One condition per line, such as: country = at, de"),
+        lines=True,
+    )
+    percent_by = _text(_("Percentage by attribute"), _("Such as company: all who share its value get one answer."))
+    exclude_groups = _text(_("Excluded groups"), _("Their members never get it, whatever the other rules say."))
+    exclude_users = _text(_("Excluded users"), _("Primary keys, with commas between them."))
+    exclude_where = _text(
+        _("Excluded visitors with"), _("One matching line is enough, such as: company = 7"), lines=True
+    )
+
+    def common(self) -> list[forms.BoundField]:
+        return [self[name] for name in ("percent", "groups", "users", "staff")]
+
+    def rare(self) -> list[forms.BoundField]:
+        return [self[name] for name in ("where", "percent_by", "exclude_groups", "exclude_users", "exclude_where")]
+
+    def has_rare_rules(self) -> bool:
+        return any(field.value() for field in self.rare())
+
+
+def form_for(rollout: Rollout | None, posted: Mapping[str, Any] | None = None) -> RulesForm:
+    before = rollout or Rollout()
+    initial: dict[str, Any] = _texts(before)
+    if posted is None:
+        initial["staff"] = before.staff
+    else:
+        initial = {field: posted.get(field, text) for field, text in initial.items()} | {"staff": "staff" in posted}
+    return RulesForm(initial=initial, auto_id="dref-%s")
+
+
+def _texts(rollout: Rollout) -> dict[str, str]:
+    """What the inputs show, and a browser sends back if they are left alone."""
+    lines = {
+        "percent": repr(rollout.share).removesuffix(".0"),
+        "percent_by": rollout.percent_by,
+        **{rule: ", ".join(sorted(getattr(rollout, rule))) for rule in LISTS},
+    }
+    texts = {field: _one_line(text) for field, text in lines.items()}
+    return texts | {rule: "\n".join(map(_line, getattr(rollout, rule))) for rule in CONDITIONS}
+
+
+def _one_line(text: str) -> str:
+    return " ".join(text.splitlines()).replace("\0", "\N{REPLACEMENT CHARACTER}")
+
+
+def _line(condition: Condition) -> str:
+    return _one_line(f"{condition.attribute} = {', '.join(sorted(condition.values))}")
+
+
+def edited_rules(sent: Mapping[str, Any], rollout: Rollout | None) -> Rules:
+    """Only the rules that were edited: the text of the others may not say all, as for a group with a comma.
+
+    A field that was not sent is not edited. The form of an earlier release lacks some.
+    """
+    before = rollout or Rollout()
+    shown = _texts(before)
+    posted = {field: "\n".join(sent.get(field, text).splitlines()) for field, text in shown.items()}
+    edited = {field: text for field, text in posted.items() if text != shown[field]}
+    rules: dict[str, Any] = {}
+    if ("staff" in sent) != before.staff:
+        rules["staff"] = not before.staff
+    if "percent" in edited or "where" in edited:  # without a percentage, a new condition would mean 100 %
+        rules["percent"] = read_text(str(RulesForm.base_fields["percent"].label), float, posted["percent"])
+    if "percent_by" in edited:
+        rules["percent_by"] = edited["percent_by"].strip()
+    rules |= {rule: as_list(edited[rule]) for rule in LISTS if rule in edited}
+    rules |= {rule: _conditions(edited[rule], getattr(before, rule)) for rule in CONDITIONS if rule in edited}
+    for key in {*rules.get("users", ()), *rules.get("exclude_users", ())} - before.users - before.exclude_users:
+        if "@" in key:  # the usual mistake; it is a key only where users have such keys
+            with refusals_of(str(_("Users, by primary key"))):
+                get_user_model()._meta.pk.to_python(key)
+    return cast("Rules", rules)
+
+
+def _conditions(text: str, before: tuple[Condition, ...]) -> dict[str, list[str]]:
+    """One condition per line. A line that was not edited keeps its exact values."""
+    known = {_line(each): {each.attribute: each.values} for each in before}
+    conditions: dict[str, list[str]] = {}
+    for line in filter(str.strip, text.splitlines()):
+        for attribute, values in (known.get(line) or read_conditions([line])).items():
+            conditions.setdefault(attribute, []).extend(values)
+    return conditions

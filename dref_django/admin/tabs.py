@@ -1,0 +1,54 @@
+"""Finds the inspector's pages that have something to show in this project."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from django.core.exceptions import ImproperlyConfigured
+from django.utils.translation import gettext_lazy as _
+
+from dref_django import backends
+from dref_django.backends.recipes import pages
+from dref_django.core.commands import Scan
+from dref_django.core.names import GROUP_SEPARATOR
+from dref_django.exceptions import DRefError
+from dref_django.limits.catalog import limits
+from dref_django.locks import inspection, presence_publisher
+from dref_django.logs import catalog as logs
+from dref_django.schedules import leftovers
+from dref_django.schedules.declared import schedules
+from dref_django.series import catalog as series
+
+TITLES: Final = {
+    "changelist": _("Refs"),
+    "locks": _("Locks"),
+    "elections": _("Elections"),
+    "presence": _("Presence"),
+    "schedules": _("Schedules"),
+    "series": _("Series"),
+    "logs": _("Logs"),
+    "limits": _("Limits"),
+    "health": _("Health"),
+}
+ALWAYS: Final = frozenset({"changelist", "locks", "health"})
+"""Locks are not declared, and most are held too briefly to tell whether a project has any."""
+
+
+def in_use(using: str) -> frozenset[str]:
+    """The pages of what this process declares or the back end holds."""
+    try:
+        found = {
+            "elections": any(inspection.locks(kind="election", using=using)),
+            "presence": _is_stored(presence_publisher.GROUP + GROUP_SEPARATOR, using),
+            "schedules": schedules(using) or leftovers.find(using),
+            "series": series.declared_series(using) or _is_stored(series.PREFIX, using),
+            "logs": logs.names(using=using),
+            "limits": limits(using),
+        }
+    except (DRefError, ImproperlyConfigured):  # the health page shows it
+        return frozenset(TITLES)
+    return ALWAYS | {page for page, is_used in found.items() if is_used}
+
+
+def _is_stored(prefix: str, using: str) -> bool:
+    return any(pages(backends.get_backend(using), Scan(prefix, limit=1)))

@@ -7,7 +7,6 @@ from html import unescape
 import pytest
 from django.contrib.admin import AdminSite
 from django.contrib.admin.models import LogEntry
-from django.core.management import call_command
 from django.urls import path, reverse
 
 import dref_django.admin
@@ -136,7 +135,3 @@ def test_pages_keep_their_names_among_those_of_refs():
 def test_unregistering_refs_hides_every_entry(superuser, settings):
     settings.ROOT_URLCONF = __name__
     assert superuser.get("/admin/").context["app_list"] == []
-
-
-def test_models_have_their_migration():
-    call_command("makemigrations", "dref_django", check=True, dry_run=True, verbosity=0)

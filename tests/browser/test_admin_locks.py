@@ -84,7 +84,7 @@ def test_presence_shows_who_has_the_dashboard_open_and_health_what_the_back_end_
     demo: Demo, chrome: Chrome
 ) -> None:
     with chrome.page() as visitor, logged_in(chrome, demo, "viewer") as staff:
-        visitor.open(demo.addresses[-1])
+        visitor.open(f"{demo.addresses[-1]}cluster/")
         name = visitor.text("label[for=text]").removeprefix("Say something as ")
         visitor.wait_for(is_here(name))  # the others are pages of earlier tests, which are leaving
         room = awaited(staff, f"{REFS}presence/", "demo", 1, "0")

@@ -53,6 +53,7 @@ def look(staff: Staff, name: str, pictures: Path, others: Path) -> None:
         assert struct.unpack(">II", picture.read_bytes()[16:24])[0] == WIDTH
     staff.page.look(width=360, height=800, scheme="light")
     assert staff.page.evaluate("document.documentElement.scrollWidth") <= 360, f"{name} scrolls sideways"
+    staff.page.screenshot(others / f"admin-{name}-phone.png")
 
 
 def hold_up_a_consumer(demo: Demo, request: pytest.FixtureRequest) -> None:
@@ -77,7 +78,7 @@ def test_pages_have_no_fault_and_fit_their_window(
         visitor.post(path)
     hold_up_a_consumer(demo, request)
     with logged_in(chrome, demo, SUPERUSER) as staff, chrome.page() as another:
-        another.open(demo.addresses[0])
+        another.open(f"{demo.addresses[0]}cluster/")
         another.wait_for("document.querySelectorAll('#here li').length > 0")
         staff.visit(change_page(SHOWN))
         for number in HISTORY:
@@ -86,6 +87,7 @@ def test_pages_have_no_fault_and_fit_their_window(
         pages = {"refs": REFS, "ref": change_page(SHOWN), "elections": ELECTIONS}
         pages |= {"flags": f"{REFS}flags/", "flag": change_page("demo.new-checkout")}
         pages |= {"presence": f"{REFS}presence/", "health": f"{REFS}health/"}
+        pages |= {"settings": f"{REFS}settings/", "reset": f"{REFS}{SHOWN}/delete/"}
         pages["schedules"] = f"{REFS}schedules/"
         pages |= {"logs": f"{REFS}logs/", "log": f"{REFS}logs/events/?name=shop.orders"}
         pages["consumer"] = f"{REFS}logs/consumer/?name=shop.orders&consumer=billing"

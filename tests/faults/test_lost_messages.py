@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
+from unittest.mock import patch
 
 import pytest
 
@@ -215,6 +217,7 @@ def test_a_server_that_stays_away_is_unavailable_and_nothing_is_changed(lab: Lab
         assert counter.get() == 1
 
 
+@patch("dref_django.backends.postgres.backend.QUIET", math.inf)  # both increments use the same statement
 def held_up(lab: Lab, counter: Counter, amount: int, limit: float = TIMEOUT) -> Callable[[], int]:
     """Starts an increment whose reply hangs on the way, and returns when the server has applied it."""
     before = counter.increment(0)  # statements are prepared, scripts are loaded

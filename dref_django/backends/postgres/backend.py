@@ -32,7 +32,7 @@ from .feed import PostgresFeed
 from .join_transaction import Joining
 from .listener import Listener
 from .pool import DEFAULT_SIZE
-from .statements import WRITE, Request, Session, announcing, requests
+from .statements import ADD, WRITE, Request, Session, announcing, requests
 
 if TYPE_CHECKING:
     from django.core.checks import CheckMessage
@@ -150,15 +150,16 @@ class PostgresBackend(Backend):
         return self._finish(commands, session, *request.read(rows))
 
     def _requests(self, commands: Sequence[Command], now: int | None, session: Session | None) -> Iterator[Request]:
-        """A rare write, as of a flag, is announced by its own statement. That saves a thread and a round trip."""
+        """A rare write or increment is announced by its own statement. That saves a thread and a round trip."""
         for request in requests(self.params.key_prefix, commands, now, session):
             outline = None
-            if request.sql is WRITE:
+            if request.sql is WRITE or request.sql is ADD:
                 before, self._written_at = self._written_at, time.monotonic()
                 schema = self.address.schema
                 if self._written_at - before > QUIET and schema is not None and self.background.is_idle():
                     _, name, number, blob, *_ = request.params
-                    outline = self.channels.outline(name, blob if number is None else number, schema)
+                    data = blob if number is None else number
+                    outline = self.channels.outline(name, None if request.sql is ADD else data, schema)
             yield request if outline is None else announcing(request, outline, int(QUIET * 1e6))
 
     def _needs_number(self, commands: Sequence[Command]) -> bool:

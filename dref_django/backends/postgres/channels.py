@@ -64,13 +64,17 @@ class Channels:
             for part in in_batches(items, len(items), len, RAW_LIMIT)
         ]
 
-    def outline(self, name: str, data: Data, schema: str) -> tuple[str, bytes, bytes] | None:
-        """The channel, and the parts of a write's payload that announce.sql does not make. None if it is too large."""
+    def outline(self, name: str, data: Data | None, schema: str) -> tuple[str, bytes, bytes] | None:
+        """The channel, and the parts of a write's payload that announce.sql does not make. None if it is too large.
+
+        `data` is None for an Add, whose sum only the server knows.
+        """
         if isinstance(data, bytes) and len(data) > OUTLINE_LIMIT:
             return None
         packer = msgpack.Packer()
         head = packer.pack_array_header(2) + packer.pack([origin_of(schema)]) + packer.pack_array_header(6)
-        return self.of_name(name), head + packer.pack(name), packer.pack(int(Patch.FULL)) + packer.pack(data)
+        value = b"" if data is None else packer.pack(data)
+        return self.of_name(name), head + packer.pack(name), packer.pack(int(Patch.FULL)) + value
 
 
 def origin_of(schema: str) -> int:

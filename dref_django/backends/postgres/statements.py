@@ -9,6 +9,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Container, Iterator, Sequence
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
@@ -92,7 +93,7 @@ SCAN_LEASES: Final = load("scan_leases")
 ADD: Final = load("add")
 APPEND: Final = load("append")
 WRITE: Final = load("write")
-WRITE_AND_ANNOUNCE: Final = WRITE + load("announce")
+ANNOUNCE: Final = load("announce")
 ACQUIRE: Final = load("acquire")
 TAKE_TURN: Final = load("take_turn")
 RELEASE: Final = load("release")
@@ -256,15 +257,20 @@ def _usual_change(space: str, command: Command, now: int | None) -> Request | No
     return Request(sql, params, lambda rows: _read_usual_change(rows[0], command))
 
 
-def announcing(write: Request, outline: tuple[str, bytes, bytes], quiet: int) -> Request:
-    """Makes the fast statement of a Write send its own notice, if the row had no change for `quiet` microseconds."""
+def announcing(change: Request, outline: tuple[str, bytes, bytes], quiet: int) -> Request:
+    """Makes the fast statement of a Write or an Add send its own notice, if the row was quiet for `quiet` µs."""
 
     def read(rows: Rows) -> Answer:
         *row, is_announced = rows[0]
-        replies, events = write.read([tuple(row)])
+        replies, events = change.read([tuple(row)])
         return replies, [] if is_announced else events
 
-    return Request(WRITE_AND_ANNOUNCE, (*write.params, *outline, quiet), read)
+    return Request(_with_announcement(change.sql, len(change.params)), (*change.params, *outline, quiet), read)
+
+
+@cache
+def _with_announcement(sql: str, count: int) -> str:
+    return ANNOUNCE.format(change=sql, channel=count + 1, head=count + 2, body=count + 3, quiet=count + 4)
 
 
 def _read_usual_change(row: tuple[Any, ...], command: Add | Append | Write) -> Answer:

@@ -62,6 +62,18 @@ class TestRareWrites:
             assert listening.heard.notices[1] == Notice(name, version, base, Patch.FULL, data, None, ttl)
         assert posted == []
 
+    @pytest.mark.parametrize(("amount", "ttl"), [(1, None), (-(2**63), 10**9)])
+    async def test_include_increments(self, backend, posted, amount, ttl) -> None:
+        async with Listening(backend) as listening:
+            await listening.feed.subscribe(["n"], [])
+            base = backend.execute([Write("n", 5, ttl=ttl, op=OP)])[0].version
+            (reply,) = backend.execute([Add("n", amount, op=OP[::-1])])
+            assert posted == []
+            await until(lambda: len(listening.heard.notices) == 2)
+            assert listening.heard.notices[1] == Notice(
+                "n", reply.version, base, Patch.FULL, 5 + amount, None, reply.left
+            )
+
     def test_do_not_wait_for_another_that_does(self, backend, posted, database) -> None:
         with psycopg.connect(database.url) as other:
             other.execute("SELECT pg_advisory_xact_lock(hashtextextended('dref_announce', 0))")
@@ -74,7 +86,7 @@ class TestRareWrites:
             await listening.feed.subscribe(["n"], [])
             monkeypatch.setattr(backend.background, "wake", lambda: None)
             monkeypatch.setattr(backend.pool, "_request_maintenance", lambda: None)
-            backend.execute([Add("n", 1, op=OP)])
+            backend.execute([Write("n", 1, expect=0, op=OP)])
             backend.execute([Write("n", 2, op=OP[::-1])])
             assert backend.background.flush(PATIENCE)
             await until(lambda: len(listening.heard.notices) == 2)
@@ -219,11 +231,11 @@ async def test_notices_survive_the_end_of_the_connection_that_sends_them(
     backend, writer = make_backend(), make_backend()
     async with Listening(backend) as listening:
         await listening.feed.subscribe(["n"], [])
-        writer.execute([Add("n", 1, op=OP)])
+        version = writer.execute([Write("n", 1, expect=0, op=OP)])[0].version
         await until(lambda: len(listening.heard.notices) == 1)
         database.sql("SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity"
             " WHERE query LIKE '%pg_notify(c, p)%' AND pid <> pg_backend_pid()")  # fmt: skip
-        writer.execute([Add("n", 1, op=OP[::-1])])
+        writer.execute([Write("n", 2, expect=version, op=OP[::-1])])
         await until(lambda: [notice.data for notice in listening.heard.notices][-1] == 2)
 
 
@@ -263,7 +275,7 @@ async def test_changes_that_cannot_be_announced_in_time_are_announced_as_lost(
     backend = make_backend()
     async with Listening(backend) as listening:
         await listening.feed.subscribe(["n"], [])
-        await backend.aexecute([Add("n", 1, op=OP)])
+        await backend.aexecute([Write("n", 1, expect=0, op=OP)])  # a compare-and-set never announces itself
         await listening.ups(2)
         assert (listening.heard.notices, listening.heard.downs) == ([], [])
 

@@ -20,6 +20,8 @@ from pathlib import Path
 from typing import Final
 
 BENCHMARKS: Final = (
+    "whole_requests",
+    "tasks",
     "increments",
     "peek",
     "rollouts",
@@ -62,6 +64,9 @@ PACKAGES: Final = (
     "channels_redis",
     "limits",
     "django-ratelimit",
+    "django-waffle",
+    "gunicorn",
+    "uvicorn",
 )
 MARK: Final = "<!-- Everything below is written by `make bench`. -->\n"
 

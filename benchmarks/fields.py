@@ -10,10 +10,11 @@ from benchmarks.increments import WRITERS
 
 ROWS: Final = 100
 MIRRORED: Final = 10_000
+PAGE: Final = "{%% for row in rows %%}{{ row.title }} %s\n{%% endfor %%}"
 
 
 def main() -> None:
-    harness.set_up()
+    servers = harness.set_up()
     from django.db import connection, models
     from django.template import Context, Engine
 
@@ -25,7 +26,11 @@ def main() -> None:
     class Article(models.Model):
         title = models.CharField(max_length=200)
         clicks = models.BigIntegerField(default=0)
+        votes = models.BigIntegerField(default=0)
+        copies = models.BigIntegerField(default=0)
         views = DRefCounterField(using="redis")
+        likes = DRefCounterField(using="redis")
+        shares = DRefCounterField(using="redis")
         score = DRefCounterField(using="redis", mirror=True)
 
         objects = DRefManager()
@@ -56,16 +61,30 @@ def main() -> None:
     )
 
     for row in rows.all():
-        row.views.set(row.clicks)
+        for ref in (row.views, row.likes, row.shares):
+            ref.set(row.clicks)
     engine = Engine()
-    plain = engine.from_string("{% for row in rows %}{{ row.title }} {{ row.clicks }}\n{% endfor %}")
-    live = engine.from_string("{% for row in rows %}{{ row.title }} {{ row.views }}\n{% endfor %}")
-    harness.rates(
+    plain = engine.from_string(PAGE % "{{ row.clicks }}")
+    live = engine.from_string(PAGE % "{{ row.views }}")
+    harness.call_costs(
         f"A page of {ROWS} rows",
+        servers,
         {
             "plain queryset with a column": lambda: plain.render(Context({"rows": rows.all()})),
             "with_refs, redis": lambda: live.render(Context({"rows": rows.with_refs("views")})),
         },
+        count=5,
+    )
+    plain = engine.from_string(PAGE % "{{ row.clicks }} {{ row.votes }} {{ row.copies }}")
+    live = engine.from_string(PAGE % "{{ row.views }} {{ row.likes }} {{ row.shares }}")
+    harness.call_costs(
+        f"A page of {ROWS} rows with three values",
+        servers,
+        {
+            "plain queryset with columns": lambda: plain.render(Context({"rows": rows.all()})),
+            "with_refs, redis": lambda: live.render(Context({"rows": rows.with_refs("views", "likes", "shares")})),
+        },
+        count=5,
     )
 
     rows.bulk_create([Article(title="m", score=number) for number in range(MIRRORED)], batch_size=1000)

@@ -3,7 +3,8 @@
 Contenders take short turns (A B C, A B C ...), so that a machine that gets slower is slower for all of them. The table
 shows the median of the turns, the best one, the median of each round's ratio to the first contender, and the ratio of
 the best turns, which is what an idle machine would show. Where one thread does the work, the table also shows its
-processor time per call, which depends least on what else the machine does.
+processor time per call, which depends least on what else the machine does. `costs` compares processor time alone, that
+of the servers included.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from urllib.parse import urlparse
 ROUNDS = 41
 SECONDS = 0.1
 PER_SECOND = "per second"
+COSTS = ("µs of processor, client + servers", "ratio by processor", "ratio by the clock")
 T = TypeVar("T")
 Best: TypeAlias = Callable[[Sequence[float]], float]
 
@@ -34,6 +36,7 @@ Best: TypeAlias = Callable[[Sequence[float]], float]
 class Servers:
     redis: str
     postgres: str
+    pids: tuple[int, ...] = ()
 
 
 def start(module: str, *arguments: str) -> subprocess.Popen[str]:
@@ -59,13 +62,13 @@ def set_up(*apps: str) -> Servers:
     for server in (redis, postgres):
         server.start()
         atexit.register(server.stop)
-    servers = Servers(redis.url, postgres.url)
+    servers = Servers(redis.url, postgres.url, (redis.pid, postgres.pid))
     configure(servers, *apps)
     call_command("migrate", verbosity=0)
     return servers
 
 
-def configure(servers: Servers, *apps: str) -> None:
+def configure(servers: Servers, *apps: str, **more: object) -> None:
     import django
     from django.conf import settings
 
@@ -93,6 +96,8 @@ def configure(servers: Servers, *apps: str) -> None:
             "postgres": "postgres",
         },
     )
+    for name, value in more.items():
+        setattr(settings, name, value)
     django.setup()
 
 
@@ -123,6 +128,72 @@ def processor_time(pids: Sequence[int]) -> float:
         with suppress(FileNotFoundError, ProcessLookupError):  # a helper of the server has ended
             total += int(Path(f"/proc/{pid}/schedstat").read_text(encoding="ascii").split()[0])
     return total / 1e9
+
+
+def family_time(pids: Sequence[int]) -> float:
+    """Seconds of processor time of these processes with all their threads and children, ended ones included."""
+    total = 0.0
+    for pid in pids:
+        with suppress(OSError):  # it has ended, and its parent now has its time
+            fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()
+            children = Path(f"/proc/{pid}/task/{pid}/children").read_text(encoding="ascii").split()
+            total += time.clock_gettime(~pid << 3 | 2)  # the clock that clock_getcpuclockid(3) returns
+            total += (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
+            total += family_time([int(child) for child in children])
+    return total
+
+
+class Cost(NamedTuple):
+    """Seconds per call."""
+
+    client: float
+    servers: float
+    elapsed: float
+
+    @property
+    def processor(self) -> float:
+        return self.client + self.servers
+
+
+def cost(work: Callable[[], int], servers: Servers, client: Callable[[], float] = time.process_time) -> Cost:
+    """What one turn costs. `work` returns how many calls it has made."""
+    servers_before = family_time(servers.pids)
+    client_before, began = client(), time.perf_counter()
+    count = work()
+    used, elapsed = client() - client_before, time.perf_counter() - began
+    return Cost(used / count, (family_time(servers.pids) - servers_before) / count, elapsed / count)
+
+
+def costs(label: Sequence[str], contenders: Mapping[str, Callable[[], Cost]], rounds: int = 7) -> list[Sequence[str]]:
+    """Rows for the columns `COSTS`, each beginning with `label`. Ratios compare with the first contender."""
+    _in_turns(contenders, 1)  # opens connections and fills caches
+    turns = _in_turns(contenders, rounds)
+    first = next(iter(turns.values()))
+    rows: list[Sequence[str]] = []
+    for name, own in turns.items():
+        median = Cost(*map(statistics.median, zip(*own, strict=True)))
+        pairs = list(zip(first, own, strict=True))
+        by_processor = statistics.median(base.processor / each.processor for base, each in pairs)
+        by_clock = statistics.median(base.elapsed / each.elapsed for base, each in pairs)
+        times = f"{median.client * 1e6:,.0f} + {median.servers * 1e6:,.0f}"
+        rows.append((*label, name, times, f"{by_processor:.2f}", f"{by_clock:.2f}"))
+    return rows
+
+
+def repeated(work: Callable[[], object], count: int, pause: float = 0) -> int:
+    for _ in range(count):
+        work()
+        if pause:
+            time.sleep(pause)
+    return count
+
+
+def call_costs(
+    title: str, servers: Servers, contenders: Mapping[str, Callable[[], object]], count: int, pause: float = 0
+) -> None:
+    """Prints `costs` for turns of `count` calls in one thread."""
+    turns = {name: partial(cost, partial(repeated, work, count, pause), servers) for name, work in contenders.items()}
+    table((title, *COSTS), costs((), turns, rounds=11))
 
 
 def together(works: Sequence[Callable[[], object]], each: int = 100) -> float:

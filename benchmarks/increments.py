@@ -7,6 +7,7 @@ from collections.abc import Callable
 from benchmarks import harness
 
 WRITERS = 16
+INCR_AND_PUBLISH = "local sum = redis.call('INCR', KEYS[1]) redis.call('PUBLISH', KEYS[1], sum) return sum"
 UPSERT = (
     "WITH up AS (INSERT INTO bench_counter AS c (name, value) VALUES (%s, 1)"
     " ON CONFLICT (name) DO UPDATE SET value = c.value + 1 RETURNING value)"
@@ -25,13 +26,17 @@ def main() -> None:
 
     client, cache = redis.Redis.from_url(servers.redis), caches["redis"]
     cache.set("plain", 0, timeout=None)
-    harness.rates(
+    script = client.register_script(INCR_AND_PUBLISH)
+    harness.call_costs(
         "Redis, one writer",
+        servers,
         {
             "redis-py INCR": lambda: client.incr("plain"),
+            "redis-py INCR with PUBLISH, in a script": lambda: script(["plain"]),
             "dref_django Counter.increment": Counter("bench", using="redis").increment,
             "django-redis cache.incr": lambda: cache.incr("plain"),
         },
+        count=300,
     )
 
     def upsert(name: str) -> Callable[[], object]:
@@ -45,14 +50,13 @@ def main() -> None:
 
     with psycopg.connect(servers.postgres, autocommit=True) as connection:
         connection.execute("CREATE TABLE bench_counter (name text PRIMARY KEY, value bigint NOT NULL)")
-    harness.rates(
-        "PostgreSQL, one writer",
-        {
-            "hand-written upsert with pg_notify, Django's cursor": upsert_with_django,
-            "the same, prepared, on a psycopg connection of its own": upsert("plain"),
-            "dref_django Counter.increment": Counter("bench", using="postgres").increment,
-        },
-    )
+    writers: dict[str, Callable[[], object]] = {
+        "hand-written upsert with pg_notify, Django's cursor": upsert_with_django,
+        "the same, prepared, on a psycopg connection of its own": upsert("plain"),
+        "dref_django Counter.increment": Counter("bench", using="postgres").increment,
+    }
+    harness.call_costs("PostgreSQL, one writer", servers, writers, count=100)
+    harness.call_costs("PostgreSQL, one increment every 15 ms", servers, writers, count=15, pause=0.015)
     upserts = [upsert(f"plain-{number}") for number in range(WRITERS)]
     counters = [Counter(f"bench-{number}", using="postgres").increment for number in range(WRITERS)]
     harness.compare(

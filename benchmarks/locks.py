@@ -1,7 +1,11 @@
-"""What does an uncontended lock cost, taken and released?"""
+"""What does an uncontended lock cost, taken and released?
+
+Each contender makes its lock anew for each call, as a view does.
+"""
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import partial
@@ -17,26 +21,41 @@ def main() -> None:
     import pglock
     import redis
     import redis_lock
+    from django.db import connection
 
     from dref_django import lock
 
     client = redis.Redis.from_url(servers.redis)
-    ours = lock("bench", using="redis")
-    harness.rates(
+    numbers = itertools.count()
+    harness.call_costs(
         "Redis, one holder",
+        servers,
         {
             "redis-py Lock": lambda: passed(client.lock("plain", timeout=30)),
-            "dref_django lock (token, renewal)": lambda: passed(ours),
+            "dref_django lock (token, renewal)": lambda: passed(lock("bench", ttl=30, using="redis")),
+            "the same, a new name each time": lambda: passed(lock(f"order:{next(numbers)}", ttl=30, using="redis")),
             "python-redis-lock": lambda: passed(redis_lock.Lock(client, "python", expire=30)),
         },
+        count=100,
     )
-    on_postgres = lock("bench", using="postgres")
-    harness.rates(
+
+    def advisory() -> None:
+        with connection.cursor() as cursor:
+            cursor.execute("SELECT pg_advisory_lock(%s)", [1])
+            cursor.execute("SELECT pg_advisory_unlock(%s)", [1])
+
+    harness.call_costs(
         "PostgreSQL, one holder",
+        servers,
         {
             "django-pglock advisory (no token)": lambda: passed(pglock.advisory("plain")),
-            "dref_django lock (token, renewal)": lambda: passed(on_postgres),
+            "dref_django lock (token, renewal)": lambda: passed(lock("bench", using="postgres")),
+            "the same with ttl=30 (its release waits for the disk)": lambda: passed(
+                lock("long", ttl=30, using="postgres")
+            ),
+            "two bare advisory calls, Django's cursor": advisory,
         },
+        count=60,
     )
     harness.compare(
         f"PostgreSQL, {HOLDERS} threads with a lock each",
@@ -45,7 +64,7 @@ def main() -> None:
                 [partial(passed_anew, pglock.advisory, f"plain-{number}") for number in range(HOLDERS)]
             ),
             "dref_django lock (shared connections, token, renewal)": lambda: harness.together(
-                [partial(passed, lock(f"bench-{number}", using="postgres")) for number in range(HOLDERS)]
+                [partial(passed_anew, partial(lock, using="postgres"), f"bench-{number}") for number in range(HOLDERS)]
             ),
         },
         rounds=21,

@@ -56,7 +56,7 @@ def connect(cluster: Any, mode: str, stack: ExitStack) -> Any:
     stack.callback(backend.close)
     if "prefix" in mode:  # only the watcher's beacons: as in the other rows, no notification is delivered
         for node in cluster.nodes:
-            watcher = stack.enter_context(redis.Redis(port=node.port).pubsub())  # type: ignore[no-untyped-call]
+            watcher = stack.enter_context(redis.Redis(port=node.port).pubsub())
             watcher.subscribe(backend.keys.prefix_beacon("views."))
     for name in NAMES:  # makes the keys, and loads the script
         backend.execute([Add(name, 1)])

@@ -2,7 +2,7 @@
 #
 #     docker compose up --build --scale dref-example=3
 #
-# `docker compose ps` shows at which ports of this machine they are, from 8000 on. See docs/operations/raft_members.md.
+# `docker compose ps` shows at which ports of this machine they are, from 8000 on. See docs/operations/raft.md.
 
 x-example: &example
   image: dref-example

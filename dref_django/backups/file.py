@@ -1,4 +1,4 @@
-"""Writes and reads the backup file; `docs/operations/backups.md` describes its format."""
+"""Writes and reads the backup file; `docs/reference/backups.md` describes its format."""
 
 from __future__ import annotations
 

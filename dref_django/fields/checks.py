@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 @checks.register("dref")
 def check_fields(app_configs: Sequence[AppConfig] | None = None, **_: Any) -> list[checks.CheckMessage]:
-    """Django's own checks of a field, and dref.E080 to dref.W087, which docs/reference/settings.md lists."""
+    """Django's own checks of a field, and dref.E080 to dref.W087, which docs/reference/checks.md lists."""
     chosen = [model for model in apps.get_models() if app_configs is None or model._meta.app_config in app_configs]
     fields = declared_fields(tuple(apps.get_models()))
     messages: list[checks.CheckMessage] = []

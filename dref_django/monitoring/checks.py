@@ -73,7 +73,7 @@ def check_refs(**_: Any) -> list[checks.CheckMessage]:
 
 
 def check_servers(**_: Any) -> list[checks.CheckMessage]:
-    """The messages of each back end about its server. The ids are in docs/reference/settings.md."""
+    """The messages of each back end about its server. The ids are in docs/reference/checks.md."""
     messages: list[checks.CheckMessage] = []
     try:
         for alias in conf.aliases():

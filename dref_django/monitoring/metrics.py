@@ -158,7 +158,7 @@ class Metrics:
             reconnects.add_metric([alias], hub.reconnects)
             for name, value in backend.gauges().items():
                 family = own.setdefault(
-                    name, GaugeMetricFamily(f"dref_{name}", "See docs/operations/monitoring.md.", labels=["alias"])
+                    name, GaugeMetricFamily(f"dref_{name}", "See docs/reference/monitoring.md.", labels=["alias"])
                 )
                 family.add_metric([alias], value)
         yield from (ready, names, held, gaps, reconnects, *own.values())

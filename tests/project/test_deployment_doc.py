@@ -1,4 +1,4 @@
-"""In docs/operations/deployment.md the backup can be restored, and the manifest says what the back end reads."""
+"""The backup of docs/operations/backups.md can be restored, and the manifest of raft.md fits the back end."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.management.conftest import dref
 from tests.support.examples import ROOT
 from tests.support.patience import PATIENCE
 
-PAGE = (ROOT / "docs/operations/deployment.md").read_text()
+PAGE = (ROOT / "docs/operations/raft.md").read_text()
 
 
 def example(language: str, containing: str) -> str:

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 
 class RaftBackend(Backend):
-    """Options: see `options.py` and `docs/operations/raft.md`."""
+    """Options: see `options.py` and `docs/reference/raft.md`."""
 
     def __init__(self, params: Params) -> None:
         require_posix("The raft back end", 'DREF_BACKEND = "memory" or "redis"')

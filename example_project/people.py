@@ -32,7 +32,9 @@ def main() -> None:
     for name, right in RIGHTS.items():
         permission = Permission.objects.get(content_type__app_label="dref_django", codename=right)
         User.objects.create(username=name, **staff).user_permissions.add(permission)
-    User.objects.create(username=OWNER, **staff)
+    rights = Permission.objects.filter(content_type__app_label="dref_django")
+    owner = User.objects.create(username=OWNER, **staff)
+    owner.user_permissions.add(rights.get(codename="change_setting"), rights.get(codename="change_flag"))
 
 
 if __name__ == "__main__":

@@ -7,6 +7,8 @@ from decimal import Decimal
 import pytest
 
 from example_project.demo import Visitor
+from example_project.people import OWNER
+from tests.browser.staff import SUBMIT, logged_in
 from tests.browser.test_accessibility import DRAWN, LIVE, faults
 
 FIRST_ROW = "document.querySelector('#latest tbody tr')"
@@ -106,3 +108,17 @@ def test_featured_article_is_marked_on_another_page(chrome, get_demo):
         before = page.evaluate(marks)
         visitor.post("articles/1/feature/")
         page.wait_for(f"{marks} === {before + 1}")
+
+
+def test_owner_changes_the_settings_and_an_open_page_follows(chrome, get_demo, pictures):
+    demo = get_demo("memory")
+    with chrome.page() as page, logged_in(chrome, demo, OWNER) as owner:
+        page.open(demo.addresses[0] + "settings/")
+        page.wait_for(LIVE)
+        owner.visit("")
+        owner.press(".model-refsettings th a")
+        owner.fill("[name='/demo.settings.packing']", "500 ms")
+        owner.page.click("[value='Iron teapot']")
+        owner.page.screenshot(pictures / "owner.png")
+        owner.press(SUBMIT)
+        page.wait_for(r"/Iron teapot[^]*0\.5 s/.test(document.querySelector('#values').innerText)")

@@ -1,6 +1,6 @@
 """Seeded random ORM steps do the same to a ref field and to a column of the same rows.
 
-Each `Difference:` below is a line of "Differences from a column" in docs/guide/fields.md.
+Each `Difference:` below is a line of "Differences from a column" in docs/reference/fields.md.
 """
 
 import random

@@ -63,9 +63,9 @@ def test_locks(run):
 
 
 def test_elections(run):
-    codes = examples("locks.md")[0], examples("locks.md", "## Elections")[0]
+    first = examples("coordination.md", "## Elections")[0]
     for _ in range(TIMES):
-        assert run(*codes)["printed"].get_nowait() is None  # the leader has resigned
+        assert run(first)["printed"].get_nowait() is None  # the leader has resigned
 
 
 def test_logs(run):

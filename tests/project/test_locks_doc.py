@@ -1,4 +1,4 @@
-"""The examples of docs/guide/locks.md run on the memory back end."""
+"""The examples of the pages on locks run on the memory back end."""
 
 from __future__ import annotations
 
@@ -8,5 +8,8 @@ from tests.support.examples import run_examples
 
 
 @pytest.mark.usefixtures("dref_isolated")
-def test_every_example_of_the_page_on_locks_runs() -> None:
-    assert run_examples("docs/guide/locks.md") == 9
+@pytest.mark.parametrize(
+    ("page", "count"), [("guide/locks.md", 3), ("guide/coordination.md", 5), ("reference/locks.md", 1)]
+)
+def test_every_example_of_the_pages_on_locks_runs(page: str, count: int) -> None:
+    assert run_examples(f"docs/{page}") == count

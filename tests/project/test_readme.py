@@ -25,7 +25,9 @@ def memory() -> Iterator[None]:
 
 @pytest.mark.django_db
 @pytest.mark.usefixtures("memory")
-@pytest.mark.parametrize(("page", "least"), [("README.md", 1), ("docs/guide/refs.md", 7)])
+@pytest.mark.parametrize(
+    ("page", "least"), [("README.md", 1), ("docs/guide/refs.md", 6), ("docs/reference/refs.md", 2)]
+)
 def test_every_example_runs(page: str, least: int) -> None:
     assert run_examples(page) >= least
 

@@ -18,10 +18,10 @@ def backend(request: pytest.FixtureRequest) -> Iterator[Backend]:
         yield backend
 
 
-def definition(function: str) -> str:
+def definition(page: str, function: str) -> str:
     """The paragraph of the page that defines the function, with the imports before it."""
     (block,) = [
-        code for _, code in BLOCK.findall((ROOT / "docs/guide/locks.md").read_text()) if f"def {function}(" in code
+        code for _, code in BLOCK.findall((ROOT / "docs/guide" / page).read_text()) if f"def {function}(" in code
     ]
     paragraphs = block.split("\n\n")
     (number,) = [number for number, text in enumerate(paragraphs) if f"def {function}(" in text]
@@ -32,7 +32,7 @@ def test_quick_jobs_run_on_one_of_three_hosts_that_come_one_after_the_other(back
     results = []
     for _ in range(3):
         program = (
-            f"{definition('daily_report')}\n\n{definition('sync_prices')}\n\n"
+            f"{definition('coordination.md', 'daily_report')}\n\n{definition('locks.md', 'sync_prices')}\n\n"
             "say('results', daily_report(), sync_prices())"
         )
         with Child(program, backend) as host:

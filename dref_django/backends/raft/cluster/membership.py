@@ -87,7 +87,9 @@ class Situation:
         may_be_away = any(not peer.match or peer.silent_ticks > self._rules.away_ticks // 4 for peer in peers)
         if self._status.pending_change or may_be_away or self._demotion() or self._promotion():
             return frozenset()
-        return self._voters | self._ready if self._has_majority(self._voters) else self._voters
+        is_full = len((self._voters & self._staying) - self._one_off) >= self._rules.voters
+        awaiting_a_vote = set() if is_full else self._eligible(self._ready)
+        return self._voters | (self._ready - awaiting_a_vote)
 
     def _demotion(self) -> Change | None:
         spare, living = self._displaced(), self._voters & self._staying

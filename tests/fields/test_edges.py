@@ -83,7 +83,9 @@ class TestFixtures:
         file = tmp_path / "articles.json"
         with sent(backends.get_backend()) as batches:
             call_command("dumpdata", "shop.Article", output=str(file), verbosity=0)
-        assert len(batches) == 1
+        of_rows, of_the_store = batches  # the second asks whether the store has lost values
+        assert len(of_rows) >= 30
+        assert all(command.name.startswith("dref.store") for command in of_the_store)
         with isolate():
             call_command("loaddata", str(file), verbosity=0)
             assert sorted(row.views.get() for row in Article.objects.all()) == list(range(30))

@@ -51,7 +51,7 @@ def dref_block(parser: Parser, token: Token) -> BlockNode:
     options = token_kwargs(bits, parser)
     if not refs or bits or options.keys() - {"key", "url"}:
         raise template.TemplateSyntaxError("dref_block takes one or more refs or their names, and then key= or url=.")
-    rest = [token, *reversed(parser.tokens)]
+    rest: list[Any] = [token, *reversed(parser.tokens)]
     content = parser.parse(("enddref_block",))
     parser.delete_first_token()
     source = _digest([each.contents for each in rest[: len(rest) - len(parser.tokens)]])

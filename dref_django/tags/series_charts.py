@@ -54,7 +54,7 @@ def series_or_same(given: Any, using: str) -> Any:
 
 def series_total(series: Series, options: Mapping[str, Any], context: template.Context | None) -> SafeString:
     others = {key: value for key, value in options.items() if key != "using"}
-    words = {key: str(others.pop(key)) for key in OPTIONS if key in others}
+    words: dict[str, str] = {key: str(others.pop(key)) for key in OPTIONS if key in others}
     window, of, step = others.pop("window", "24h"), others.pop("of", "sum"), others.pop("step", None) or None
     try:
         query = Query(

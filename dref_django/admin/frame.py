@@ -28,7 +28,7 @@ from dref_django.refs.history import acting
 from dref_django.rollouts.flag import Flag
 
 from . import rights, tabs
-from .audit import recorded
+from .audit import logger, recorded
 
 
 class Frame:
@@ -91,7 +91,11 @@ class Frame:
     def error_page(self, error: Exception) -> TemplateResponse:
         """Renders an error page in place of the requested page."""
         status = HTTPStatus.SERVICE_UNAVAILABLE
-        return self.render("trouble.html", {"title": _("Not available"), "trouble": str(error)}, status)
+        trouble = str(error)
+        if not self.is_inspector and not rights.may_see_refs(self._request):  # errors name hosts and stored names
+            logger.error("dref: the admin's page %s failed: %s", self._request.path, error)
+            trouble = _("This page is not available now. Try again, or tell whoever runs this site.")
+        return self.render("trouble.html", {"title": _("Not available"), "trouble": trouble}, status)
 
     def _loss(self) -> Loss | None:
         try:

@@ -102,6 +102,13 @@ def test_server_that_is_away_is_said_to_be(superuser: Client) -> None:
     assert "DOWN" in superuser.get(f"{ROOT}health/").content.decode()
 
 
+@override_settings(DREF_BACKEND={"BACKEND": "redis", "TIMEOUT": 0.3, "OPTIONS": {"URL": NOWHERE_REDIS}})
+def test_owner_is_not_told_where_the_server_is(client_of, caplog):
+    page = client_of("owner").get(f"{ROOT}flags/")
+    assert (page.status_code, "cannot be reached" in page.text) == (503, False)
+    assert "cannot be reached" in caplog.text
+
+
 def test_health_tells_facts(served_backend: Backend, superuser: Client) -> None:
     text = superuser.get(f"{ROOT}health/").content.decode()
     assert "READY" in text

@@ -53,6 +53,7 @@ def look(staff: Staff, name: str, pictures: Path, others: Path) -> None:
         assert struct.unpack(">II", picture.read_bytes()[16:24])[0] == WIDTH
     staff.page.look(width=360, height=800, scheme="light")
     assert staff.page.evaluate("document.documentElement.scrollWidth") <= 360, f"{name} scrolls sideways"
+    staff.page.wait_for("document.getAnimations().length === 0")
     staff.page.screenshot(others / f"admin-{name}-phone.png")
 
 

@@ -1,4 +1,4 @@
-"""The examples of docs/guide/editing.md run on the memory back end."""
+"""The examples of the guide's pages on the admin run on the memory back end."""
 
 from __future__ import annotations
 
@@ -8,5 +8,6 @@ from tests.support.examples import run_examples
 
 
 @pytest.mark.usefixtures("dref_isolated")
-def test_every_example_of_the_page_on_editing_runs() -> None:
-    assert run_examples("docs/guide/editing.md") == 1
+@pytest.mark.parametrize("page", ["docs/guide/admin.md", "docs/guide/editing.md"])
+def test_every_example_of_the_page_runs(page: str) -> None:
+    assert run_examples(page) == 1

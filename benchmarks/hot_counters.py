@@ -80,7 +80,7 @@ CONTENDERS: dict[str, Callable[[], Callable[[], object]]] = {
 
 def work() -> None:
     """One of the processes: runs what it is told for a while, and says how many a second it made."""
-    harness.configure(harness.Servers(*sys.argv[1:3]))
+    harness.configure(harness.Servers(sys.argv[1], sys.argv[2]))
     increments = {name: make() for name, make in CONTENDERS.items()}
     for line in sys.stdin:
         increment = increments[line.strip()]

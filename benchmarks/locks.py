@@ -39,6 +39,9 @@ def main() -> None:
         count=100,
     )
 
+    def on_postgres(name: str) -> AbstractContextManager[Any]:
+        return lock(name, using="postgres")
+
     def advisory() -> None:
         with connection.cursor() as cursor:
             cursor.execute("SELECT pg_advisory_lock(%s)", [1])
@@ -64,7 +67,7 @@ def main() -> None:
                 [partial(passed_anew, pglock.advisory, f"plain-{number}") for number in range(HOLDERS)]
             ),
             "dref_django lock (shared connections, token, renewal)": lambda: harness.together(
-                [partial(passed_anew, partial(lock, using="postgres"), f"bench-{number}") for number in range(HOLDERS)]
+                [partial(passed_anew, on_postgres, f"bench-{number}") for number in range(HOLDERS)]
             ),
         },
         rounds=21,

@@ -125,6 +125,6 @@ def measure(contender: str, servers: harness.Servers) -> None:
 
 if __name__ == "__main__":
     if sys.argv[1:2] == ["--child"]:
-        measure(sys.argv[2], harness.Servers(*sys.argv[3:]))
+        measure(sys.argv[2], harness.Servers(sys.argv[3], sys.argv[4]))
     else:
         main(tuple(map(int, sys.argv[1:])) or SIZES)

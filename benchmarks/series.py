@@ -132,4 +132,4 @@ def work(servers: harness.Servers) -> None:
 
 
 if __name__ == "__main__":
-    work(harness.Servers(*sys.argv[1:3]))
+    work(harness.Servers(sys.argv[1], sys.argv[2]))

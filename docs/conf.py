@@ -2,6 +2,7 @@
 
 import logging
 import re
+import sys
 from pathlib import Path
 
 import django
@@ -11,6 +12,7 @@ from sphinx.application import Sphinx
 import dref_django
 
 ROOT = Path(__file__).resolve().parent.parent
+sys.path.append(str(ROOT / "docs"))  # for the extension `generated`
 
 # The reference is generated from the docstrings, and importing the models needs Django to be set up.
 settings.configure(INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes", "dref_django"], USE_TZ=True)
@@ -20,7 +22,7 @@ project = "dref_django"
 copyright = "the authors of dref_django, Apache-2.0"  # noqa: A001 -- Sphinx calls it so
 version = release = dref_django.__version__
 
-extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.intersphinx"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.intersphinx", "generated"]
 html_theme = "furo"
 html_title = f"dref_django {release}"
 html_static_path = ["images"]
@@ -31,6 +33,7 @@ myst_heading_anchors = 3  # links such as locks.md#fencing, as code hosts make t
 
 autodoc_member_order = "bysource"
 autodoc_default_options = {"members": True}
+autodoc_typehints = "none"  # else a class is listed once for each overload
 default_role = "py:obj"  # docstrings put names in single backticks: a link where the name is known, else code
 
 intersphinx_mapping = {

@@ -25,6 +25,7 @@ from dref_django.core.clock import SYSTEM, Clock
 from dref_django.core.commands import SINCE, Acquire, Command, Notice, Release, Reply, Wake, check_batch
 from dref_django.core.deprecation import OldMember
 from dref_django.core.lifecycle import Stage, current_pid, register, same_process
+from dref_django.core.reserved import STORE
 from dref_django.core.runner import arun, run
 from dref_django.exceptions import DRefError, Unavailable, Unsupported
 
@@ -345,6 +346,8 @@ class Backend(ABC):
     def _observe(
         self, commands: Sequence[Command], started: float, replies: Sequence[Reply], error: BaseException | None
     ) -> None:
+        if commands and getattr(commands[0], "name", "").startswith(STORE):
+            return  # the checks of the store are no operations of the project
         for observer in self.observers:
             observer(Executed(self, commands, replies, error, time.monotonic() - started))
 

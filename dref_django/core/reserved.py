@@ -26,6 +26,9 @@ class Group(NamedTuple):
 REFS: Final = Group(Kind.VALUE, uses_codec=True)
 """For the project's own names."""
 
+STORE: Final = "dref.store"
+"""The group in which a store describes itself."""
+
 GROUPS: Final = {
     "dref.backup": Group(Kind.LOCAL),
     "dref.doctor": Group(Kind.LOCAL),
@@ -44,7 +47,7 @@ GROUPS: Final = {
     "dref.rollout": Group(Kind.VALUE, uses_codec=True),
     "dref.schedules": Group(Kind.RECORD, uses_codec=True),
     "dref.series": Group(Kind.VALUE),
-    "dref.store": Group(Kind.LOCAL),
+    STORE: Group(Kind.LOCAL),
 }
 """By the group's name, up to its first colon."""
 

@@ -178,14 +178,17 @@ class TestSpans:
         provider.add_span_processor(SimpleSpanProcessor(exporter))
         tracing.enable(provider)
         try:
-            Counter("visits").increment()
-            DRef("text", "").set("x")
-            with pytest.raises(WrongKind):
-                Counter("text").increment()
+            with provider.get_tracer("shop").start_as_current_span("request") as request:
+                Counter("visits").increment()
+                DRef("text", "").set("x")
+                with pytest.raises(WrongKind):
+                    Counter("text").increment()
+                tracing.disable()
+                Counter("visits").increment()
         finally:
             tracing.disable()
-        Counter("visits").increment()
-        spans = exporter.get_finished_spans()
+        # Not those of other threads, such as one that still releases the lock of an earlier test.
+        spans = [span for span in exporter.get_finished_spans() if span.parent == request.get_span_context()]
         assert [span.name for span in spans] == ["dref add", "dref write", "dref add"]
         first = dict(spans[0].attributes or {})
         assert first["dref.names"] == ("visits",)

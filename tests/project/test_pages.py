@@ -44,6 +44,13 @@ def test_commands_and_their_options_exist() -> None:
         parser.parse_args(shlex.split(command, comments=True))  # raises CommandError, which names the option
 
 
+def test_pages_that_errors_checks_and_docstrings_name_exist() -> None:
+    sources = [path for path in (ROOT / "dref_django").rglob("*") if path.suffix in {".py", ".js", ".ts", ".html"}]
+    named = {(page, path.name) for path in sources for page in re.findall(r"[\w/]+\.(?:md|rst)\b", path.read_text())}
+    assert len(named) > 30
+    assert not [(page, where) for page, where in named if not (ROOT / page).is_file()]
+
+
 def test_tests_that_pages_name_exist() -> None:
     text = "\n".join(page.read_text() for page in PAGES)
     named = {*TESTS.findall(text), *(program.replace(".", "/") for program in TEST_PROGRAM.findall(text))}

@@ -47,7 +47,7 @@ def test_every_public_name_is_in_the_reference() -> None:
     import dref_django
 
     reference = (ROOT / "docs/reference/api.rst").read_text()
-    named = set(re.findall(r"^\.\. auto(?:class|exception|function):: (\w+)$", reference, re.MULTILINE))
+    named = set(re.findall(r"^\.\. auto(?:class|exception|function):: (\w+)(?:$|\()", reference, re.MULTILINE))
     assert set(dref_django.__all__) <= named
 
 

@@ -191,7 +191,7 @@ class Flag(DRef[bool]):
         - `exclude_users`, `exclude_groups`, `exclude_where={"company": [7]}`: these never get it from the rollout.
         - `variants={"blue": 1, "green": 3}`: names and weights, for `variant()`.
         - `start`, `until`: the flag is off for everybody before `start`, and from `until` on.
-        - `cookie`: see `docs/guide/moving_from_waffle.md`.
+        - `cookie`: see `docs/reference/moving_from_waffle.md`.
 
         This deletes the value that was set for everybody, even if it was `False`. `set()` suspends the rollout,
         `delete()` resumes it, and `rollout.delete()` ends it. Raises `InvalidValue` for rules that cannot be used,

@@ -33,7 +33,9 @@ SIGNED_IN = 10
 
 def documented_attributes() -> Callable[[HttpRequest], dict[str, Any]]:
     """The function that the documentation has the project write."""
-    examples = re.findall(r"```python\n(.*?)```", (ROOT / "docs/guide/moving_from_waffle.md").read_text(), re.DOTALL)
+    examples = re.findall(
+        r"```python\n(.*?)```", (ROOT / "docs/reference/moving_from_waffle.md").read_text(), re.DOTALL
+    )
     (code,) = [dedent(example) for example in examples if "def attributes" in example]
     namespace: dict[str, Any] = {}
     exec(code, namespace)  # noqa: S102

@@ -1,4 +1,4 @@
-"""The examples of docs/guide/limits.md run."""
+"""The examples of the pages about limits run."""
 
 import pytest
 
@@ -6,5 +6,6 @@ from tests.support.examples import run_examples
 
 
 @pytest.mark.usefixtures("clock")
-def test_every_example_of_the_page_runs():
-    assert run_examples("docs/guide/limits.md") == 5
+@pytest.mark.parametrize(("page", "count"), [("guide/limits.md", 4), ("reference/limits.md", 1)])
+def test_every_example_of_the_page_runs(page, count):
+    assert run_examples(f"docs/{page}") == count

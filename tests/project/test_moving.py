@@ -42,7 +42,7 @@ PGLOCK = [WAITS, ("OperationalError", "LockTimeout"), WAITS, ("enters", "enters"
 
 def examples(page: str) -> tuple[list[tuple[str, str]], list[str]]:
     """Pairs of old and new code, from the tables and then from the blocks; and what takes both locks."""
-    text = (ROOT / f"docs/guide/{page}.md").read_text()
+    text = (ROOT / f"docs/reference/{page}.md").read_text()
     blocks = [code for exempt, code in BLOCK.findall(text) if not exempt]
     return [*ROW.findall(text), *zip(blocks[::2], blocks[1::2], strict=True)], BOTH.findall(text)
 

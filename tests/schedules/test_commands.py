@@ -159,6 +159,7 @@ class TestChecks:
             schedule(first)  # type: ignore[arg-type]
 
 
-def test_examples_of_the_page_run() -> None:
-    assert run_examples("docs/guide/schedules.md") == 4
+@pytest.mark.parametrize(("page", "count"), [("guide/schedules.md", 3), ("reference/schedules.md", 1)])
+def test_examples_of_the_page_run(page: str, count: int) -> None:
+    assert run_examples(f"docs/{page}") == count
     assert not check_schedules()

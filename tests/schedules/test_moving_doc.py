@@ -1,4 +1,4 @@
-"""The examples of docs/guide/moving_to_schedules.md run, and so does each job that they schedule."""
+"""The examples of docs/reference/moving_to_schedules.md run, and so does each job that they schedule."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from tests.support.kinds import installed, make
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
-PAGE = "docs/guide/moving_to_schedules.md"
+PAGE = "docs/reference/moving_to_schedules.md"
 
 
 @pytest.fixture

@@ -143,13 +143,13 @@ def log_in_to_the_admin(server: RunServer) -> Visitor:
     return staff
 
 
-def switch_in_the_admin(staff: Visitor, server: RunServer, value: str) -> None:
+def switch_in_the_admin(staff: Visitor, server: RunServer, state: str) -> None:
     """A browser sends its cookies to every port of a host, so one login is enough for both processes."""
     staff.address = f"{server.url}admin/"
-    assert "/admin/dref_django/ref/" in staff.load()
-    staff.address = f"{server.url}admin/dref_django/ref/poll.open/change/"
-    (version,) = re.findall(r'name="version" value="(\d+)"', staff.load())
-    staff.post("", version=version, value=value)
+    assert "/admin/dref_django/ref/flags/" in staff.load()
+    staff.address = f"{server.url}admin/dref_django/ref/flags/"
+    (seen,) = re.findall(r'name="seen" value="([^"]+)"', staff.load())
+    staff.post("poll.open/change/", seen=seen, q="", state=state)
 
 
 def vote(server: RunServer, drink: str) -> None:
@@ -186,10 +186,10 @@ def test_the_tutorial_ends_with_a_live_poll_on_two_processes(reader: Reader) -> 
     for server in reader.servers:
         server.shows("The poll is open.")
     staff = log_in_to_the_admin(first)
-    switch_in_the_admin(staff, first, "false")
+    switch_in_the_admin(staff, first, "off")
     for server in reader.servers:
         server.shows("The poll is closed.")
-    switch_in_the_admin(staff, second, "true")
+    switch_in_the_admin(staff, second, "on")
 
     reader.follow_section()
     for server in reader.servers:
@@ -208,9 +208,9 @@ def test_the_tutorial_ends_with_a_live_poll_on_two_processes(reader: Reader) -> 
         vote(first, "tea")
         assert next_value("poll.tea") == 3
         assert next_value("dref.part:?:poll.open") is True
-        switch_in_the_admin(staff, first, "false")
+        switch_in_the_admin(staff, first, "off")
         assert next_value("dref.part:?:poll.open") is False
-    switch_in_the_admin(staff, first, "true")
+    switch_in_the_admin(staff, first, "on")
 
     first.stop()
     vote(second, "tea")

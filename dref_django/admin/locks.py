@@ -45,7 +45,7 @@ def _listing(frame: Frame, request: HttpRequest, kind: str, page: str, template:
     rights.demand(rights.may_see_locks(request))
     prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
     found, following = inspection.lock_page(prefix, after, kind=kind, limit=PAGE, using=frame.using)
-    query = {"q": prefix, **({"kind": kind} if page == "locks" and kind != KINDS[0] else {})}
+    query: dict[str, Any] = {"q": prefix, **({"kind": kind} if page == "locks" and kind != KINDS[0] else {})}
     context = {
         "title": title,
         "prefix": prefix,

@@ -17,7 +17,8 @@ from dref_django.locks import inspection, presence_publisher
 from dref_django.logs import catalog as logs
 from dref_django.schedules import leftovers
 from dref_django.schedules.declared import schedules
-from dref_django.series import catalog as series
+from dref_django.series.pages import PREFIX as SERIES_PREFIX
+from dref_django.series.series import declared_series
 
 TITLES: Final = {
     "changelist": _("Refs"),
@@ -41,7 +42,7 @@ def in_use(using: str) -> frozenset[str]:
             "elections": any(inspection.locks(kind="election", using=using)),
             "presence": _is_stored(presence_publisher.GROUP + GROUP_SEPARATOR, using),
             "schedules": schedules(using) or leftovers.find(using),
-            "series": series.declared_series(using) or _is_stored(series.PREFIX, using),
+            "series": declared_series(using) or _is_stored(SERIES_PREFIX, using),
             "logs": logs.names(using=using),
             "limits": limits(using),
         }

@@ -25,7 +25,7 @@ class Stream(Watcher[Change[T]]):
 
     The first change is the snapshot. Iteration ends after `timeout` seconds without a change (None: never), when the
     stream is closed, or when its back end is discarded. Leaving the `with` block, `close()` or dropping the last
-    reference ends the subscription.
+    reference ends the subscription. If the time ends while the back end is away, it raises `Unavailable`.
     """
 
     def __init__(

@@ -41,7 +41,8 @@ class Look(NamedTuple, Generic[T]):
 class Watcher(ABC, Generic[T]):
     """Supports `for`, `async for`, `with` and `async with`, each of which opens it. `Stream` describes when it ends.
 
-    It waits while the back end is away. Only with a `timeout`, and before its first item, it raises `Unavailable`.
+    It waits while the back end is away. With a `timeout` it raises `Unavailable` if it cannot read its first item, or
+    if the time ends during an outage.
     """
 
     _hub: Hub | None = None
@@ -85,6 +86,8 @@ class Watcher(ABC, Generic[T]):
                 if not self._has_delivered and (deadline < math.inf or isinstance(error, Unsupported)):
                     raise
                 logger.info("dref: %r cannot be watched now: %s", self._name or self._prefix, error)
+                if clock() >= deadline:
+                    raise
                 pause = RETRY
             else:
                 if news is not None:
@@ -93,9 +96,16 @@ class Watcher(ABC, Generic[T]):
             if deadline < math.inf:
                 left = deadline - clock()
                 if left <= 0:
+                    self._check_listener()
                     return None
                 pause = left if pause is None else min(pause, left)
             yield Pause(pause, self._waker)
+
+    def _check_listener(self) -> None:
+        """Without a listener, silence does not mean that nothing has changed."""
+        if self._hub is not None and (trouble := self._hub.trouble):
+            what = self._name or self._prefix + "*"
+            raise Unavailable(f"the wait for a change of {what!r} ended while the listener was disconnected: {trouble}")
 
     def _start(self) -> Flow[None]:
         if self._timeout < math.inf:

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from dref_django import Counter, Election, Log, ReadWriteLock, Semaphore, Unavailable, lock, once, watch
+from dref_django import Counter, Election, Log, Presence, ReadWriteLock, Semaphore, Unavailable, lock, once, watch
 from dref_django.locks.inspection import locks
 from tests.faults.time_limits import in_time, time_limit
 from tests.support.patience import FOR_EVER, PATIENCE
@@ -126,6 +126,36 @@ def test_time_that_ends_in_an_outage_raises_unavailable(redis_lab, caplog, monke
             assert not wait.done()
             now[0] = 40
             assert isinstance(wait.exception(PATIENCE), Unavailable)
+
+
+def test_stream_whose_time_ends_in_an_outage_raises_unavailable_and_can_go_on(lab, caplog):
+    with lab.here(proxied=False) as direct, lab.here() as alias:
+        Counter("shop.visits", using=direct).set(5)
+        Log("orders", using=direct).append(5)
+        streams = [
+            Counter("shop.visits", using=alias).changes(timeout=0),
+            watch("shop.*", using=alias, timeout=0),
+            Log("orders", using=alias).follow(timeout=0),
+            Election("job", using=alias).observe(timeout=0),
+            Presence("room", using=alias).changes(timeout=0),
+        ]
+        assert [len(list(stream)) for stream in streams] == [1] * len(streams)
+        with outage(lab, alias):
+            wait_until(lambda: "lost its listener" in caplog.text, "the outage to be noticed", PATIENCE)
+            for stream in streams:
+                with pytest.raises(Unavailable):
+                    next(stream, None)
+        wait_until(lambda: all(map(ends_quietly, streams)), "the outage to end", PATIENCE)
+        for stream in streams:
+            stream.close()
+
+
+def ends_quietly(stream):
+    try:
+        list(stream)
+    except Unavailable:
+        return False
+    return True
 
 
 def test_wait_with_a_timeout_does_not_begin_in_an_outage(redis_lab):

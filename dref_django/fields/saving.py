@@ -24,7 +24,7 @@ from dref_django.refs import in_templates, unit_of_work
 from dref_django.refs.on_commit import reporting_failure
 from dref_django.streams.hub import Hub, get_hub
 
-from . import definitions, early_writes, mirror_notes, ownership, row_state
+from . import definitions, early_writes, mirror_notes, ownership, reverting, row_state
 from .row_state import Edited, Loaded, Saved, Staged
 
 logger = logging.getLogger("dref_django")
@@ -42,6 +42,7 @@ def connect(model: type[models.Model]) -> None:
 
     inserts.install(model)
     serializers.install()
+    reverting.install()
     in_templates.prepare()  # now, since a row makes its ref while a template looks it up
     signals.post_migrate.connect(early_writes.note_flush, dispatch_uid="dref_django.fields")
     signals.post_save.connect(_saved, sender=model, dispatch_uid="dref_django.fields")
@@ -65,6 +66,7 @@ def _prepared(sender: type[models.Model], **_: object) -> None:
 def _saving(sender: type[models.Model], instance: models.Model, raw: bool, using: str, **_: object) -> None:
     row_state.drop_void(instance)
     if raw and instance.pk is not None:
+        reverting.drop_old_values(instance, using)
         for field in definitions.ref_fields(sender):
             if field.columns is not None:
                 field.columns.keep(instance, using)

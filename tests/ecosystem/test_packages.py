@@ -12,6 +12,7 @@ import pytest
 import reversion
 from django.contrib.auth.models import User
 from django.core import checks
+from django.core.management import call_command
 from django.db import connections, models
 from django.test import Client
 from django.test.utils import isolate_apps
@@ -23,7 +24,7 @@ from dref_django.core.commands import Read
 from dref_django.fields import DRefCounterField
 from dref_django.fields.checks import check_fields
 from dref_django.testing import isolate
-from tests.ecosystem.library.models import ArtProject, Book, Page, Poll, Post, Project
+from tests.ecosystem.library.models import ArtProject, Book, Leaflet, Page, Poll, Post, Project
 from tests.fields.counted import sent
 from tests.support.processes import ROOT
 
@@ -151,6 +152,41 @@ def test_reversion_brings_back_the_columns_and_leaves_the_refs() -> None:
     page.visits.increment()
     reversion.models.Version.objects.get_for_object(page).last().revision.revert()
     assert (Page.objects.get().text, page.visits.get()) == ("a", 2)
+
+
+@pytest.fixture
+def leaflet():
+    """A row that has changed since its only version."""
+    with reversion.create_revision():
+        leaflet = Leaflet.objects.create(text="a", visits=1)
+    Leaflet.objects.update(text="b")
+    leaflet.visits.increment()
+    return leaflet
+
+
+def test_reversion_leaves_a_ref_whose_value_is_in_the_version_but_loaddata_sets_it(leaflet, tmp_path):
+    stored = reversion.models.Version.objects.get()
+    stored.revision.revert()
+    assert (Leaflet.objects.get().text, leaflet.visits.get()) == ("a", 2)
+
+    (tmp_path / "leaflet.json").write_text(stored.serialized_data)
+    call_command("loaddata", tmp_path / "leaflet.json", verbosity=0)
+    assert leaflet.visits.get() == 1
+
+
+def test_reversion_leaves_a_ref_that_was_a_column_when_the_version_was_stored():
+    with reversion.create_revision():
+        page = Page.objects.create(text="a", visits=5)
+    stored = reversion.models.Version.objects.get()
+    stored.serialized_data = stored.serialized_data.replace('"text": "a"', '"text": "old", "visits": 1')
+    stored.revert()
+    assert (Page.objects.get().text, page.visits.get()) == ("old", 5)
+
+
+def test_reversion_recovers_a_deleted_row_with_the_values_of_its_version(leaflet):
+    leaflet.delete()
+    reversion.models.Version.objects.get().revert()
+    assert Leaflet.objects.get().visits.get() == 1
 
 
 def test_polymorphic_rows_have_the_refs_of_both_tables() -> None:

@@ -67,7 +67,10 @@ def test_feature_changes_what_the_table_says(feature):
 def test_every_row_is_tried():
     tried = {START, *(row for rows in ROWS_OF.values() for row in rows)}
     untried = [what for since, what, _ in table("What is wrapped or replaced") if since not in tried]
-    assert untried == ["`uwsgi.post_fork_hook`"]  # that module exists only inside the server
+    assert untried == [
+        "`Version.revert`",  # only tests/ecosystem has the package, and tries it
+        "`uwsgi.post_fork_hook`",  # that module exists only inside the server
+    ]
 
 
 def test_start_connects_the_listed_signals():

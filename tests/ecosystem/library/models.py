@@ -65,6 +65,17 @@ class Page(models.Model):
         return self.text
 
 
+@reversion.register(fields=["text", "visits"])
+class Leaflet(models.Model):
+    """django-reversion, with a ref field in its versions."""
+
+    text = models.TextField()
+    visits = DRefCounterField()
+
+    def __str__(self) -> str:
+        return self.text
+
+
 class Project(PolymorphicModel):
     """django-polymorphic."""
 

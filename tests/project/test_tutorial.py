@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, Final
 
 import pytest
@@ -24,6 +25,7 @@ from websockets.sync.client import connect
 from websockets.typing import Origin
 
 from example_project.demo import Visitor
+from tests.admin.forms import Form
 from tests.support.examples import ROOT
 from tests.support.processes import wait_until
 from tests.support.servers import Server
@@ -36,6 +38,7 @@ STEP: Final = re.compile(
     r"^`(?P<path>[\w./]+)`(?P<append>, at the end)?:\n\n```\w+\n(?P<text>.*?)^```|^```console\n(?P<commands>.*?)^```",
     re.DOTALL | re.MULTILINE,
 )
+FINISH: Final = "python manage.py finish"
 # The test runs in an environment that has them already.
 INSTALLATION: Final = ("mkdir ", "cd ", "python3 -m venv ", ". .venv/", "pip install ")
 
@@ -59,7 +62,7 @@ class RunServer(Server):
         return f"http://127.0.0.1:{self.port}/"
 
     def _answers(self) -> bool:
-        return "Tea or coffee?" in self.page()
+        return "<h1>" in self.page()
 
     def page(self) -> str:
         """What the first page shows; nothing while `runserver` restarts."""
@@ -89,6 +92,35 @@ class Uvicorn(RunServer):
         return self.log_tail(100).count("Application startup complete") == 2
 
 
+class Terminal:
+    """A command that runs beside the test, as it may wait for Enter."""
+
+    def __init__(self, reader: Reader, command: str) -> None:
+        self._screen = reader.directory / f"terminal-{len(reader.terminals)}.txt"
+        with self._screen.open("w") as screen:
+            self.process = subprocess.Popen(
+                [sys.executable, *command.split()[1:]],
+                cwd=reader.directory,
+                env=reader.environment,
+                stdin=subprocess.PIPE,
+                stdout=screen,
+                stderr=screen,
+            )
+        reader.terminals.append(self)
+
+    def shows(self, text: str) -> None:
+        wait_until(lambda: text in self._screen.read_text(), f"{self._screen} to show {text!r}", TIMEOUT)
+
+    def press_enter(self) -> int:
+        """Returns the command's exit status."""
+        self.process.communicate(b"\n", timeout=TIMEOUT)
+        return self.process.returncode
+
+    def close(self) -> None:
+        with self.process:
+            self.process.kill()
+
+
 class Reader:
     """Does what one section of the page says after the other."""
 
@@ -98,6 +130,7 @@ class Reader:
         self.environment |= {"PYTHONPATH": str(ROOT), "DJANGO_SUPERUSER_PASSWORD": PASSWORD}
         self.environment["HOME"] = str(directory)  # DATA_DIR is there
         self.servers: list[RunServer] = []
+        self.terminals: list[Terminal] = []
         _, *sections = (ROOT / "docs/guide" / page).read_text().split("\n## ")
         self._sections = iter(sections)
 
@@ -110,7 +143,7 @@ class Reader:
                     self._run(command)
 
     def _write(self, path: Path, text: str, *, append: bool) -> None:
-        path.parent.mkdir(exist_ok=True)
+        path.parent.mkdir(parents=True, exist_ok=True)
         with path.open("a" if append else "w") as file:
             file.write(text)
 
@@ -120,6 +153,9 @@ class Reader:
         if "runserver" in command or command.startswith("uvicorn "):
             self.servers.append(RunServer(self) if "runserver" in command else Uvicorn(self, command))
             self.servers[-1].start()
+            return
+        if command == FINISH:
+            Terminal(self, command)
             return
         program, *arguments = command.split()
         if "createsuperuser" in command:
@@ -132,8 +168,8 @@ class Reader:
 def reader(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Reader]:
     reader = Reader(tmp_path, getattr(request, "param", "tutorial.md"))
     yield reader
-    for server in reader.servers:
-        server.close()
+    for started in (*reader.terminals, *reader.servers):
+        started.close()
 
 
 def log_in_to_the_admin(server: RunServer) -> Visitor:
@@ -152,10 +188,24 @@ def switch_in_the_admin(staff: Visitor, server: RunServer, state: str) -> None:
     staff.post("poll.open/change/", seen=seen, q="", state=state)
 
 
+def save_in_the_admin(staff: Visitor, server: RunServer, path: str, entries: dict[str, str]) -> None:
+    """Fills in the form of a page by its labels."""
+    staff.address = f"{server.url}admin/{path}"
+    form = Form(SimpleNamespace(content=staff.load().encode()))
+    staff.post("", **form.edited(entries))
+
+
+def ask_in_the_admin(staff: Visitor, server: RunServer, question: str) -> None:
+    staff.address = f"{server.url}admin/"
+    assert "/admin/dref_django/ref/settings/" in staff.load()
+    assert "Question:" in staff.load("dref_django/ref/settings/")  # the only form opens at once
+    save_in_the_admin(staff, server, "dref_django/ref/settings/poll.refs.Poll/form/", {"Question": question})
+
+
 def vote(server: RunServer, drink: str) -> None:
     visitor = Visitor(server.url)
-    visitor.load()
-    visitor.post("", **{drink: ""})
+    (action,) = re.findall(rf'action="/([^"]*)"><input[^>]*>\s*{drink}:', visitor.load())
+    visitor.post(action)
 
 
 @contextmanager
@@ -180,43 +230,63 @@ def watching(server: RunServer) -> Iterator[Callable[[str], Any]]:
 
 
 def test_the_tutorial_ends_with_a_live_poll_on_two_processes(reader: Reader) -> None:
-    reader.follow_section()
-    reader.follow_section()
+    reader.follow_section()  # the back end
+    reader.follow_section()  # counters on a model
     first, second = reader.servers
-    for server in reader.servers:
-        server.shows("The poll is open.")
     staff = log_in_to_the_admin(first)
+    for drink in ("Tea", "Coffee"):
+        save_in_the_admin(staff, first, "poll/drink/add/", {"Name": drink})
+    vote(first, "Tea")
+    vote(second, "Tea")
+    vote(second, "Coffee")
+    for server in reader.servers:
+        server.shows("Tea: 2 <button>")
+        server.shows("Coffee: 1 <button>")
+
+    reader.follow_section()  # Flags and Settings
     switch_in_the_admin(staff, first, "off")
     for server in reader.servers:
-        server.shows("The poll is closed.")
+        server.shows("Tea: 2 </form>")
+    vote(first, "Tea")  # does not count
     switch_in_the_admin(staff, second, "on")
-
-    reader.follow_section()
+    ask_in_the_admin(staff, first, "What shall we brew?")
     for server in reader.servers:
-        server.shows("Tea: 0, coffee: 0")
-    vote(first, "tea")
-    vote(second, "tea")
-    vote(second, "coffee")
-    for server in reader.servers:
-        server.shows("Tea: 2, coffee: 1")
+        server.shows("<h1>What shall we brew?</h1>")
+        server.shows("Tea: 2 <button>")
 
-    reader.follow_section()
+    reader.follow_section()  # the live page
     for server in reader.servers:
         server.shows("data-right=")
+    tea, coffee, is_open = "poll.drink.1.votes", "poll.drink.2.votes", "dref.part:?:poll.open"
     with watching(second) as next_value:
-        assert next_value("poll.tea") == 2
-        vote(first, "tea")
-        assert next_value("poll.tea") == 3
-        assert next_value("dref.part:?:poll.open") is True
-        switch_in_the_admin(staff, first, "off")
-        assert next_value("dref.part:?:poll.open") is False
-    switch_in_the_admin(staff, first, "on")
+        assert (next_value(tea), next_value(coffee), next_value(is_open)) == (2, 1, True)
+        vote(first, "Tea")
+        assert next_value(tea) == 3
+        assert next_value("poll.question") == "What shall we brew?"
+        ask_in_the_admin(staff, first, "And now?")
+        assert next_value("poll.question") == "And now?"
 
+        reader.follow_section()  # the lock
+        (holder,) = reader.terminals
+        holder.shows("Tea wins.")
+        assert next_value(is_open) is False
+        latecomer = Terminal(reader, FINISH)
+        latecomer.shows("Somebody else is finishing this round.")
+        assert latecomer.press_enter() == 1
+        staff.address = f"{first.url}admin/dref_django/ref/locks/"
+        assert "poll.finish" in staff.load()
+        assert holder.press_enter() == 0
+        assert (next_value(tea), next_value(coffee), next_value(is_open)) == (0, 0, True)
+        assert "poll.finish" not in staff.load()
+
+    for server in reader.servers:
+        server.shows('"><button>')  # not hidden: this process knows that the poll is open again
+    vote(first, "Tea")
     first.stop()
-    vote(second, "tea")
-    second.shows(">4</dref-value>")
-    reader.follow_section()
-    second.shows("<dref-flag")
+    vote(second, "Tea")
+    second.shows(">2</dref-value>")
+    reader.follow_section()  # the shell
+    second.shows(" hidden><button>")
 
 
 @pytest.mark.parametrize("reader", ["live.md"], indirect=True)

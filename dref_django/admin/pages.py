@@ -85,12 +85,15 @@ class RefAdmin(EntryAdmin):
         return rights.may_see_locks(request)
 
     def _framed(self, dotted: str, entry: type[Ref]) -> View:
-        """Imports the page at its first request: every process of a project with the admin loads this module."""
+        """Imports the page with the URLconf. Not earlier: every process of a project with the admin loads this module.
+
+        Not at its first request either: threads that import one package at the same time may get it half loaded.
+        """
+        from .frame import Frame
+
+        view: View = import_string(f"{__package__}.{dotted}")
 
         def framed(request: HttpRequest, **kwargs: Any) -> HttpResponse:
-            from .frame import Frame
-
-            view: View = import_string(f"{__package__}.{dotted}")
             if dotted == "refs.listing" and rights.may_see_locks(request) and not rights.may_see_refs(request):
                 return HttpResponseRedirect(reverse("admin:dref_django_ref_locks", current_app=self.admin_site.name))
             frame = Frame(self, request, _alias(request), entry)

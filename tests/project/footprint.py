@@ -99,6 +99,12 @@ def start():
     pass
 
 
+def admin_urls():
+    from django.contrib import admin
+
+    admin.site.get_urls()
+
+
 def ordinary_work():
     from django.contrib import admin
     from django.contrib.auth.models import User
@@ -221,6 +227,7 @@ def main(feature):
     model()
     globals()[feature]()
     commands = [name for name, app in get_commands().items() if app == "dref_django"]
+    found["modules in the end"] = list(sys.modules)
     print(json.dumps({**found, "changes": sorted(changes(before)), "commands": commands}))
 
 

@@ -19,6 +19,7 @@ FIELD = "a model with a ref field"
 ROWS_OF = {
     "start": [],
     "ordinary_work": [],
+    "admin_urls": [],
     "lock": ["the first locked block", "a connection's first locked block or tracked transaction"],
     "ref": [REF],
     "ref_made_by_a_template": [REF],
@@ -80,6 +81,10 @@ def test_start_connects_the_listed_signals():
 
 def test_start_imports_few_modules():
     assert len(after("start")["modules"]) <= 60
+
+
+def test_admin_pages_are_imported_before_requests_can_race_for_them():
+    assert {"dref_django.admin.flags", "dref_django.admin.logs"} <= set(after("admin_urls")["modules in the end"])
 
 
 def test_no_command_of_django_or_the_project_is_hidden():

@@ -30,6 +30,7 @@ for backend in backends:
 """
 
 
+@pytest.mark.trial
 @pytest.mark.skipif(not hasattr(time, "CLOCK_BOOTTIME"), reason="imitates a suspend of Linux")
 def test_values_expire_during_a_suspend_and_writes_go_on_after_it(tmp_path):
     printed = run_python(PROGRAM.format(timeout=PATIENCE, folder=str(tmp_path)), silent=False)

@@ -12,6 +12,7 @@ from tests.support.patience import PATIENCE
 from tests.support.servers import RedisServer
 
 
+@pytest.mark.trial
 def test_lost_store_replaces_no_backup_and_neither_restore_nor_move_leaves_an_alarm(tmp_path, file):
     with RedisServer(appendonly=False) as server, redis.from_url(server.url) as client, Site(tmp_path) as site:
         site.use("redis", {"URL": server.url})

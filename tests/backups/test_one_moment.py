@@ -87,6 +87,7 @@ def test_raft_reads_one_moment_although_the_hosting_process_dies(new_store, monk
             assert state(found.rows) in writer.states[3:]
 
 
+@pytest.mark.trial
 def test_node_of_an_earlier_release_is_saved_and_restored(new_store, monkeypatch, settings, tmp_path, file):
     settings.SECRET_KEY = "only for the tests of releases"
     setting = raft_setting(tmp_path)

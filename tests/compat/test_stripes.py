@@ -48,6 +48,7 @@ def test_those_who_start_together_all_read_the_sum(backend):
     assert [record["name"] for record in dref("list", "views", "--json").records] == ["views"]
 
 
+@pytest.mark.trial
 @everywhere
 def test_any_order_of_steps_and_any_kill_keeps_the_sum(backend):
     """A recipe that is dropped is a killed process. A writer of the old release still counts meanwhile."""

@@ -87,6 +87,7 @@ def exactly(value):
     return (type(value), sorted(map(repr, value))) if isinstance(value, set | frozenset) else repr(value)
 
 
+@pytest.mark.trial
 @seed(1)
 @settings(max_examples=repeats(15), suppress_health_check=list(HealthCheck))
 @given(values=st.fixed_dictionaries(RANDOM).map(lambda drawn: list(drawn.items())))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from example_project.demo import Demo, Visitor
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
@@ -12,6 +14,7 @@ TITLE = re.compile(r'<th scope="row">([^<]*)')
 ROW = r'<th scope="row">{}<.*</th>\s*<td><dref-value[^>]*>(\d+)</dref-value></td>'
 
 
+@pytest.mark.trial
 def test_articles_show_what_another_process_counted_and_are_sorted_by_the_mirrored_score() -> None:
     with Demo("redis") as demo:
         here, there = (Visitor(f"{address}articles/") for address in demo.addresses)

@@ -140,6 +140,7 @@ class Machine:
         call_command("loaddata", self.file, database=self.database, verbosity=0)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("model", [Part, Product])
 def test_ref_field_and_column_agree(model, database, backend, tmp_path):
     machine = Machine(model, database, f"{model.__name__} {type(backend).__name__}", tmp_path / "rows.json")

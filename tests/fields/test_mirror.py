@@ -179,6 +179,7 @@ class TestProcesses:
     def environment(self) -> dict[str, str]:
         return {"DREF_TEST_PG_NAME": str(connections["pg"].settings_dict["NAME"])}
 
+    @pytest.mark.trial
     def test_flusher_follows_and_a_killed_one_is_succeeded(
         self, articles: Articles, backend: Backend, environment: dict[str, str]
     ) -> None:

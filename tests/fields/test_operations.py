@@ -49,6 +49,7 @@ def refs(rows: models.QuerySet[Magazine]) -> list[tuple[int, str | None]]:
     return [(row.readers.loaded, row.note.loaded) for row in loaded.with_refs()]
 
 
+@pytest.mark.trial
 def test_values_are_carried_over_with_what_both_releases_change_meanwhile(rows: models.QuerySet[Magazine]) -> None:
     migrate(rows.db, CopyToRefs(*READERS), CopyToRefs(*NOTE))
     expected = [(n, f"note {n}" if n % 2 else None) for n in range(2100)]
@@ -73,6 +74,7 @@ def test_long_copy_shows_progress(rows, capsys):
     assert "2,100 rows of shop.Magazine ..." in capsys.readouterr().err
 
 
+@pytest.mark.trial
 def test_values_are_carried_back(rows: models.QuerySet[Magazine]) -> None:
     migrate(rows.db, CopyToRefs(*READERS))
     migrate(rows.db, FinishCopyToRefs(*READERS))
@@ -86,6 +88,7 @@ def test_values_are_carried_back(rows: models.QuerySet[Magazine]) -> None:
     assert "readers_before_copied" not in {column.name for column in columns}
 
 
+@pytest.mark.trial
 def test_site_goes_on_while_values_are_copied(rows: models.QuerySet[Magazine]) -> None:
     if rows.db == "default":
         rows.update(readers_before=F("readers_before") + 1)  # SQLite lets one write at a time

@@ -42,6 +42,7 @@ print(os.waitstatus_to_exitcode(os.waitpid(worker, 0)[1]))
 """
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("delay", [0, 0.003, 0.03])
 def test_forked_worker_uses_refs_and_takes_over(redis_server: HasUrl, delay: float, tmp_path: Path) -> None:
     database = str(tmp_path / "database")
@@ -49,6 +50,7 @@ def test_forked_worker_uses_refs_and_takes_over(redis_server: HasUrl, delay: flo
     assert run_python(program).strip() == "0"
 
 
+@pytest.mark.trial
 def test_forked_worker_reports_no_lag_of_its_parent() -> None:
     program = """
 import os

@@ -130,6 +130,7 @@ class TestMistakes:
             list(getattr(articles, query)(*names, **arguments.get(query, {})))
 
 
+@pytest.mark.trial
 def test_on_a_cluster_one_page_costs_one_round_trip_a_node(request: pytest.FixtureRequest) -> None:
     with installed(make("cluster", request)) as backend:
         articles = Article.objects.using("default")

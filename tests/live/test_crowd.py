@@ -78,6 +78,7 @@ async def is_served(witness: LeanClient, server: Child) -> None:
     await holds(witness, json.dumps(written[0], separators=(",", ":")))
 
 
+@pytest.mark.trial
 async def test_thousand_sockets_keep_up_in_bounded_memory_while_one_in_ten_is_stalled(
     server: Child, dial: Dial
 ) -> None:
@@ -129,6 +130,7 @@ async def test_ten_thousand_subscriptions_are_refused_and_the_first_ones_and_the
     await holds(abuser, witness.texts[CLOCK])
 
 
+@pytest.mark.trial
 async def test_flood_of_nonsense_is_cut_off_and_the_others_served(
     server: Child, dial: Dial, witness: LeanClient
 ) -> None:

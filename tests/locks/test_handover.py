@@ -217,6 +217,7 @@ class TestNobodyPolls:
 
 
 class TestManyWaiters:
+    @pytest.mark.trial
     @pytest.mark.usefixtures("only_wake_ups")
     async def test_five_hundred_tasks_are_served_in_turn(self, redis_backend: Backend) -> None:
         served: list[int] = []

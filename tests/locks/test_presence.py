@@ -225,6 +225,7 @@ class TestDeath:
         assert entries(redis_backend) == 1  # bob's
         assert Presence("room").count() == 1
 
+    @pytest.mark.trial
     def test_process_that_ends_by_itself_is_gone_at_once(self, postgres_backend: Backend) -> None:
         room = Presence("room", ttl=3600)
         program = "Presence('room', ttl=3600).join('alice')\nsay('joined')\nnext(orders())\n"
@@ -264,6 +265,7 @@ class TestDeath:
         (reply,) = any_backend.execute([Inspect(lease_of(session))])
         assert reply.lease is None
 
+    @pytest.mark.trial
     @pytest.mark.usefixtures("frequent_renewals")
     def test_members_of_many_megabytes_are_written_anew_in_several_steps(self, request: pytest.FixtureRequest) -> None:
         with installed(make("raft", request)) as backend:

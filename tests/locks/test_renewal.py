@@ -91,6 +91,7 @@ class TestGil:
 
 
 class TestBatches:
+    @pytest.mark.trial
     def test_thousand_locks_are_renewed_by_two_commands(
         self, redis_backend: Backend, redis_server: HasUrl, clock: SharedClock
     ) -> None:

@@ -149,6 +149,7 @@ class TestPostgres:
                 assert set(found()) == {"dref.W033"}
             admin.execute(f"DROP DATABASE {name} WITH (FORCE)".encode())
 
+    @pytest.mark.trial
     def test_that_is_a_standby(self, request: pytest.FixtureRequest, place: dict[str, Any]) -> None:
         with PostgresServer(fsync=False) as server:
             make_tables(server.url, "postgres")

@@ -200,9 +200,11 @@ class TestOff:
     def test_nobody_observes(self) -> None:
         assert Base.observers == ()
 
+    @pytest.mark.trial
     def test_neither_library_is_imported_unless_asked_for(self) -> None:
         assert run("") == "False False"
 
+    @pytest.mark.trial
     def test_settings_turn_them_on(self) -> None:
         assert run("DREF_METRICS=True, DREF_TRACING=True") == "True True"
 

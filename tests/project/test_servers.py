@@ -205,6 +205,7 @@ class TestRedisCluster:
 
 
 class TestNothingIsLeftBehind:
+    @pytest.mark.trial
     def test_killed_interpreter_leaves_neither_servers_nor_directories(self) -> None:
         program = (
             "import sys; from tests.support.servers import PostgresServer, RedisServer\n"

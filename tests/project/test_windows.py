@@ -15,16 +15,19 @@ def run(backend, *command):
     return subprocess.run(program, cwd=ROOT, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.trial
 def test_refs_locks_admin_and_shell_work_in_memory():
     done = run("memory")
     assert done.stdout == "2\n", done.stderr
 
 
+@pytest.mark.trial
 def test_refs_locks_admin_and_shell_work_on_redis(redis_server):
     done = run({"BACKEND": "redis", "KEY_PREFIX": secrets.token_hex(6), "OPTIONS": {"URL": redis_server.url}})
     assert done.stdout == "2\n", done.stderr
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("backend", "command", "what"),
     [

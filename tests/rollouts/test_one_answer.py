@@ -219,6 +219,7 @@ def check_table(people, ask, caplog):
     assert not [record for record in caplog.records if record.name == "dref_django"]
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("way", AUTHENTICATION)
 def test_everybody_who_asks_gets_the_same_answer(way, people, settings, caplog):
     settings.MIDDLEWARE = [*MIDDLEWARE[:2], *AUTHENTICATION[way], MIDDLEWARE[2]]

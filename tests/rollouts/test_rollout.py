@@ -30,6 +30,7 @@ def who_has(rules: Rollout, users: int, name: str = "new-checkout") -> set[int]:
 
 
 class TestPercent:
+    @pytest.mark.trial
     def test_of_a_million_users_nobody_loses_the_flag_as_it_grows(self) -> None:
         """Each stands at one place for ever, and has the flag if that lies below the percentage."""
         standing = [places("new-checkout", str(number))[0] for number in range(MILLION)]

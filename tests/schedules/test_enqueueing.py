@@ -47,6 +47,7 @@ Scheduler("default").run()
 """
 
 
+@pytest.mark.trial
 def test_task_in_the_database_is_enqueued_exactly_once(request: pytest.FixtureRequest, postgres_server: HasUrl) -> None:
     environment = {"DJANGO_SETTINGS_MODULE": "tests.schedules.settings"}
     with installed(make("postgres", request)) as backend:

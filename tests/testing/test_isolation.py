@@ -249,6 +249,7 @@ class TestInsideDjangosTestCase(TestCase):
 
 
 class TestPytestFixtures:
+    @pytest.mark.trial
     def test_fixtures_are_there_for_projects(self, pytester: pytest.Pytester) -> None:
         pytester.makeconftest(
             """
@@ -283,6 +284,7 @@ class TestPytestFixtures:
         result = pytester.runpytest_subprocess()
         result.assert_outcomes(passed=4)
 
+    @pytest.mark.trial
     def test_plugin_costs_projects_without_django_settings_nothing(self, pytester: pytest.Pytester) -> None:
         pytester.makepyfile("import sys\ndef test_import():\n    assert 'dref_django.backends' not in sys.modules")
         pytester.makeini("[pytest]\naddopts = -p no:django -p no:asyncio")

@@ -18,6 +18,7 @@ CASES = "tests/testing/project/cases.py"
 SETTINGS = "--settings=tests.testing.project.settings"
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     "runner",
     [

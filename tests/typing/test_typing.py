@@ -53,6 +53,7 @@ def marked(checker: str) -> set[str]:
     }
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("checker", [mypy, pyright])
 def test_reports_the_mistakes_of_the_project_and_nothing_else(
     checker: Callable[[], dict[str, str]],

@@ -46,6 +46,7 @@ def remembered(site):
         return connection.execute("SELECT alias, key_prefix FROM dref_django_store WHERE alias != '#tally'").fetchall()
 
 
+@pytest.mark.trial
 def test_clearing_the_cache_ends_leases_and_copies_and_is_reported_until_accepted(site, server):
     site.settings["CACHES"] = {
         "default": {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": server.url}
@@ -199,6 +200,7 @@ def test_a_forked_child_checks_by_itself(site, flush):
     assert process(fork, "pid or os._exit(7 * is_lost())", "os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])") == 7
 
 
+@pytest.mark.trial
 def test_a_new_release_folder_is_reported(site):
     site.use("raft", {})
     site.settings["BASE_DIR"] = str(site.folder / "1")

@@ -307,6 +307,7 @@ def test_tables_that_this_release_cannot_read_are_refused_with_a_sentence(
         make_backend().execute([Read("n")])
 
 
+@pytest.mark.trial
 def test_server_with_few_free_connections_is_left_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     """A burst in each of several processes must leave connections for Django's own queries."""
     for limit in ("STUCK", "SILENT"):  # a slow machine must not pass for a locked row

@@ -125,6 +125,7 @@ class TestServer:
         yield backend
         backend.close()
 
+    @pytest.mark.trial
     def test_crash_is_a_loss_at_once_and_tokens_rise_over_it(
         self, server: PostgresServer, own: PostgresBackend
     ) -> None:

@@ -84,6 +84,7 @@ def test_check_finds_missing_tables_and_a_server_that_is_not_there(
     assert ids(make_backend()) == ["dref.E032"]
 
 
+@pytest.mark.trial
 def test_check_finds_a_server_that_does_not_flush_or_has_no_room(monkeypatch: pytest.MonkeyPatch) -> None:
     with PostgresServer(fsync=False, max_connections=20) as server:
         with psycopg.connect(server.url) as admin:

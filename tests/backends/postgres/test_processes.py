@@ -10,6 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import psycopg
+import pytest
 from asgiref.sync import async_to_sync
 
 from dref_django.backends.postgres import PostgresBackend
@@ -75,6 +76,7 @@ def test_child_that_is_told_nothing_leaves_the_parents_connections_alone(
     assert before & server_side(database) == before
 
 
+@pytest.mark.trial
 def test_thousand_loops_leave_one_connection(backend: PostgresBackend, database: Database) -> None:
     add = async_to_sync(backend.aexecute)
     for step in range(1000):
@@ -137,6 +139,7 @@ DATABASES = {{"default": postgres_alias({url!r})}}
 """
 
 
+@pytest.mark.trial
 def test_process_that_ends_sends_its_last_notice(backend: PostgresBackend, database: Database, tmp_path: Path) -> None:
     (tmp_path / "last_words_settings.py").write_text(SETTINGS.format(url=database.url))
     environment = {**os.environ, "DJANGO_SETTINGS_MODULE": "last_words_settings"}

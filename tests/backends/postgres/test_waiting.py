@@ -221,6 +221,7 @@ class TestLossThroughTheLock:
 
 
 class TestEverybodyAtOnce:
+    @pytest.mark.trial
     def test_threads_and_tasks_share_the_session(self, backend: PostgresBackend) -> None:
         """Each contends for some leases; whoever is granted one holds it alone, and tokens only rise."""
         names = ["x", "y", "z"]

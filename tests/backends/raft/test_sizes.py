@@ -84,6 +84,7 @@ def test_page_of_a_scan_ends_by_bytes(nodes: list[RaftBackend]) -> None:
     assert found == [f"large-{number:02}" for number in range(MANY)]
 
 
+@pytest.mark.trial
 def test_watcher_hears_of_the_largest_transaction(nodes: list[RaftBackend]) -> None:
     listener = Listener(nodes[3])
     listener.wait_until_up()

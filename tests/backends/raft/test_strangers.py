@@ -109,6 +109,7 @@ def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hosts]:
     made.stop(*made.running)
 
 
+@pytest.mark.trial
 def test_of_hosts_that_ran_alone_the_first_serves_and_the_others_join_it_when_emptied(hosts, caplog):
     for number in range(3):
         hosts.run_alone(number, 10 + number, starts=1 + number)
@@ -153,6 +154,7 @@ def test_a_refused_node_stays_refused_while_the_other_is_down_until_it_is_recove
     assert hosts.read(1) == 11
 
 
+@pytest.mark.trial
 def test_a_stray_node_that_started_first_gives_way_to_a_majority(hosts):
     hosts.found(1)
     hosts.stop(0, 1, 2)
@@ -189,6 +191,7 @@ def note_of(hosts: Hosts, number: int) -> bytes:
         return storage.noted(admission.NOTE)
 
 
+@pytest.mark.trial
 def test_a_copy_of_a_member_is_refused_also_while_the_member_is_down(hosts):
     hosts.found(1)
     hosts.stop(2)
@@ -238,6 +241,7 @@ def test_a_node_at_two_addresses_is_not_its_own_twin(hosts):
         hosts.stop(0)
 
 
+@pytest.mark.trial
 def test_the_old_majority_does_not_displace_a_recovered_cluster_which_new_nodes_join(hosts):
     hosts.found(1)
     hosts.stop(0, 1, 2)

@@ -217,6 +217,7 @@ def shrunk(event: Event) -> Event:
     return event
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("seed", range(8))
 def test_random_commands_are_answered_as_the_model_does(backend: RedisBackend, events: Events, seed: int) -> None:
     store, chooser = Store(), Chooser(seed)
@@ -236,6 +237,7 @@ def test_random_commands_are_answered_as_the_model_does(backend: RedisBackend, e
                 assert found == scanned(partial(apply_one, store, now), command, prefix, limit)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("seed", range(4))
 def test_lease_in_quick_use_is_answered_as_the_model_does(backend: RedisBackend, events: Events, seed: int) -> None:
     store, chooser = Store(), LeaseChooser(seed)

@@ -110,6 +110,7 @@ async def test_moving_slot_is_followed(backend: RedisBackend, redis_cluster: Red
     assert backend.execute([Read("n")])[0].data == 6
 
 
+@pytest.mark.trial
 async def test_lost_node_is_said_and_found_again(backend: RedisBackend) -> None:
     with RedisCluster(appendonly=True) as cluster:
         options = {"URL": cluster.url, "CLUSTER": True}

@@ -77,6 +77,7 @@ def test_one_thread_needs_one_connection(named: Named) -> None:
     assert named.backend.execute([Read("n")])[0].data == 20
 
 
+@pytest.mark.trial
 def test_a_thousand_async_to_sync_calls_leave_no_more_than_one_connection(named: Named) -> None:
     @async_to_sync
     async def increment() -> Any:

@@ -247,6 +247,7 @@ with watch("green.*", timeout=float(sys.argv[2])) as changes:
 """
 
 
+@pytest.mark.trial
 def test_host_name_tls_and_provider_work_under_gevent(host):
     url = "rediss://{tls}/9".format(**host.addresses)
     program = [sys.executable, "-c", UNDER_GEVENT, url, str(PATIENCE)]

@@ -35,6 +35,7 @@ def node(backend, redis_server):
         yield run
 
 
+@pytest.mark.trial
 def test_both_languages_count_together_and_a_watcher_sees_each_step(node, backend):
     visits = Counter(NAME)
     with visits.changes(every=True, timeout=PATIENCE) as changes, ThreadPoolExecutor() as pool:

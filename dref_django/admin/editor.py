@@ -21,7 +21,7 @@ from dref_django.refs.base import UNSET, BaseRef
 from dref_django.refs.transactions import transaction
 
 from .frame import Frame
-from .inputs import Input, inputs_for, with_edits
+from .inputs import Input, form_type, inputs_for, refuse_other_kind, with_edits
 
 ATTEMPTS: Final = 3
 """How often a form is compared with the stored values again, if they change while it is saved."""
@@ -44,7 +44,8 @@ class Editor:
             self._value = ref._decode_or_fail(stored.data)
         except DRefError as error:  # no value, or one that does not fit: the inputs start empty
             self._value, self.error = UNSET, str(error).replace(stored.label, self.label) if stored.version else ""
-        self.inputs = list(inputs_for(stored.name, ref._value_type(), self._value))
+        self._type = form_type(ref, self._value)
+        self.inputs = list(inputs_for(stored.name, self._type, self._value))
 
     @property
     def is_record(self) -> bool:
@@ -58,7 +59,7 @@ class Editor:
         """Each input with its default in words; None without a default."""
         if self.ref._default is UNSET:
             return [(each, None) for each in self.inputs]
-        defaults = inputs_for(self.stored.name, self.ref._value_type(), self.ref._decode_or_fail(None))
+        defaults = inputs_for(self.stored.name, self._type, self.ref._decode_or_fail(None))
         return [(each, each.in_words(default.value)) for each, default in zip(self.inputs, defaults, strict=True)]
 
     @property
@@ -102,7 +103,8 @@ class Editor:
         if edits and not self.has_errors:
             name = self.stored.label
             try:
-                value = with_edits(name, self.ref._value_type(), self._value, edits)
+                value = with_edits(name, self._type, self._value, edits)
+                refuse_other_kind(self.ref, value)
                 self._data = catalog.validated(self.stored.name, value, using=self.stored.using)
             except (CounterOverflow, InvalidValue, ValueTooLarge) as error:
                 (self if self.is_record else self.inputs[0]).error = str(error).removeprefix(f"{name}: ")

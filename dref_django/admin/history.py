@@ -12,17 +12,17 @@ from dref_django.refs.base import UNSET
 from dref_django.refs.declared import known_ref
 from dref_django.refs.history import Missing
 
-from .inputs import inputs_for
+from .inputs import form_type, inputs_for
 
 
 def changes_of(name: str, using: str) -> list[dict[str, Any]]:
     """The newest first. `revert` is the JSON that restores the old value; `resets` says that there was none."""
     ref = known_ref(name, using)
-    type_ = None if ref is None else ref._value_type()
     default = UNSET if ref is None or ref._default is UNSET else ref._decode_or_fail(None)
     found = []
     for record in catalog.records(name, using=using, absent=UNSET):
         old, new = (default if value is UNSET else value for value in (record.old, record.new))
+        type_ = None if ref is None else form_type(ref, old, new)
         fields = _differences(name, type_, old, new)
         can_revert = record.old is not UNSET and not isinstance(record.old, Missing)
         found.append(

@@ -26,7 +26,7 @@ from dref_django.inputs.lists import Lines, input_for
 from dref_django.inputs.reader import read_json, refusals_of
 from dref_django.inputs.records import Member, assembled, members_of, parts_of, without_none
 from dref_django.inputs.scalars import needs_area, with_plain_lines
-from dref_django.refs.base import UNSET
+from dref_django.refs.base import UNSET, BaseRef
 from dref_django.refs.catalog import json_text
 
 MOST_ROWS: Final = 24
@@ -152,6 +152,35 @@ class Input:
             return forms.Textarea()
         own = _WIDGETS.get(self._scalar.kind)
         return self._scalar.field.widget if own is None else own()
+
+
+def form_type(ref: BaseRef[Any], *values: Any) -> Any:
+    """The type that chooses the inputs. An untyped ref has `list[str]` while its default and `values` are such lists.
+
+    Empty lists alone do not show what they are for.
+    """
+    default = _untyped_default(ref)
+    lists = [value for value in (default, *values) if value is not UNSET]
+    if default is not UNSET and all(type(value) is list for value in lists):
+        item_types = {type(item) for value in lists for item in value}
+        if item_types == {str}:
+            return list[str]
+    return ref._value_type()
+
+
+def refuse_other_kind(ref: BaseRef[Any], value: Any) -> None:
+    """Code may store anything in an untyped ref, but a form keeps it a list or a dict if its default is one."""
+    default = _untyped_default(ref)
+    if isinstance(default, list) and not isinstance(value, list):
+        raise InvalidValue(_("This must stay a list. Write it in square brackets: [...]"))
+    if isinstance(default, dict) and not isinstance(value, dict):
+        raise InvalidValue(_('This must stay a dictionary. Write it in braces: {"name": ...}'))
+
+
+def _untyped_default(ref: BaseRef[Any]) -> Any:
+    if ref._default is UNSET or ref._value_type() is not None:
+        return UNSET
+    return ref._decode_or_fail(None)
 
 
 def inputs_for(name: str, type_: Any, value: Any, path: tuple[Member, ...] = ()) -> Iterator[Input]:

@@ -27,7 +27,7 @@ from .audit import NothingDone
 from .editor import Sheet
 from .frame import Frame
 from .history import changes_of
-from .inputs import MOST_ROWS
+from .inputs import MOST_ROWS, refuse_other_kind
 from .labels import setting_labels
 from .sparkline import sparkline
 
@@ -145,6 +145,8 @@ def _change(frame: Frame, request: HttpRequest, name: str, before: catalog.Store
         return HttpResponseRedirect(frame.url("change", object_id=name))
     try:
         data = catalog.encoded(name, entered, using=frame.using)
+        if (declared := known_ref(name, frame.using)) is not None:
+            refuse_other_kind(declared, declared._decode_or_fail(data))
     except (CounterOverflow, InvalidName, InvalidValue, ValueTooLarge) as error:
         return _show(frame, before, name, entered=entered, version=seen, refused=str(error))
     message = f"Changed from version {seen}" if seen else "Set for the first time"

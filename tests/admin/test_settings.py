@@ -1,5 +1,6 @@
 """Forms that are made from types: for one ref, and for the refs of a class."""
 
+import json
 import re
 from contextlib import nullcontext
 from datetime import date, datetime, timedelta
@@ -203,6 +204,32 @@ def test_set_of_choices_has_checkboxes(superuser, type_, empty):
     assert carriers.version() == version
     superuser.post(address, Form(page).data | {"/till.carriers": []})
     assert carriers.get() == empty
+
+
+def test_default_of_texts_has_one_item_per_line_without_a_type(superuser):
+    notify, address = DRef("till.notify", ["ops@example.com"], history=5), change_url("till.notify")
+    assert "One item per line." in text_of(superuser.get(address))
+    page = save(superuser, {"Value": "a@example.com\r\nb@example.com"}, address)
+    assert notify.get() == ["a@example.com", "b@example.com"]
+    assert page.context["changes"][0]["fields"] == [("", "ops@example.com", "a@example.com\nb@example.com")]
+    notify.set([5])
+    assert Form(superuser.get(address)).data["value"].split() == ["[", "5", "]"]
+
+
+@pytest.mark.parametrize(("default", "fitting"), [([1], [2]), ([], [2]), ({"a": 1}, {"b": 2})], ids=repr)
+def test_form_keeps_a_list_a_list_and_a_dict_a_dict(superuser, default, fitting):
+    class Desk:
+        rates = DRef("till.rates", default)
+
+    address = f"{ROOT}settings/till.rates/change/"
+    for text in ('"a@example.com"', "5", "null", "[]" if isinstance(default, dict) else "{}"):
+        assert "must stay a" in text_of(save(superuser, {"Value": text}, address))
+        assert "must stay a" in text_of(superuser.post(address, {"version": 0, "value": text}))
+    assert Desk.rates.version() == 0
+    save(superuser, {"Value": json.dumps(fitting)}, address)
+    assert Desk.rates.get() == fitting
+    Desk.rates.set(5)
+    assert Desk.rates.get() == 5
 
 
 def test_naive_time_stays_naive(superuser):

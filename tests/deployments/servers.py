@@ -36,6 +36,12 @@ COMMANDS: Final = {
     "uvicorn": "uvicorn tests.deployments.asgi:application --port {port} --workers 2 --lifespan off",
     "hypercorn": "hypercorn tests.deployments.asgi:application -b 127.0.0.1:{port} --workers 2",
     "daphne": "daphne -b 127.0.0.1 -p {port} tests.deployments.asgi:application",
+    "runserver": "django-admin runserver 127.0.0.1:{port} --noreload",
+}
+QUEUES: Final = {
+    "dramatiq": "dramatiq tests.deployments.actors --processes 1 --threads 2",
+    "rq": "rq worker {queue} --url {broker}",
+    "rq simple": "rq worker {queue} --url {broker} --worker-class tests.deployments.rq_worker.Worker",
 }
 
 
@@ -82,7 +88,7 @@ class Site(Process):
         # The node has threads while uWSGI forks, so docs/operations/deployment.md asks for its hooks.
         hooks = " --py-call-uwsgi-fork-hooks" if command == "uwsgi" and backend["BACKEND"] == "raft" else ""
         super().__init__(COMMANDS[command].replace("--workers 2", f"--workers {workers}") + hooks, backend, environment)
-        self.workers = 1 if command == "daphne" else workers
+        self.workers = 1 if command in ("daphne", "runserver") else workers
 
     @property
     def url(self) -> str:
@@ -127,3 +133,27 @@ class Worker(Process):
         """Queues Python calls of tasks, such as `"increment.delay(10)"`, from a process of the site."""
         program = "; ".join(["from tests.deployments.tasks import *", *tasks])
         subprocess.run([sys.executable, "-c", program], env=self.environment, check=True)
+
+
+class QueueWorker(Process):
+    """A worker under one of `QUEUES`, with a queue of its own on the Redis at `broker`."""
+
+    def __init__(self, command: str, backend: Mapping[str, Any], environment: Mapping[str, str], broker: str) -> None:
+        self._broker, self._queue = broker, backend["KEY_PREFIX"] + "-queue"
+        environment = {**environment, "DREF_SITE_BROKER": broker, "DREF_SITE_QUEUE": self._queue}
+        super().__init__(QUEUES[command].format(queue=self._queue, broker=broker), backend, environment)
+
+    @property
+    def url(self) -> str:
+        return self._broker
+
+    def _answers(self) -> bool:
+        return any(line in self.log_tail(100) for line in ("Listening on", "is booting up"))
+
+    def send(self, job: str) -> None:
+        """Queues a function of `jobs.py`."""
+        if self.command.startswith("rq"):
+            command = [BIN / "rq", "enqueue", "-u", self._broker, "-q", self._queue, f"tests.deployments.jobs.{job}"]
+        else:
+            command = [BIN / "python", "-c", f"from tests.deployments import actors; actors.{job}.send()"]
+        subprocess.run(command, env=self.environment, check=True)

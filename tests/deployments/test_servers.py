@@ -12,7 +12,7 @@ import pytest
 
 from dref_django import Counter, Election, Presence, Series, backends
 from dref_django.backends import settings as conf
-from tests.deployments.servers import COMMANDS, Process, Site, Worker
+from tests.deployments.servers import COMMANDS, Process, QueueWorker, Site, Worker
 from tests.support.effort import repeats
 from tests.support.kinds import installed
 from tests.support.patience import PATIENCE
@@ -25,6 +25,7 @@ ROWS = [
     for command in COMMANDS
     for kind, stop in STOPS.items()
     if kind != "postgres" or command not in ("gunicorn uvicorn", "hypercorn")  # they serve as uvicorn and daphne do
+    if command != "runserver" or stop == "Ctrl-C"  # SIGTERM kills it, as it does any command
 ]
 
 
@@ -55,6 +56,24 @@ def test_celery_worker(backend: dict[str, Any], stop: str, site_database: dict[s
     with Worker(backend, site_database, tasks_per_child=100) as worker:
         worker.send("settle.delay()")
         stops_in_order(worker, stop, backend, views=1)
+
+
+@pytest.mark.parametrize("command", ["dramatiq", "rq simple"])
+@pytest.mark.parametrize(("backend", "stop"), [("redis", "Ctrl-C"), ("raft", "SIGTERM")], indirect=["backend"])
+def test_queue_worker(command, backend, stop, site_database, redis_server):
+    with QueueWorker(command, backend, site_database, redis_server.url) as worker:
+        worker.send("settle")
+        stops_in_order(worker, stop, backend, views=1)
+
+
+@pytest.mark.parametrize("backend", ["redis"], indirect=True)
+def test_forking_rq_worker_keeps_what_a_job_has_flushed(backend, site_database, redis_server):
+    with QueueWorker("rq", backend, site_database, redis_server.url) as worker:
+        worker.send("count_and_flush")
+        wait_until(lambda: "Job OK" in worker.log_tail(), "the job to end", PATIENCE)
+        worker.kill()
+    with installed(backends.make_backend(conf.parse("default", backend))):
+        assert (Counter("views").get(), Series("revenue").total("24h")) == (1, 20)
 
 
 def stops_in_order(server: Process, stop: str, backend: dict[str, Any], views: int) -> None:

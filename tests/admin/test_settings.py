@@ -10,7 +10,7 @@ from html import unescape
 import pytest
 from django.contrib.admin.models import LogEntry
 from django.contrib.auth.models import Permission, User
-from django.core.validators import MaxValueValidator, MinValueValidator
+from django.core.validators import MaxValueValidator, MinValueValidator, validate_email
 from django.utils import translation
 
 from dref_django import Counter, DRef, Flag, InvalidValue
@@ -230,6 +230,13 @@ def test_form_keeps_a_list_a_list_and_a_dict_a_dict(superuser, default, fitting)
     assert Desk.rates.get() == fitting
     Desk.rates.set(5)
     assert Desk.rates.get() == 5
+
+
+def test_validator_of_a_list_can_check_each_item(superuser):
+    copies = DRef("till.cc", [], type=list[str], validators=[lambda items: [validate_email(item) for item in items]])
+    assert "valid email" in text_of(save(superuser, {"Value": "a@example.com\r\nb"}, change_url("till.cc")))
+    save(superuser, {"Value": "a@example.com\r\nb@example.com"}, change_url("till.cc"))
+    assert copies.get() == ["a@example.com", "b@example.com"]
 
 
 def test_naive_time_stays_naive(superuser):

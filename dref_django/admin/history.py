@@ -39,7 +39,7 @@ def changes_of(name: str, using: str) -> list[dict[str, Any]]:
 
 
 def _differences(name: str, type_: Any, old: Any, new: Any) -> list[tuple[str, str, str]]:
-    """(label, old, new) of each part that differs; nothing if the values cannot be taken apart."""
+    """(label, old, new) of each part that differs, or of all if none does; nothing if there are no parts."""
     if isinstance(old, Missing) or isinstance(new, Missing):
         return []
     pairs = list(zip(inputs_for(name, type_, old), inputs_for(name, type_, new), strict=True))
@@ -49,7 +49,7 @@ def _differences(name: str, type_: Any, old: Any, new: Any) -> list[tuple[str, s
         rows = [(key, render.display(before.get(key)), render.display(after.get(key))) for key in before | after]
     else:
         return []
-    return [row for row in rows if row[1] != row[2]]
+    return [row for row in rows if row[1] != row[2]] or rows
 
 
 def _view(value: Any) -> Any:

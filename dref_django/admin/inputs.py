@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Iterator, Mapping
-from datetime import date, time
+from datetime import date, time, timedelta
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -68,6 +68,8 @@ class Input:
     @property
     def note(self) -> str:
         """How to fill it in, where the widget does not show that."""
+        if self._scalar is not None and self._scalar.kind is timedelta:
+            return _("For example 4h, 30m or 2d. A number alone is seconds.")
         return self._scalar.hint if isinstance(self._scalar, Lines) else ""
 
     @property
@@ -115,7 +117,19 @@ class Input:
             text = self.widget().value_from_datadict(posted, MultiValueDict(), self.name)
         if text is not None and self._digest(text) not in (shown, self.digest):
             self.entered, self.is_contested = text, shown != self.digest
+            if self._is_entry_equal():
+                self.entered, self.is_contested = None, False
         return bool(shown != self.digest)
+
+    def _is_entry_equal(self) -> bool:
+        """Whether the entry is the current value in other words, such as "4h" for 04:00:00."""
+        try:
+            value = self.read()
+            if self.is_json:  # Python finds [1] and [true] equal
+                return self.text_of(value) == self.stored
+            return bool(value == self.value)
+        except (ArithmeticError, ValidationError):  # a signalling NaN cannot be compared
+            return False
 
     def read(self) -> Any:
         """The value that was entered; UNSET for an empty input that may be left out. Raises ValidationError."""

@@ -140,13 +140,16 @@ def _change(frame: Frame, request: HttpRequest, name: str, before: catalog.Store
     """Saves a whole value, only if the version is unchanged."""
     entered, seen = request.POST.get("value", ""), _seen_version(request)
     is_current = before is not None and before.version == seen and not running_rollout(name, frame.using)
-    if before is not None and is_current and with_plain_lines(entered) == _indented(before.text()):
-        messages.info(request, _("Nothing was changed."))
-        return HttpResponseRedirect(frame.url("change", object_id=name))
+    current = before.text() if before is not None and is_current else None
+    if before is not None and is_current and with_plain_lines(entered) == _indented(current):
+        return _unchanged(frame, request, name)
     try:
         data = catalog.encoded(name, entered, using=frame.using)
         if (declared := known_ref(name, frame.using)) is not None:
-            refuse_other_kind(declared, declared._decode_or_fail(data))
+            value = declared._decode_or_fail(data)
+            if current is not None and catalog.text_of(name, value, using=frame.using) == current:
+                return _unchanged(frame, request, name)
+            refuse_other_kind(declared, value)
     except (CounterOverflow, InvalidName, InvalidValue, ValueTooLarge) as error:
         return _show(frame, before, name, entered=entered, version=seen, refused=str(error))
     message = f"Changed from version {seen}" if seen else "Set for the first time"
@@ -158,6 +161,11 @@ def _change(frame: Frame, request: HttpRequest, name: str, before: catalog.Store
     except NothingDone:
         return _show(frame, other if other and other.version else None, name, entered=entered, conflict=True)
     messages.success(request, _("The value of %(name)s was changed.") % {"name": _title(frame, name)})
+    return HttpResponseRedirect(frame.url("change", object_id=name))
+
+
+def _unchanged(frame: Frame, request: HttpRequest, name: str) -> HttpResponse:
+    messages.info(request, _("Nothing was changed."))
     return HttpResponseRedirect(frame.url("change", object_id=name))
 
 

@@ -239,6 +239,38 @@ def test_validator_of_a_list_can_check_each_item(superuser):
     assert copies.get() == ["a@example.com", "b@example.com"]
 
 
+def test_duration_names_its_units_before_any_mistake(superuser):
+    assert "4h, 30m or 2d" in text_of(superuser.get(SHOP))
+    for text, seconds in {"4h": 14400, "30m": 1800, "2d": 172800, "4": 4}.items():
+        save(superuser, {"Hold": text})
+        assert ShopSettings.hold.get() == timedelta(seconds=seconds)
+
+
+def test_equal_value_in_other_words_is_no_change(superuser):
+    entries = {"Hold": "1 hour", "Price <net>": "50", "Sold": "00", "Tags": "\r\n"}
+    assert "Nothing was changed." in text_of(save(superuser, entries))
+    superuser.post(change_url("till.hold"), {"version": 0, "value": '"60m"'})
+    assert ShopSettings.hold.version() == ShopSettings.price.version() == ShopSettings.site.version() == 0
+    assert not LogEntry.objects.exists()
+
+
+def test_json_that_only_python_finds_equal_is_a_change(superuser):
+    class Desk:
+        marks = DRef("till.marks", [1])
+
+    address = f"{ROOT}settings/till.marks/change/"
+    assert "Nothing was changed." in text_of(save(superuser, {"Value": "[1]"}, address))
+    save(superuser, {"Value": "[true]"}, address)
+    assert Desk.marks.get()[0] is True
+
+
+def test_history_of_an_equal_value_reads_like_the_other_rows(superuser):
+    wait = DRef("till.wait", timedelta(hours=4), history=5)
+    wait.set(timedelta(hours=4))
+    (change,) = superuser.get(change_url("till.wait")).context["changes"]
+    assert change["fields"] == [("", "04:00:00", "04:00:00")]
+
+
 def test_naive_time_stays_naive(superuser):
     opens = DRef("till.opens", datetime(2030, 1, 1))  # noqa: DTZ001
     save(superuser, {"Value": "2030-01-02 10:00"}, change_url("till.opens"))

@@ -13,6 +13,7 @@ from dref_django import backends
 from dref_django.backends import Backend
 from dref_django.backends.identity.comparison import accept
 from dref_django.exceptions import Conflict, DRefError
+from dref_django.fields import ownership
 from dref_django.monitoring.health import Health, State, check_all
 from dref_django.streams.hub import FeedStatus, get_hub
 
@@ -37,6 +38,7 @@ def accept_store(frame: Frame, request: HttpRequest) -> HttpResponse:
         with recorded(request, f"back end {frame.using}", "Accepted another store"):
             if accept(backends.get_backend(frame.using), request.POST.get("store", "")) is None:
                 raise NothingDone
+            ownership.settle(frame.using)
     except NothingDone:
         messages.info(request, _("There is nothing to accept any more."))
     except Conflict as error:

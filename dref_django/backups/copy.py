@@ -29,6 +29,7 @@ from .entries import (
     apply,
     batches,
     check_no_evictions,
+    copy_owners,
     declaration,
     is_empty,
     portable_contents,
@@ -157,6 +158,7 @@ class Copier:
 
     def _inherit(self) -> None:
         """Workers that change to the target must not report it as an exchanged store."""
+        copy_owners(self._source, self._target)
         marks.inherit(self._target, self._intact.lineage)
         self.has_copied = True
 

@@ -6,13 +6,13 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from itertools import groupby
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar, cast
 
 from dref_django.backends import Backend
 from dref_django.backends.contents import MARKERS, Contents, all_rows
 from dref_django.backends.identity import damage
-from dref_django.backends.recipes import new_idempotency_key
-from dref_django.core.commands import Add, Delete, Read, Row, Status, Write, in_batches
+from dref_django.backends.recipes import new_idempotency_key, pages
+from dref_django.core.commands import ABSENT, Add, Data, Delete, Read, Row, Scan, Status, Write, in_batches
 from dref_django.core.names import COPIED_SUFFIX, GROUP_SEPARATOR, grouped
 from dref_django.core.reserved import Kind, group_of
 from dref_django.exceptions import DRefError, InvalidValue
@@ -123,6 +123,13 @@ def apply(backend: Backend, batch: list[C]) -> None:
 def check_no_evictions(target: Backend, before: Mapping[str, int]) -> None:
     if target.evictions() != before:
         raise Refused("The target's server has evicted keys meanwhile, so refs may be missing there. Make room in it.")
+
+
+def copy_owners(source: Backend, target: Backend) -> None:
+    """Tells the target which database the values of ref fields belong to, unless it has an owner of its own."""
+    for page in pages(source, Scan(_OWNERS, values=True)):
+        for row in page:
+            target.execute([Write(row.name, cast("Data", row.data), ABSENT, op=new_idempotency_key())])
 
 
 def wake_schedulers(backend: Backend) -> None:

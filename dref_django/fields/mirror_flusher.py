@@ -306,7 +306,9 @@ class Flusher:
             field = comparison.source.columns.field
             for found in iter(comparison.next_page, None):
                 if found.ahead:
-                    Ownership(field, comparison.database).require()
+                    ownership = Ownership(field, comparison.database)
+                    ownership.settle()
+                    ownership.require()
                 for pair in found.ahead:
                     write = Write(pair.name, field.check_value(pair.value), ttl=KEEP, op=new_idempotency_key())
                     backends.get_backend(self.using).execute([write])

@@ -5,6 +5,9 @@ row 7, nor must its deletions, migrations or commands change them. Only the owne
 
 The first database that is seen becomes the owner, unless it has no rows while the back end has values. Then it is
 recorded as a guest, and stays one when it has been filled. The database of a test run gives way to any other.
+
+A store may lose this record with its values. While the loss is reported, being seen first proves nothing: the owner is
+the database with which the operator restores or accepts the store (`settle`).
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from django.db import connections, models, router
 from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.base import Backend
+from dref_django.backends.identity import comparison, marks
 from dref_django.backends.memory import MemoryBackend
 from dref_django.backends.recipes import pages
 from dref_django.core.commands import Scan
@@ -34,6 +38,7 @@ ADVICE: Final = (
     "If this is the project's database at a new address, run `manage.py dref adopt`; if it is another one, give it a "
     "KEY_PREFIX of its own."
 )
+FORGOTTEN: Final = "a database that the store has forgotten in a loss (`manage.py dref accept` records it again)"
 
 _owning: weakref.WeakKeyDictionary[Backend, set[tuple[str, str]]] = weakref.WeakKeyDictionary()
 """The aliases and namespaces that this process has found to be owners, so that a deletion need not ask again."""
@@ -75,12 +80,21 @@ class Ownership:
 
         record = self._record.get()
         if is_open(record):
+            if self._is_lost():
+                return self._forgotten_owner()
             record = self._record.update(seen)
         return self._unless_owned(record, {address})
 
     def foreign_owner(self) -> str | None:
         """Like `other_owner`, but records nothing, and accepts each database of the namespace."""
-        if (self._alias, self._space) in _owning.get(self._backend, ()) or self._is_private():
+        owner = self.recorded_foreign_owner()
+        if owner is None and not self._is_known_owner() and self._is_lost():
+            return self._forgotten_owner()
+        return owner
+
+    def recorded_foreign_owner(self) -> str | None:
+        """Like `foreign_owner`, but goes by the record alone, and so needs no query."""
+        if self._is_known_owner():
             return None
         record = self._record.get(self._timeout)
         if _is_vacant(record) and aliases.address(self._alias) not in record.get("guests", []):
@@ -115,6 +129,31 @@ class Ownership:
         if not self._is_private():
             self._record.update(lambda record: self._owned(record, [] if only else record.get("owner", [])))
 
+    def settle(self) -> None:
+        """Makes this database the owner of a store that has none."""
+        address = aliases.address(self._alias)
+
+        def settled(record: dict[str, Any]) -> dict[str, Any]:
+            if _is_vacant(record) and address not in record.get("guests", []):
+                return self._owned(record, [])
+            return record
+
+        if not self._is_private() and _is_vacant(self._record.get()):
+            self._record.update(settled)
+
+    def _is_known_owner(self) -> bool:
+        return (self._alias, self._space) in _owning.get(self._backend, ()) or self._is_private()
+
+    def _is_lost(self) -> bool:
+        """A process that has seen this database as the owner need not doubt it after a loss."""
+        if self._backend.guard is None or self._is_known_owner():
+            return False
+        return comparison.find_loss(self._backend) is not None
+
+    def _forgotten_owner(self) -> str | None:
+        """An empty store has nothing to protect, as when a copy of the database is migrated with a store of its own."""
+        return FORGOTTEN if marks.holds_values(self._backend) else None
+
     def _owned(self, record: dict[str, Any], others: list[str]) -> dict[str, Any]:
         addresses = list(dict.fromkeys([*others, aliases.address(self._alias)]))
         return {**record, "owner": addresses, "test": conf.is_test_run()}
@@ -141,14 +180,23 @@ def of_all_fields(using: str, timeout: float | None = None) -> list[Ownership]:
     return list({each.key: each for each in found}.values())
 
 
+def _in_reach(using: str, timeout: float | None = None) -> list[Ownership]:
+    try:
+        return of_all_fields(using, timeout)
+    except Exception:  # DREF_FIELD_NAMESPACE may need a tenant, which a health check or a command does not have
+        return []
+
+
+def settle(using: str) -> None:
+    """Call it when an operator has restored or accepted the store of the back end `using`."""
+    for each in _in_reach(using):
+        each.settle()
+
+
 def why_not_owner(backend: Backend, timeout: float | None = None) -> Iterator[str]:
     """The probe of the health check."""
-    try:
-        places = of_all_fields(backend.params.alias, timeout)
-    except Exception:  # DREF_FIELD_NAMESPACE may need a tenant, which a health check does not have
-        return
-    for each in places:
-        if (owner := each.foreign_owner()) is not None:
+    for each in _in_reach(backend.params.alias, timeout):
+        if (owner := each.recorded_foreign_owner()) is not None:
             yield f"the database {each.key[1]!r} is not the owner of its ref fields' values: they belong to {owner}"
 
 

@@ -10,6 +10,7 @@ from django.core.management.base import BaseCommand, CommandParser
 from dref_django import backends
 from dref_django.backends.identity.comparison import accept
 from dref_django.backends.identity.marks import label
+from dref_django.fields import ownership
 
 from .arguments import add_using, user_name
 
@@ -28,6 +29,7 @@ class Accept(BaseCommand):
         if loss is None:
             self.stdout.write(f"Nothing to accept: the store of {alias!r} is not reported to have lost values.")
             return
+        ownership.settle(alias)
         extra = {"dref_event": "store_accepted", "dref_alias": alias, "dref_actor": user_name()}
         logger.warning("dref: a loss was accepted for back end %r by %s", alias, user_name(), extra=extra)
         how = "as it is" if loss.found == loss.expected else f"in place of {label(loss.expected)}"

@@ -18,6 +18,7 @@ from dref_django.backups.backup import back_up
 from dref_django.backups.entries import Refused
 from dref_django.backups.file import Header, Reader
 from dref_django.exceptions import DRefError
+from dref_django.fields import ownership
 
 from .arguments import add_using, duration_from
 from .transfer import Transfer
@@ -76,6 +77,7 @@ class Restore(Transfer):
         others = f"{done.kept:,} kept" if options["missing"] else f"{done.deleted:,} deleted"
         self.stdout.write(f"{done.written:,} restored, {done.expired:,} expired since, {others}")
         try:
+            ownership.settle(target.params.alias)
             if not options["missing"]:
                 comparison.accept(target)
             elif comparison.find_loss(target):

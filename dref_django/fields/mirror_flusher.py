@@ -59,6 +59,7 @@ REST: Final = 20
 """The pause after a comparison of all rows is this many times as long as it took, and at least a heartbeat."""
 LOCKED_WAIT: Final = 600.0
 """Seconds that `compare()` waits for the locked rows of a page."""
+NOT_WRITTEN: Final = "Mirrored columns are not written, since they may be the last copies."
 
 
 def mirrored_columns() -> list[Columns]:
@@ -284,8 +285,13 @@ class Flusher:
         kept += [(name, now) for name, reply in zip(new, replies, strict=True) if reply.data is not None]
         self._rowless = dict(kept[-ROWLESS_COUNT:])
 
-    def compare(self, sources: Iterable[Source] | None = None, *, reset_missing: bool = False) -> None:
-        """Reads all refs, page by page, and writes the rows that differ. Waits for locked rows, but holds none then."""
+    def compare(
+        self, sources: Iterable[Source] | None = None, *, reset_missing: bool = False, allow_loss: bool = False
+    ) -> None:
+        """Reads all refs, page by page, and writes the rows that differ. Waits for locked rows, but holds none then.
+
+        While the store is reported lost, it writes no row, and raises `DRefError` unless `allow_loss` is set.
+        """
         self._loss = None
         for comparison in self._comparisons(sources, reset_missing=reset_missing):
             for found in iter(comparison.next_page, None):
@@ -297,7 +303,8 @@ class Flusher:
                     time.sleep(backoff.next())
                     targets = self._update(comparison, targets)
             self._finish(comparison)
-        self._raise_if_lost()
+        if self._loss is not None and not allow_loss:
+            raise DRefError(f"{NOT_WRITTEN} {self._loss}")
 
     def restore_missing(self) -> int:
         """Copies the columns that are ahead of the store into their refs. Returns how many there were."""

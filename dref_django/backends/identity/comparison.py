@@ -54,8 +54,12 @@ class Loss(NamedTuple):
             Cause.SET_BACK: "Restore a newer backup, or go on",
             Cause.EVICTED: "Set maxmemory-policy noeviction, run `manage.py dref restore FILE --missing`, then go on",
         }
+        return f"{ways[self.cause]} with this store: {self.accept_command}"
+
+    @property
+    def accept_command(self) -> str:
         using = "" if self.alias == DEFAULT_ALIAS else f" --using {shlex.quote(self.alias)}"
-        return f"{ways[self.cause]} with this store: manage.py dref accept{using}"
+        return f"manage.py dref accept{using}"
 
     def __str__(self) -> str:
         return f"{self.message} {self.hint}"

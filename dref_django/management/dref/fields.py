@@ -9,6 +9,7 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.db import connections
 
 from dref_django import backends
+from dref_django.backends.identity.comparison import find_loss
 from dref_django.fields import orphans, ownership
 from dref_django.fields.mirror_flusher import LAG, LOCK, Flusher, mirrored_columns
 from dref_django.fields.mirror_report import Report, read_reports
@@ -98,9 +99,14 @@ class Mirror(BaseCommand):
         show_count(self.stderr, lambda: f"{flusher.flushed:,} flushed")
         if missing == "restore":
             self.stdout.write(f"{flusher.restore_missing()} refs restored from their columns")
-        flusher.compare(reset_missing=missing == "reset")
+        flusher.compare(reset_missing=missing == "reset", allow_loss=missing == "restore")
         for finding in flusher.findings:
             self.stderr.write(finding)
+        if missing == "restore" and (loss := find_loss(backends.get_backend(flusher.using))):
+            self.stderr.write(
+                "The loss is still reported, and no column is written until it ends. Restore the other values if you "
+                f"have a backup, then run `{loss.accept_command}`."
+            )
 
     def _show_status(self, flushers: list[Flusher], options: dict[str, Any]) -> None:
         rows: list[tuple[Any, ...]] = []

@@ -366,8 +366,9 @@ class Flusher:
         return left.locked
 
     def _raise_if_lost(self) -> None:
+        """Log and health describe the loss already."""
         if self._loss is not None:
-            raise DRefError(f"Mirrored columns are not written, since they may be the last copies. {self._loss}")
+            raise DRefError(f"{NOT_WRITTEN} That ends when the loss of the store is mended or accepted.")
 
 
 _flushers: weakref.WeakSet[Flusher] = weakref.WeakSet()

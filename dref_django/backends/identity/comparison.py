@@ -29,6 +29,8 @@ class Loss(NamedTuple):
     expected: int
     found: int
     cause: Cause = Cause.EXCHANGED
+    has_evictions: bool = False
+    """The server of a store with another id has evicted keys, which may have included the id."""
 
     @property
     def label(self) -> str:
@@ -41,9 +43,10 @@ class Loss(NamedTuple):
             Cause.SET_BACK: "has lost its latest changes, as after a crash, a fail-over or a start from a snapshot",
             Cause.EVICTED: "may be incomplete: its server has evicted keys",
         }
+        evicted = ", and its server has evicted keys" if self.has_evictions else ""
         return (
-            f"The store of the back end {self.alias!r} {happened[self.cause]}. Lost values read as their defaults or "
-            "as older values, jobs that ran once may run again, and a lock may have had two holders."
+            f"The store of the back end {self.alias!r} {happened[self.cause]}{evicted}. Lost values read as their "
+            "defaults or as older values, jobs that ran once may run again, and a lock may have had two holders."
         )
 
     @property
@@ -54,7 +57,8 @@ class Loss(NamedTuple):
             Cause.SET_BACK: "Restore a newer backup, or go on",
             Cause.EVICTED: "Set maxmemory-policy noeviction, run `manage.py dref restore FILE --missing`, then go on",
         }
-        return f"{ways[self.cause]} with this store: {self.accept_command}"
+        way = ways[Cause.EVICTED if self.has_evictions else self.cause]
+        return f"{way} with this store: {self.accept_command}"
 
     @property
     def accept_command(self) -> str:
@@ -77,7 +81,12 @@ def compare(backend: Backend, found: int, remembered: Mapping[str, int] | None) 
     expected = [own] if own else list(remembered.values())
     if not expected or any(marks.continues(backend, found, each) for each in expected):
         return None
-    return Loss(backend.params.alias, expected[0], found)
+    return exchange(backend, expected[0], found)
+
+
+def exchange(backend: Backend, expected: int, found: int) -> Loss:
+    """The loss of a store that has another id than expected."""
+    return Loss(backend.params.alias, expected, found, has_evictions=bool(backend.evictions()))
 
 
 def find_loss(backend: Backend) -> Loss | None:

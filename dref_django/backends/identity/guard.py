@@ -32,7 +32,7 @@ from dref_django.core.waker import Waker
 from dref_django.exceptions import DRefError
 
 from . import damage, database, marks
-from .comparison import Loss, compare, database_in_use, has_taken_over
+from .comparison import Loss, compare, database_in_use, exchange, has_taken_over
 from .damage import Cause, Change
 
 logger = logging.getLogger("dref_django")
@@ -197,7 +197,7 @@ class Guard:
             self._exchange = None
         elif found != before and (self._holds_values or self._exchange is not None):
             marks.note_replaced(self._backend, found, expected)
-            self._exchange = Loss(self._backend.params.alias, expected, found)
+            self._exchange = exchange(self._backend, expected, found)
         if found != before:
             self._tally, self._holds_values = 0, False
         if self._exchange is not None:

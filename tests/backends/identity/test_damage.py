@@ -97,6 +97,16 @@ def test_after_an_eviction_the_gaps_are_filled_and_backups_are_whole_again(site,
     assert EVICTED in worker("reasons()")
 
 
+def test_an_eviction_that_takes_the_id_too_is_named(site, server):
+    worker = site.running()
+    evict(server, "*")
+    for said in (worker("reasons()"), worker.log(), site.once("manage('dref', 'status')")):
+        assert EVICTED in said
+        assert "noeviction" in said
+    site.once("manage('dref', 'accept')")
+    assert not worker("reasons()")
+
+
 def test_evictions_that_cannot_have_hit_a_lasting_value_are_no_loss(site, server):
     command(server, "SET", "cache", "before the store was made")
     evict(server, "cache")

@@ -157,7 +157,7 @@ class Flusher:
             try:
                 self._lead(held)
             except LockLost:
-                logger.warning("dref: lost the lock of the mirrored columns; another process keeps them up to date")
+                logger.warning("dref: the flusher lost the lock of the mirrored columns, and tries to take it again")
             except Exception as error:
                 self._publish(f"{type(error).__name__}: {error}")
                 raise

@@ -307,7 +307,9 @@ class Hub:
         moved = not began and self._cache.epoch != epoch
         if self._down_since:
             away = time.monotonic() - self._down_since
-            effect = "to another server, so values may be older" if moved else "watchers are notified of missed changes"
+            effect = "watchers are notified of missed changes"
+            if moved:
+                effect = "the server has restarted or is another one, so watched values are read again"
             alias = self.backend.params.alias
             extra = {"dref_event": "reconnected", "dref_alias": alias, "dref_seconds": round(away, 3)}
             logger.warning("dref: back end %r reconnected after %.1f s: %s", alias, away, effect, extra=extra)

@@ -7,7 +7,7 @@ import pytest
 import redis
 from django.db import connections, transaction
 
-from dref_django import Unavailable
+from dref_django import LockLost, Unavailable
 from dref_django.backends import settings as conf
 from dref_django.backends.identity import comparison, guard, marks
 from dref_django.core.commands import Write
@@ -16,6 +16,7 @@ from dref_django.fields import mirror_changes, mirror_columns
 from dref_django.fields.mirror_columns import Columns, Target
 from dref_django.fields.mirror_flusher import Flusher, reported_trouble
 from dref_django.fields.names import Pattern
+from dref_django.locks.handle import LockHandle
 from dref_django.monitoring import health
 from dref_django.streams.hub import get_hub
 from tests.fields.shop.models import Article
@@ -241,6 +242,21 @@ class TestLastCopy:
             comparison.accept(backend)
             soon(10, 21, 30)
 
+    def test_restoring_the_columns_during_a_loss_succeeds_and_names_the_next_step(self, backend, rows, lose):
+        once()
+        rows[0].score.set(2)
+        lose()
+        done = once("--missing=restore")
+        assert (done.code, rows[0].score.get()) == (0, 10)
+        assert "dref accept" in done.err
+
+    def test_running_flusher_does_not_repeat_the_report_of_a_loss(self, backend, rows, lose):
+        with flushing():
+            lose()
+            rows[0].score.set(2)
+            wait_until(lambda: "last copies" in str(reported_trouble(backend)), "the report", PATIENCE)
+            assert "emptied or exchanged" not in reasons().partition("Mirrored columns")[2]
+
     def test_nothing_is_written_while_the_store_is_lost(self, backend, rows, lose):
         once()
         rows[0].score.set(2)
@@ -250,6 +266,18 @@ class TestLastCopy:
         rows[1].score.increment()
         assert ("in 1 of its rows" in once().err, columns()) == (True, [10, 21, 30])
         assert (once("--missing=reset").err, columns()) == ("", [2, 21, 30])
+
+
+def test_flusher_that_has_lost_its_lock_does_not_claim_that_another_has_it(backend, rows, monkeypatch, caplog):
+    def lose_once(self):
+        monkeypatch.undo()
+        raise LockLost("the lease has expired")
+
+    monkeypatch.setattr(LockHandle, "check", lose_once)
+    with flushing():
+        soon(10, 20, 30)
+        wait_until(lambda: "lost the lock" in caplog.text, "the warning", PATIENCE)
+    assert "tries to take it again" in caplog.text
 
 
 def put_column(row, value, version):

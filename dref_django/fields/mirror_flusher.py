@@ -59,7 +59,6 @@ REST: Final = 20
 """The pause after a comparison of all rows is this many times as long as it took, and at least a heartbeat."""
 LOCKED_WAIT: Final = 600.0
 """Seconds that `compare()` waits for the locked rows of a page."""
-NOT_WRITTEN: Final = "Mirrored columns are not written, since they may be the last copies."
 
 
 def mirrored_columns() -> list[Columns]:
@@ -303,8 +302,8 @@ class Flusher:
                     time.sleep(backoff.next())
                     targets = self._update(comparison, targets)
             self._finish(comparison)
-        if self._loss is not None and not allow_loss:
-            raise DRefError(f"{NOT_WRITTEN} {self._loss}")
+        if not allow_loss:
+            self._raise_if_lost(in_full=True)
 
     def restore_missing(self) -> int:
         """Copies the columns that are ahead of the store into their refs. Returns how many there were."""
@@ -365,10 +364,11 @@ class Flusher:
             progress.flushed, progress.last_flush = progress.flushed + written, time.monotonic()
         return left.locked
 
-    def _raise_if_lost(self) -> None:
-        """Log and health describe the loss already."""
+    def _raise_if_lost(self, *, in_full: bool = False) -> None:
+        """A running flusher is brief, since log and health describe the loss already."""
         if self._loss is not None:
-            raise DRefError(f"{NOT_WRITTEN} That ends when the loss of the store is mended or accepted.")
+            why = self._loss if in_full else "That ends when the loss of the store is mended or accepted."
+            raise DRefError(f"Mirrored columns are not written, since they may be the last copies. {why}")
 
 
 _flushers: weakref.WeakSet[Flusher] = weakref.WeakSet()

@@ -117,6 +117,12 @@ class Editor:
         fields = [each.label for each in self.inputs if each.path and each.entered is not None]
         return f"{what}: {', '.join(fields)}" if fields else what
 
+    def outcome(self) -> str:
+        """For the user, after saving."""
+        if self.resets:
+            return _("%(name)s has its default again.") % {"name": self.label}
+        return _("The value of %(name)s was changed.") % {"name": self.label}
+
     def write(self) -> None:
         """Raises `Conflict` if the value is not the one that was read."""
         name, using, version = self.stored.name, self.stored.using, self.stored.version
@@ -198,4 +204,4 @@ class Sheet:
                     for editor in editors:
                         editor.write()
             for editor in editors:
-                messages.success(request, _("The value of %(name)s was changed.") % {"name": editor.label})
+                messages.success(request, editor.outcome())

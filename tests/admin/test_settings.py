@@ -271,6 +271,23 @@ def test_history_of_an_equal_value_reads_like_the_other_rows(superuser):
     assert change["fields"] == [("", "04:00:00", "04:00:00")]
 
 
+def test_reset_says_so_and_does_not_deny_the_history(superuser):
+    ShopSettings.price.set(Decimal(7))
+    page = superuser.post(SHOP, Form(superuser.get(SHOP)).data | {"reset:till.price": "on"}, follow=True)
+    assert [str(message) for message in page.context["messages"]] == ["Price <net> has its default again."]
+    for address in (f"{ROOT}settings/till.price/change/", f"{change_url('till.price')}?json=1"):
+        text = text_of(superuser.get(address))
+        assert "It has its default." in text
+        assert "never set" not in text
+
+
+def test_flag_that_was_reset_does_not_deny_its_history(superuser):
+    flag = Flag("till.open", history=5)
+    flag.set(True)
+    flag.delete()
+    assert "never set" not in text_of(superuser.get(change_url("till.open")))
+
+
 def test_naive_time_stays_naive(superuser):
     opens = DRef("till.opens", datetime(2030, 1, 1))  # noqa: DTZ001
     save(superuser, {"Value": "2030-01-02 10:00"}, change_url("till.opens"))

@@ -7,6 +7,7 @@ before it loads the application.
 from __future__ import annotations
 
 import asyncio
+import multiprocessing
 import signal
 import sys
 from functools import cache, wraps
@@ -47,9 +48,10 @@ def _wrap(server_class: Any) -> None:
 
 
 def _ends_by_signal(server: Any) -> bool:
-    """uvicorn raises its signals again. SIGINT then is a KeyboardInterrupt, except in a worker of gunicorn."""
+    """uvicorn raises its signals again. A process outlives SIGINT, unless it is a worker, which its parent ends."""
     signals = getattr(server, "_captured_signals", ())
-    return signal.SIGTERM in signals or (bool(signals) and "gunicorn.workers.base" in sys.modules)
+    is_worker = multiprocessing.parent_process() is not None or "gunicorn.workers.base" in sys.modules
+    return signal.SIGTERM in signals or (bool(signals) and is_worker)
 
 
 def _end_process_on_loop() -> None:

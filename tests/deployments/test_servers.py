@@ -77,7 +77,11 @@ def test_forking_rq_worker_keeps_what_a_job_has_flushed(backend, site_database, 
 
 
 def stops_in_order(server: Process, stop: str, backend: dict[str, Any], views: int) -> None:
-    wait_until((server.dir / "job began").exists, "the job to begin", PATIENCE)
+    try:
+        wait_until((server.dir / "job began").exists, "the job to begin", PATIENCE)
+    except TimeoutError as error:
+        error.add_note(server.log_tail(60))
+        raise
     (server.dir / "stopping").touch()
     server.end_by(stop)
     with installed(backends.make_backend(conf.parse("default", backend))):

@@ -256,6 +256,7 @@ def test_no_verdict_in_time_raises() -> None:
         check(Ref(), [*powers_of_two, done("read", result=-1, at=(0, 1000))], timeout=0.2)
 
 
+@pytest.mark.trial
 def test_agrees_with_brute_force_on_tiny_histories() -> None:
     verdicts: Counter[bool] = Counter()
     for seed in range(2500):
@@ -271,6 +272,7 @@ def test_agrees_with_brute_force_on_tiny_histories() -> None:
     assert min(verdicts[True], verdicts[False]) > 500, verdicts
 
 
+@pytest.mark.trial
 @settings(deadline=None, max_examples=150, derandomize=True)
 @given(
     seed=st.integers(0, 2**32),
@@ -287,6 +289,7 @@ def test_history_of_a_sequential_execution_is_accepted(
     assert is_linearization(Ref(), history, found.linearizations.get("", ()))
 
 
+@pytest.mark.trial
 @settings(deadline=None, max_examples=150, derandomize=True)
 @given(st.data())
 def test_agrees_with_brute_force_on_drawn_histories(data: st.DataObject) -> None:
@@ -312,6 +315,7 @@ def on_keys(keys: int, count: int, *, open_at_once: int) -> list[Operation]:
     return history
 
 
+@pytest.mark.trial
 def test_five_thousand_operations_of_sixty_four_clients_are_checked_within_seconds() -> None:
     history = on_keys(10, 500, open_at_once=6)
     assert check(Ref(), history, timeout=10).ok

@@ -345,6 +345,7 @@ class TestFailOver:
             assert {before, after.identity} == {"first", "second"}
             assert after.token == next_token > token
 
+    @pytest.mark.trial
     def test_a_frozen_leader_knows_when_it_resumes_that_it_leads_no_more(
         self, served_backend: Backend, tmp_path: Path, clock: SharedClock
     ) -> None:

@@ -283,6 +283,7 @@ class TestNumbersAndFlags:
             call(flag, "set", 1)
 
 
+@pytest.mark.trial
 @pytest.mark.usefixtures("any_backend")
 def test_edit_that_changes_nothing_does_not_store_the_default() -> None:
     with DRef("limit", 1).edit():

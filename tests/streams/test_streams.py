@@ -155,6 +155,7 @@ class TestOneRef:
         passed_over = [number - before > 1 for before, number in zip([-1, *numbers], numbers, strict=False)]
         assert all(change.gap or not missed for change, missed in zip(found, passed_over, strict=True))
 
+    @pytest.mark.trial
     def test_no_hole_between_snapshot_and_changes(self, peer: str, monkeypatch: pytest.MonkeyPatch) -> None:
         """Streams that open while others write begin somewhere and then miss nothing. Not more is written meanwhile
         than a hub holds back while it waits for a snapshot: of more it would announce a gap."""

@@ -209,6 +209,7 @@ def lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
     lab.close()
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("lab", ["redis", "postgres"], indirect=True)
 def test_back_end_does_what_the_store_does(lab: Lab) -> None:
     machine = type("BackendStory", (Story,), {"lab": lab})

@@ -93,6 +93,7 @@ class TestOneProcess:
         other.close()
         assert HostLock.held == held
 
+    @pytest.mark.trial
     def test_epoch_stays_the_same_over_restarts(self, tmp_path: Path) -> None:
         backend, epochs = backend_at(tmp_path), []
         for _ in range(2):

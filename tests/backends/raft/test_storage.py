@@ -277,6 +277,7 @@ while True:
 
 
 class TestCrashes:
+    @pytest.mark.trial
     def test_killed_writer_loses_nothing_that_it_was_told_is_saved(self, path: Path) -> None:
         dice = random.Random(7)
         acknowledged = 0
@@ -617,6 +618,7 @@ os.kill(os.getpid(), 9)
 """
 
 
+@pytest.mark.trial
 def test_forked_child_leaves_the_file_to_its_parent(path: Path) -> None:
     command = [sys.executable, "-c", FORKING, str(path)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)

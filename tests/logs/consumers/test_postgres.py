@@ -194,6 +194,7 @@ call_command("dref", "consume", "--drain")
 """
 
 
+@pytest.mark.trial
 def test_processes_that_are_killed_before_and_after_the_commit_write_once(backend, invoices, orders):
     filled(orders, range(10))
     for value, when, code in [(3, "now", -9), (6, "transaction.on_commit", -9), (None, "now", 0)]:

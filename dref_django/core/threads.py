@@ -77,7 +77,8 @@ def start_native_thread(target: Callable[[], None], name: str) -> threading.Even
     if gevent is None:
         threading.Thread(target=run, name=name, daemon=True).start()
     else:
-        _gevent_hub = _gevent_hub or sys.modules["gevent.hub"].get_hub()
+        if _gevent_hub is None:  # not `or`: a hub is false until it has run
+            _gevent_hub = sys.modules["gevent.hub"].get_hub()
         gevent.get_original("_thread", "start_new_thread")(run, ())
     return ended
 

@@ -10,13 +10,14 @@ from pathlib import Path
 import pytest
 
 from example_project.demo import PROCESSES, Demo, Visitor
+from tests.support.patience import PATIENCE
 from tests.support.processes import children, running, wait_until
 
 pytestmark = pytest.mark.trial
 
 ROOT = Path(__file__).resolve().parents[2]
 COMMAND = [sys.executable, "-m", "example_project.demo"]
-TIMEOUT = 50  # seconds
+TIMEOUT = 3 * PATIENCE  # it starts a server and three processes
 
 
 @pytest.mark.parametrize("backend", sorted(PROCESSES))

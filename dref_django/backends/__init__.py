@@ -14,7 +14,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 from django.utils.module_loading import import_string
 
-from dref_django.core import lifecycle, uvicorn_exit
+from dref_django.core import hypercorn_exit, lifecycle, uvicorn_exit
 from dref_django.core.arguments import bare
 from dref_django.core.deprecation import old_names
 
@@ -110,6 +110,7 @@ def _after_fork() -> None:
 
 setting_changed.connect(_settings_changed, dispatch_uid="dref_django.backends")
 lifecycle.register(lifecycle.Stage.BACKENDS, after_fork=_after_fork)
+hypercorn_exit.install()
 
 if not TYPE_CHECKING:
     __getattr__ = old_names(__name__)

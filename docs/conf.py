@@ -26,6 +26,7 @@ extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.intersphinx", "ge
 html_theme = "furo"
 html_title = f"dref_django {release}"
 html_static_path = ["images"]
+html_search_scorer = str(ROOT / "docs/search_scorer.js")
 html_copy_source = False
 html_show_sphinx = False
 

@@ -37,7 +37,12 @@ def served() -> Served | None:
 
 
 def is_refresh() -> bool:
-    """Whether the current request is made by an open page that renders its blocks again, not by a visit.
+    """Whether the current request is made by an open page that renders its blocks again, not by a visit::
+
+        def article(request):
+            if not is_refresh():
+                Counter("article-views").increment()
+            return HttpResponse("The article")
 
     Any client can send the header that says so: use it for statistics, never for permissions or limits.
     """

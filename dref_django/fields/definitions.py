@@ -42,7 +42,14 @@ COLUMN_OPTIONS: Final = (
 
 
 class DRefField(models.Field, Generic[T]):
-    """A shared value of any type on every row; `article.reactions` is its ref.
+    """A shared value of any type on every row; `article.reactions` is its ref::
+
+        class Article(models.Model):
+            reactions = DRefField(default=list, type=list[str])
+
+        article = Article.objects.create()
+        article.reactions.update(lambda old: [*old, "like"])
+        assert article.reactions.get() == ["like"]
 
     - `default`: what a row without a value shows (or a callable that makes it); it is not written. `type`, `using`
       (the alias in DREF_BACKENDS) and `codec` are those of `DRef`.
@@ -123,12 +130,15 @@ class DRefField(models.Field, Generic[T]):
     # --- as Django's fields ---------------------------------------------------------------------------------------
 
     def get_attname_column(self) -> Any:
+        """Returns the attribute's name, and None for the column."""
         return self.get_attname(), None
 
     def db_type(self, connection: Any) -> None:
+        """Returns None, because the field has no column."""
         return None
 
     def contribute_to_class(self, cls: type[models.Model], name: str, private_only: bool = True) -> None:
+        """Adds the field to the model as a private field, with its mirrored columns if it has any."""
         display = f"get_{name}_display"
         if self.choices is not None and display not in vars(cls):
             setattr(cls, display, partialmethod(_display, field=self))
@@ -150,6 +160,7 @@ class DRefField(models.Field, Generic[T]):
         saving.connect(cls)
 
     def deconstruct(self) -> Any:
+        """Returns Django's description of the field, with the ref's options added."""
         name, path, args, kwargs = super().deconstruct()
         return name, path, args, kwargs | self._given
 
@@ -177,6 +188,7 @@ class DRefField(models.Field, Generic[T]):
 
     @property
     def value_type(self) -> object | None:
+        """The type of the values: `type` if it was given, else that of the default."""
         if self.ref_type is not None or self.ref_default is UNSET:
             return cast("object | None", self.ref_type)
         return type_of_default(self.get_default())
@@ -212,11 +224,13 @@ class DRefField(models.Field, Generic[T]):
         return self._stored().encode(value)
 
     def value_from_object(self, obj: models.Model) -> T:
+        """Returns the row's value, not its ref."""
         ref: RowRef[T] = getattr(obj, self.name)
         return ref.loaded
 
     @cached_property
     def plain_values(self) -> PlainValues:
+        """Converts the field's values to and from JSON data."""
         return PlainValues(str(self), self.value_type)
 
     def to_plain(self, value: T) -> Any:
@@ -260,11 +274,13 @@ class DRefField(models.Field, Generic[T]):
         return value
 
     def database_of(self, row: models.Model | None) -> str:
+        """Returns the alias of the database to which the row is written."""
         return router.db_for_write(type(row) if row is not None else self.owner, instance=row)
 
     # --- forms ------------------------------------------------------------------------------------------------------
 
     def formfield(self, *args: Any, **kwargs: Any) -> Any:
+        """Returns a form field that suits the type of the values."""
         own = self.form_class or forms.form_class_for(self.value_type)
         if inspect.ismethod(method := cast("Any", own)):
             warn_deprecated("A method form_class()", "a class attribute form_class")
@@ -273,11 +289,21 @@ class DRefField(models.Field, Generic[T]):
         return super().formfield(**{**classes, "ref_field": self, **kwargs})
 
     def save_form_data(self, instance: models.Model, data: Any) -> None:
+        """Hands a form's edit of the value to the row."""
         forms.save_edit(self, instance, data)
 
 
 class DRefCounterField(DRefField[int]):
-    """A shared signed 64-bit integer on every row; `article.views` is its `Counter`."""
+    """A shared signed 64-bit integer on every row; `video.views` is its `Counter`::
+
+        class Video(models.Model):
+            views = DRefCounterField()
+
+        video = Video.objects.create()
+        assert video.views.increment() == 1
+
+    `verbose_name`, `default`, `name`, `group`, `using`, `mirror` and Django's options are those of `DRefField`.
+    """
 
     ref_class = RowCounter
     form_class = forms.CounterFormField
@@ -300,11 +326,22 @@ class DRefCounterField(DRefField[int]):
         def __get__(self, instance: Any, owner: Any) -> Any: ...
 
     def get_internal_type(self) -> str:
+        """Other packages treat the field as a `BigIntegerField`."""
         return "BigIntegerField"
 
 
 class DRefFlagField(DRefField[bool]):
-    """A shared boolean on every row; `article.featured` is its `Flag`."""
+    """A shared boolean on every row; `product.featured` is its `Flag`::
+
+        class Product(models.Model):
+            featured = DRefFlagField()
+
+        product = Product.objects.create()
+        product.featured.toggle()
+        assert product.featured.get()
+
+    `verbose_name`, `default`, `name`, `group`, `using`, `mirror` and Django's options are those of `DRefField`.
+    """
 
     ref_class = RowFlag
     form_class = forms.FlagFormField
@@ -325,6 +362,7 @@ class DRefFlagField(DRefField[bool]):
         def __get__(self, instance: Any, owner: Any) -> Any: ...
 
     def get_internal_type(self) -> str:
+        """Other packages treat the field as a `BooleanField`."""
         return "BooleanField"
 
 

@@ -381,10 +381,16 @@ _services = BackgroundServices()
 
 
 def start_mirrors(*, lag: float = LAG) -> None:
-    """Lets this process keep mirrored columns up to date, in a thread per back end, while it holds their lock.
+    """Lets this process keep mirrored columns up to date, in a thread per back end, while it holds their lock::
+
+        # in wsgi.py
+        application = get_wsgi_application()
+        start_mirrors()
 
     Call it in `asgi.py` or `wsgi.py`, or run `manage.py dref mirror` instead. A process that is forked afterwards
     starts threads of its own with its first request. Calling it again does nothing.
+
+    `lag` is the time in seconds within which a column should follow its ref.
     """
 
     def make() -> dict[str, Flusher]:
@@ -400,5 +406,12 @@ def start_mirrors(*, lag: float = LAG) -> None:
 
 
 def stop_mirrors() -> None:
-    """Ends the threads of `start_mirrors` soon; another process takes over at once."""
+    """Ends the threads of `start_mirrors` soon; another process takes over at once.
+
+    Example::
+
+        start_mirrors()
+        ...  # serve until the process shuts down
+        stop_mirrors()
+    """
     _services.stop()

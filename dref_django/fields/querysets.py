@@ -37,7 +37,14 @@ PAGE: Final = 2000
 
 
 def prefetch_refs(rows: Iterable[models.Model], *fields: str) -> None:
-    """Reads these ref fields (none: all) of rows of any models, for `{{ row.field }}` and `row.field.loaded`.
+    """Reads these ref fields (none: all) of rows of any models, for `{{ row.field }}` and `row.field.loaded`::
+
+        class Song(models.Model):
+            plays = DRefCounterField()
+
+        songs = [Song.objects.create(), Song.objects.create()]
+        prefetch_refs(songs, "plays")
+        assert [song.plays.loaded for song in songs] == [0, 0]
 
     One round trip per back end for up to 1,000 values (per node on a Redis Cluster). Rows that are not saved, and
     values that are staged, stay as they are. A row without a value shows the default; nothing is written.
@@ -48,6 +55,7 @@ def prefetch_refs(rows: Iterable[models.Model], *fields: str) -> None:
 
 
 async def aprefetch_refs(rows: Iterable[models.Model], *fields: str) -> None:
+    """The async version of `prefetch_refs`."""
     found = await sync_to_async(_wanted)(rows, fields) if lookups.has_relations(fields) else _wanted(rows, fields)
     for using, wanted in found.items():
         await adrive(backends.get_backend(using), _load(using, wanted))
@@ -110,7 +118,17 @@ class _RowsWithRefs(ModelIterable):  # type: ignore[type-arg]
 
 
 class DRefQuerySet(models.QuerySet[M, Row]):
-    """A queryset that reads refs with its rows."""
+    """A queryset that reads refs with its rows::
+
+        class Post(models.Model):
+            likes = DRefCounterField()
+            objects = DRefManager()
+
+        Post.objects.create().likes.increment()
+        assert [post.likes.loaded for post in Post.objects.with_refs("likes")] == [1]
+
+    `DRefManager` is its manager.
+    """
 
     _ref_fields: tuple[str, ...] = ()
     _prefetches: tuple[Any, ...] = ()
@@ -137,6 +155,7 @@ class DRefQuerySet(models.QuerySet[M, Row]):
     if not TYPE_CHECKING:  # type checkers keep Django's signature
 
         def prefetch_related(self, *lookups):
+            """As in Django. It also remembers the lookups for `with_refs`."""
             clone = super().prefetch_related(*lookups)
             clone._prefetches = clone._prefetch_related_lookups
             return clone
@@ -150,6 +169,8 @@ class DRefQuerySet(models.QuerySet[M, Row]):
 if TYPE_CHECKING:
 
     class DRefManager(models.Manager[M, DRefQuerySet[M]]):
+        """The manager of `DRefQuerySet`, which has an example: `objects = DRefManager()`."""
+
         def with_refs(self, *fields: str | None) -> DRefQuerySet[M]: ...
 
 else:

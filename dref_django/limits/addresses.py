@@ -38,7 +38,11 @@ _in_a_row = 0
 
 
 def client_address(request: HttpRequest) -> str:
-    """The key under which `by="ip"` counts a request: "203.0.113.7", or for IPv6 a network, "2001:db8::/64".
+    """The key under which `by="ip"` counts a request: "203.0.113.7", or for IPv6 a network, "2001:db8::/64"::
+
+        searches = Limit("searches", "30/m")
+        address = client_address(request)
+        assert searches.take(address)
 
     A forwarded address counts only if `DREF_LIMITS["TRUSTED_PROXIES"]` names the proxy. "" if there is no address.
     """

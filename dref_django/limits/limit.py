@@ -40,7 +40,15 @@ _numbers: Final = itertools.count()
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The answer of a limit. It is true if the call may go ahead."""
+    """The answer of a limit. It is true if the call may go ahead::
+
+        exports = Limit("exports", "1/h")
+        exports.take()
+        verdict = exports.take()
+        assert not verdict and verdict.retry_after > 0
+
+    Its fields are `allowed`, `remaining`, `retry_after` and `unavailable`.
+    """
 
     allowed: bool
     remaining: int
@@ -67,16 +75,18 @@ class Usage(NamedTuple):
 class Limit:
     """Lets at most so many calls pass in any span of a period, for each key, in all processes together::
 
-        logins = Limit("login", "5/m", "100/d")
-
-        if not logins.take(username):
-            ...
+        logins = Limit("login", "2/m", "100/d")
+        assert logins.take("ada")
+        assert logins.take("ada")
+        assert not logins.take("ada")
 
     A key is a text, an integer, a UUID, an IP address, a user, a row or a tuple of these. 7, "7" and the user 7 are one
     key. So are None, "" and an anonymous user, which is the key of calls that give none.
 
     `unavailable` says what `take` does while the back end is away: "refuse", "allow", or "raise" its error. By default
     `DREF_LIMITS["UNAVAILABLE"]` decides, else it refuses. Counts are never part of a transaction.
+
+    `using` is the alias in `DREF_BACKENDS`.
     """
 
     def __init__(
@@ -101,10 +111,12 @@ class Limit:
 
     @property
     def rates(self) -> tuple[str, ...]:
+        """The rates, as text."""
         return tuple(map(spelt, self._windows))
 
     @property
     def unavailable(self) -> WhenUnavailable:
+        """What `take` does while the back end is away: "refuse", "allow" or "raise"."""
         return self._unavailable or configured().unavailable
 
     def take(self, key: Key = None, cost: int = 1) -> Verdict:
@@ -116,6 +128,7 @@ class Limit:
         return drive(backend, self._take(backend, key, cost))
 
     async def atake(self, key: Key = None, cost: int = 1) -> Verdict:
+        """The async version of `take`."""
         backend = backends.get_backend(self.using)
         return await adrive(backend, self._take(backend, key, cost))
 
@@ -138,6 +151,7 @@ class Limit:
         return drive(backend, self._usage(backend, key))
 
     async def ausage(self, key: Key = None) -> list[Usage]:
+        """The async version of `usage`."""
         backend = backends.get_backend(self.using)
         return await adrive(backend, self._usage(backend, key))
 
@@ -150,6 +164,7 @@ class Limit:
         return drive(backend, resetting(backend, self.name, key))
 
     async def areset(self, key: Key = None) -> bool:
+        """The async version of `reset`."""
         backend = backends.get_backend(self.using)
         return await adrive(backend, resetting(backend, self.name, key))
 

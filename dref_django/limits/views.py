@@ -60,7 +60,8 @@ def limit(
     """Limits a sync or async view, a class-based view, or one of its methods::
 
         @limit("5/m", "100/d", by="ip", methods="POST")
-        def login(request): ...
+        def login(request):
+            return HttpResponse("Welcome")
 
     - `rates`: the rates of a limit of this view's own, or one `Limit` that views share. `name`, `unavailable` and
       `using` are those of `Limit`; the default name is the view's dotted path.

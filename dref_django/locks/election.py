@@ -60,7 +60,11 @@ class Leader:
 
 
 class Election:
-    """Candidates for one name; at most one leads at a time.
+    """Candidates for one name; at most one leads at a time::
+
+        election = Election("importer")
+        with election.lead() as term:  # waits to be elected
+            term.check()  # raises LockLost if the term is over
 
     - `ttl`: the lease in seconds, 1 or more. Others wait at most this long when the leader dies or freezes.
     - `identity`: what others see of this candidate; default host:pid:random. `metadata`: a dict that JSON can hold,
@@ -100,6 +104,7 @@ class Election:
 
     @property
     def identity(self) -> str:
+        """What others see of this candidate."""
         if self._given_identity is not None:
             return self._given_identity
         return f"{this_holder()['host']}:{current_pid()}:{self._random}"
@@ -124,6 +129,7 @@ class Election:
         return self._campaigned
 
     async def acampaign(self, timeout: Timeout = SETTING) -> LockHandle:
+        """The async version of `campaign`."""
         self._campaigned = self._leading() or await self._campaign.aacquire(timeout)
         return self._campaigned
 
@@ -132,6 +138,7 @@ class Election:
         return drive(self._backend(), self._resign())
 
     async def aresign(self) -> bool:
+        """The async version of `resign`."""
         return await adrive(self._backend(), self._resign())
 
     @property
@@ -146,6 +153,7 @@ class Election:
         return drive(self._backend(), self._look())
 
     async def aleader(self) -> Leader | None:
+        """The async version of `leader`."""
         return await adrive(self._backend(), self._look())
 
     def observe(self, timeout: Duration | None = None) -> LeaderObservation:

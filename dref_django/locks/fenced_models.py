@@ -98,7 +98,14 @@ class _Options(Options):  # type: ignore[type-arg]  # generic only in the stubs
 
 
 class FencedModel(models.Model):
-    """A model whose rows remember the highest fencing token that changed them. Abstract; see `fence`.
+    """A model whose rows remember the highest fencing token that changed them. Abstract; see `fence`::
+
+        class Account(FencedModel):
+            balance = models.IntegerField(default=0)
+
+        with lock("accounts") as held, fence(held):
+            account = Account.objects.create(balance=100)
+        assert account.fence_token == held.token
 
     Build a custom manager from `FencedQuerySet`, or derive it from `FencedManager`.
     """
@@ -118,12 +125,15 @@ class FencedModel(models.Model):
         using: str | None = None,
         update_fields: Iterable[str] | None = None,
     ) -> None:
+        """Saves the row. Inside `fence`, raises `LockLost` if a newer token has changed it."""
+
         def save() -> None:
             super(FencedModel, self).save_base(raw, force_insert, force_update, using, update_fields)
 
         self._fenced(using, save)
 
     def delete(self, using: str | None = None, keep_parents: bool = False) -> tuple[int, dict[str, int]]:
+        """Deletes the row. Inside `fence`, raises `LockLost` if a newer token has changed it."""
         return self._fenced(using, lambda: super(FencedModel, self).delete(using, keep_parents))
 
     delete.alters_data = True  # type: ignore[attr-defined]
@@ -150,6 +160,7 @@ class FencedModel(models.Model):
 
     @classmethod
     def check(cls, **kwargs: Any) -> list[checks.CheckMessage]:
+        """Adds an error to Django's checks for a default or base manager that is not fenced."""
         found: list[checks.CheckMessage] = super().check(**kwargs)
         for which, manager in (("default", cls._default_manager), ("base", cls._base_manager)):
             if not isinstance(manager.all(), FencedQuerySet):

@@ -27,7 +27,15 @@ _current: Final[ContextVar[Fencing | int | None]] = ContextVar("dref_fence", def
 
 @contextmanager
 def fence(held: Fencing | int) -> Iterator[None]:
-    """Within the block every change of a `FencedModel` is made under the token of `held`.
+    """Within the block every change of a `FencedModel` is made under the token of `held`::
+
+        class Invoice(FencedModel):
+            paid = models.BooleanField(default=False)
+
+        invoice = Invoice.objects.create()
+        with lock(f"invoice:{invoice.pk}") as held, fence(held):
+            invoice.paid = True
+            invoice.save()
 
     Changing rows (save, delete, update, bulk_update, update_or_create ...) checks the lock, then stores the token in
     the rows. If any row was changed under a newer token, no row is changed, and `LockLost` is raised. Tokens of

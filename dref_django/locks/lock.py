@@ -74,7 +74,11 @@ class LockOptions(TypedDict, Generic[OtherwiseT], total=False):
 
 
 class Lock(Generic[OtherwiseT]):
-    """A named mutual exclusion for the whole cluster; context manager (`with`, `async with`) and decorator.
+    """A named mutual exclusion for the whole cluster; context manager (`with`, `async with`) and decorator::
+
+        billing = Lock("billing", ttl=30, timeout=5)
+        with billing as held:
+            held.check()  # raises LockLost if the lease was lost
 
     - names: one, or several that are taken together in a fixed order. A decorator may name arguments of its function,
       `@lock("order:{order_id}")`, or compute the name, `@lock(lambda order_id: f"order:{order_id}")`; without a name it
@@ -88,6 +92,7 @@ class Lock(Generic[OtherwiseT]):
       still frees it after `ttl`.
     - `reentrant`: the holder may enter this object again, also through `sync_to_async` and `async_to_sync`.
     - `otherwise`: what a decorated function does when the lock is not free in time: "raise", or "skip" (returns None).
+    - `using`: the alias in `DREF_BACKENDS`.
 
     One object may be entered by many threads and tasks at once; each gets a handle of its own. The lock stays
     taken while a cancelled `sync_to_async` call of the block still runs. Inside `transaction.atomic()`, also through
@@ -146,6 +151,10 @@ class Lock(Generic[OtherwiseT]):
         return other
 
     def lease(self, name: str) -> str:
+        """Returns the name under which the back end keeps the lease of the lock `name`.
+
+        :meta private:
+        """
         return f"{self.kind}:{name}"
 
     # --- handles ------------------------------------------------------------------------------------------------
@@ -161,6 +170,7 @@ class Lock(Generic[OtherwiseT]):
         return held
 
     async def aacquire(self, timeout: Timeout = SETTING) -> LockHandle:
+        """The async version of `acquire`."""
         self._only_name()
         (held,) = await adrive(self._backend(), self._acquire(self._limit(timeout)))
         return held
@@ -170,6 +180,7 @@ class Lock(Generic[OtherwiseT]):
         drive(held.backend, self._release((held,), strict=True))
 
     async def arelease(self, held: LockHandle) -> None:
+        """The async version of `release`."""
         await adrive(held.backend, self._release((held,), strict=True))
 
     def _acquire(self, timeout: float, names: Sequence[str] = ()) -> Flow[tuple[LockHandle, ...]]:
@@ -419,7 +430,16 @@ def lock(*names: str, **options: Unpack[LockOptions[OtherwiseT]]) -> Lock[Otherw
 
 
 def lock(*names: Any, **options: Any) -> Any:
-    """`Lock(...)`, or a decorator by itself: `@lock` guards a function under the name module.function."""
+    """`Lock(...)`, or a decorator by itself: `@lock` guards a function under the name module.function::
+
+        @lock("order:{order_id}", timeout=5)
+        def ship(order_id):
+            return f"shipped {order_id}"
+
+        assert ship(7) == "shipped 7"
+
+    `ttl`, `timeout`, `on_lost`, `at_least`, `reentrant`, `otherwise` and `using` are those of `Lock`.
+    """
     if len(names) == 1 and not options and callable(names[0]) and not is_name_function(names[0]):
         return Lock()(names[0])
     return Lock(*names, **options)

@@ -141,7 +141,14 @@ class Turn:
 
 
 class Once:
-    """`once(name, key=...)`: a decorator, `run` and `arun`, and a context manager (`with`, `async with`).
+    """`once(name, key=...)`: a decorator, `run` and `arun`, and a context manager (`with`, `async with`)::
+
+        @once("welcome:{user_id}", keep="30d")
+        def welcome(user_id):
+            return "sent"
+
+        assert welcome(7) == "sent"
+        assert welcome(7) is None  # skipped
 
     - `name`: may name arguments of the function, as that of a lock does: `@once("welcome:{user_id}")`.
     - `key`: identifies the run; a str, number, date ..., or a callable without arguments that is evaluated per call
@@ -151,6 +158,7 @@ class Once:
       setting LOCK_TIMEOUT; None waits for ever. After the timeout, `otherwise="skip"` (the default) leaves the body to
       the other host, and "raise" raises `LockTimeout`.
     - `ttl`: the lease in seconds. If the host dies while it runs the body, others may start after this time.
+    - `using`: the alias in `DREF_BACKENDS`.
 
     Inside `transaction.atomic()` the body counts as having succeeded when the transaction commits. When the lease was
     lost meanwhile, no marker is written and leaving the block raises `LockLost`: another host may run it again.
@@ -185,6 +193,7 @@ class Once:
         return self._run(self._name_for(function), function, args, kwargs)
 
     async def arun(self, function: Callable[P, Awaitable[R]], *args: P.args, **kwargs: P.kwargs) -> R | None:
+        """The async version of `run`, for a coroutine function."""
         return await self._arun(self._name_for(function), function, args, kwargs)
 
     def _name_for(self, function: Callable[..., Any]) -> Name:
@@ -225,6 +234,7 @@ class Once:
         return drive(self._backend(), self._guard().is_done())
 
     async def adone(self) -> bool:
+        """The async version of `done`."""
         return await adrive(self._backend(), self._guard().is_done())
 
     def forget(self) -> bool:
@@ -232,6 +242,7 @@ class Once:
         return drive(self._backend(), self._guard().forget())
 
     async def aforget(self) -> bool:
+        """The async version of `forget`."""
         return await adrive(self._backend(), self._guard().forget())
 
     def __enter__(self) -> Turn:

@@ -47,7 +47,13 @@ SLACK: Final = 0.01
 
 
 class Partitions:
-    """This process's part of `count` partitions, numbered from 0; `with`, `async with`, or `start()` and `stop()`.
+    """This process's part of `count` partitions, numbered from 0; `with`, `async with`, or `start()` and `stop()`::
+
+        def start_worker(partition, term): ...
+        def stop_worker(partition): ...
+
+        with Partitions("mail", 8, on_gained=start_worker, on_lost=stop_worker):
+            ...  # serve until the process shuts down
 
     - `count`: 1 to 1000; every process must give the same number.
     - `ttl`: the leases in seconds, 1 or more. The partitions of a dead or frozen process have no worker for this long.
@@ -143,6 +149,7 @@ class Partitions:
             self._warn_unless(self._stopped.wait(self.ttl))
 
     async def astop(self) -> None:
+        """The async version of `stop`."""
         if self._request_stop():
             self._warn_unless(await self._stopped.await_(self.ttl))
 

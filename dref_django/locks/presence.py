@@ -46,7 +46,12 @@ class PresenceChange:
 
 
 class Presence:
-    """The members under one name in the whole cluster. Safe to make at import time.
+    """The members under one name in the whole cluster. Safe to make at import time::
+
+        editors = Presence("editors")
+        editors.join("ada", {"page": 3})
+        assert editors.list() == {"ada": {"page": 3}}
+        editors.leave("ada")
 
     - `ttl`: the lease of each process in seconds, 1 or more (default 10). The members of a killed process stay listed
       for up to this long. Every process should use the same value.
@@ -72,6 +77,7 @@ class Presence:
         drive(self._backend(), self._join(member, info))
 
     async def ajoin(self, member: str, info: Mapping[str, Any] | None = None) -> None:
+        """The async version of `join`."""
         await adrive(self._backend(), self._join(member, info))
 
     def leave(self, member: str) -> bool:
@@ -80,6 +86,7 @@ class Presence:
         return drive(self._backend(), self._leave(member))
 
     async def aleave(self, member: str) -> bool:
+        """The async version of `leave`."""
         return await adrive(self._backend(), self._leave(member))
 
     def leave_soon(self, member: str) -> bool:
@@ -91,6 +98,7 @@ class Presence:
         return drive(self._backend(), self._look())
 
     async def alist(self) -> dict[str, Info]:
+        """The async version of `list`."""
         return await adrive(self._backend(), self._look())
 
     def count(self) -> int:
@@ -98,6 +106,7 @@ class Presence:
         return len(self.list())
 
     async def acount(self) -> int:
+        """The async version of `count`."""
         return len(await self.alist())
 
     def changes(self, timeout: Duration | None = None) -> PresenceStream:

@@ -26,7 +26,13 @@ from .lock import Lock, LockOptions, OtherwiseT
 
 
 class ReadWriteLock:
-    """Many readers or one writer. `read()` and `write()` make locks of their own: `with`, `async with`, decorator.
+    """Many readers or one writer. `read()` and `write()` make locks of their own: `with`, `async with`, decorator::
+
+        catalog = ReadWriteLock("catalog")
+        with catalog.read():
+            ...  # beside other readers
+        with catalog.write():
+            ...  # alone
 
     Options are those of `Lock`, for both sides (`ttl`, `using`) or for one of them (`timeout`, `on_lost`, `otherwise`).
     `timeout=0` also fails while another caller is in the middle of acquiring the lock.

@@ -30,7 +30,11 @@ TRIES: Final = 3
 
 
 class Semaphore(Lock[OtherwiseT]):
-    """Up to `permits` holders at once in the whole cluster; `with`, `async with` and decorator, as `lock`.
+    """Up to `permits` holders at once in the whole cluster; `with`, `async with` and decorator, as `lock`::
+
+        renderers = Semaphore("pdf", permits=3, timeout=5)
+        with renderers:
+            ...  # at most three of these run at once
 
     - `permits`: 1 to 1000; every process must give the same number. Lowering it takes effect as holders leave.
     - `ttl`, `timeout`, `on_lost`, `reentrant`, `otherwise`, `using`: as for `Lock`. `timeout=0` takes a permit that is

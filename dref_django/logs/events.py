@@ -26,7 +26,13 @@ _UNDECODED: Final = object()
 
 @dataclass(frozen=True, order=True, slots=True, repr=False)
 class Position:
-    """A place in a log: right after the event `number`. Positions of one log are ordered by their numbers.
+    """A place in a log: right after the event `number`. Positions of one log are ordered by their numbers::
+
+        steps = Log("steps")
+        bookmark = str(steps.append("packed"))
+        steps.append("shipped")
+        rest = steps.read(after=Position.parse(bookmark))
+        assert [event.value for event in rest] == ["shipped"]
 
     `str(position)` has only digits, letters and hyphens. `Position.parse` reads it, and so does every `after=`.
     """
@@ -78,7 +84,15 @@ def as_datetime(microseconds: int) -> datetime:
 
 
 class Event(Generic[T_co]):
-    """One event of a log, or a gap: an item without a value, in the place of events that the reader has missed."""
+    """One event of a log, or a gap: an item without a value, in the place of events that the reader has missed::
+
+        signups = Log("signups")
+        signups.append("ada")
+        names = [event.value for event in signups.read() if not event.gap]
+        assert names == ["ada"]
+
+    `gap` is true for a gap.
+    """
 
     __slots__ = ("_binding", "_number", "_record", "_value", "gap")
 

@@ -49,9 +49,10 @@ class Options(TypedDict, total=False):
 class Log(Generic[T]):
     """Events in one order, which every process can append to, and read from where it has stopped::
 
-        orders = Log("orders", type=OrderPaid, keep=100_000)
-        orders.append(OrderPaid(7))
-        for event in orders.follow(after=position): ...
+        orders = Log("orders", type=int, keep=100_000)
+        position = orders.append(7)
+        orders.append(8)
+        assert [event.value for event in orders.read(after=position)] == [8]
 
     - `type`, `codec`, `using`: as for a `DRef`.
     - `keep`, `max_bytes`, `ttl`: the most events, their most bytes, and their greatest age in seconds. Without any of
@@ -109,6 +110,7 @@ class Log(Generic[T]):
         return self._run(_append(self._changing("on_commit().append()"), value))
 
     async def aappend(self, value: T) -> Position:
+        """The async version of `append`."""
         return await self._arun(_append(self._changing("on_commit().append()"), value))
 
     def on_commit(self, using: str | None = None, *, robust: bool = False) -> LogOnCommit[T]:
@@ -124,6 +126,7 @@ class Log(Generic[T]):
         self._run(writing.trim(self._changing("clear() after it"), clear=True))
 
     async def aclear(self) -> None:
+        """The async version of `clear`."""
         await self._arun(writing.trim(self._changing("clear() after it"), clear=True))
 
     def trim(self) -> None:
@@ -131,6 +134,7 @@ class Log(Generic[T]):
         self._run(writing.trim(self._changing("trim() after it")))
 
     async def atrim(self) -> None:
+        """The async version of `trim`."""
         await self._arun(writing.trim(self._changing("trim() after it")))
 
     def delete(self) -> None:
@@ -138,6 +142,7 @@ class Log(Generic[T]):
         self._run(writing.delete(self._changing("delete() after it")))
 
     async def adelete(self) -> None:
+        """The async version of `delete`."""
         await self._arun(writing.delete(self._changing("delete() after it")))
 
     # --- reading ------------------------------------------------------------------------------------------------
@@ -154,6 +159,7 @@ class Log(Generic[T]):
     async def aread(
         self, *, after: Position | str | None = None, last: int | None = None, limit: int | None = None
     ) -> list[Event[T]]:
+        """The async version of `read`."""
         return await self._arun(self._read(after, last, limit))
 
     def follow(
@@ -172,6 +178,7 @@ class Log(Generic[T]):
         return self._run(reading.info(self._bind()))
 
     async def ainfo(self) -> Info:
+        """The async version of `info`."""
         return await self._arun(reading.info(self._bind()))
 
     def consumer(self, name: str, **options: Unpack[ConsumerOptions]) -> Decorator[T]:

@@ -169,6 +169,7 @@ class BaseRef(Generic[T]):
 
     @property
     def using(self) -> str:
+        """The alias of the ref's back end in `DREF_BACKENDS`."""
         return self._using
 
     def __repr__(self) -> str:
@@ -211,6 +212,10 @@ class BaseRef(Generic[T]):
 
     @property
     def do_not_call_in_templates(self) -> bool:
+        """Tells Django's templates whether to pass on the ref itself, instead of calling it.
+
+        :meta private:
+        """
         return in_templates.takes_refs.get()
 
     # --- this process's copy ------------------------------------------------------------------------------------

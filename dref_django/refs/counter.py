@@ -34,6 +34,7 @@ class _Integer(DRef[int], Generic[N]):
         return self._run(self._add(amount))
 
     async def aincrement(self, amount: int = 1) -> N:
+        """The async version of `increment`."""
         return await self._arun(self._add(amount))
 
     def decrement(self, amount: int = 1) -> N:
@@ -41,6 +42,7 @@ class _Integer(DRef[int], Generic[N]):
         return self._run(self._add(-checked_amount(self.name, amount)))
 
     async def adecrement(self, amount: int = 1) -> N:
+        """The async version of `decrement`."""
         return await self._arun(self._add(-checked_amount(self.name, amount)))
 
     def _add(self, amount: int) -> Flow[N]:
@@ -51,6 +53,7 @@ class _Integer(DRef[int], Generic[N]):
         raise NotImplementedError
 
     def on_commit(self, using: str | None = None, *, robust: bool = False) -> CounterOnCommit:
+        """`counter.on_commit().increment()`: applied when the database transaction commits; see `DRef.on_commit`."""
         return CounterOnCommit(self, using, robust)
 
     def __int__(self) -> object:  # so that type checkers refuse `int(counter)`
@@ -60,12 +63,18 @@ class _Integer(DRef[int], Generic[N]):
 
 
 class Counter(_Integer[int]):
-    """A signed 64-bit integer. `increment` is one native atomic operation on every back end and never loses one.
+    """A signed 64-bit integer. `increment` is one native atomic operation on every back end and never loses one::
+
+        visitors = Counter("visitors")
+        assert visitors.increment() == 1
+        assert visitors.increment(10) == 11
 
     It returns the new value. It raises `CounterOverflow` beyond 64 bits (the counter keeps its value), and `WrongKind`
     when the stored value is no integer.
 
     With `flush_interval` (seconds) it is a `BufferedCounter`, which writes at most that often.
+
+    `name`, `default`, `using`, `group`, `history`, `label`, `help_text` and `validators` are those of `DRef`.
     """
 
     if TYPE_CHECKING:
@@ -132,13 +141,20 @@ def counter_for(name: str, using: str = conf.DEFAULT_ALIAS) -> Counter | Buffere
 
 
 class BufferedCounter(_Integer[None]):
-    """What `Counter(..., flush_interval=seconds)` makes: it counts in this process, and writes in intervals.
+    """What `Counter(..., flush_interval=seconds)` makes: it counts in this process, and writes in intervals::
+
+        hits = Counter("hits", flush_interval=1.0)
+        hits.increment()
+        hits.flush()
+        assert hits.get() == 1
 
     So `increment` takes no round trip, and returns None because the total is unknown. A process that is killed loses
     the increments of the last `flush_interval` and those that it was writing. A normal exit or a fork loses nothing.
     Counting continues while the back end cannot be reached.
 
     All other operations ignore unwritten increments, even those of this process; `flush()` writes them now.
+
+    `name`, `default`, `using`, `group`, `label`, `help_text` and `validators` are those of `DRef`.
     """
 
     def __init__(
@@ -169,6 +185,7 @@ class BufferedCounter(_Integer[None]):
             raise error
 
     async def aflush(self) -> None:
+        """The async version of `flush`."""
         await asyncio.to_thread(self.flush)
 
     def _count(self, amount: int) -> Flow[None]:

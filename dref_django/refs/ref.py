@@ -53,7 +53,12 @@ AT_ONCE: Final = 100
 
 
 class DRef(BaseRef[T]):
-    """A named value of any type, shared by every process of every host.
+    """A named value of any type, shared by every process of every host::
+
+        banner = DRef("banner", default="Welcome")
+        banner.set("Sale")
+        banner.update(lambda text: text + "!")
+        assert banner.get() == "Sale!"
 
     - `name`: 1 to 200 characters; left out on a class attribute it is derived: `shop.site.visitors`.
     - `default`: what an absent ref reads as (or a callable that makes it); it is not written. Without one, reading an
@@ -82,6 +87,7 @@ class DRef(BaseRef[T]):
         return self._run(self._get(max_staleness))
 
     async def aget(self, *, max_staleness: Duration | None = None) -> T:
+        """The async version of `get`."""
         return await self._arun(self._get(max_staleness))
 
     @property
@@ -111,6 +117,7 @@ class DRef(BaseRef[T]):
         return drive(self._executor(), self._peek(in_loop), in_loop=in_loop)
 
     async def apeek(self) -> T:
+        """The async version of `peek`."""
         return await self._arun(self._peek())
 
     def version(self) -> int:
@@ -118,6 +125,7 @@ class DRef(BaseRef[T]):
         return self._run(self._version())
 
     async def aversion(self) -> int:
+        """The async version of `version`."""
         return await self._arun(self._version())
 
     @property
@@ -132,6 +140,7 @@ class DRef(BaseRef[T]):
         self._run(self._set(value, ttl))
 
     async def aset(self, value: T, *, ttl: Duration | None = None) -> None:
+        """The async version of `set`."""
         await self._arun(self._set(value, ttl))
 
     def set_if_absent(self, value: T, *, ttl: Duration | None = None) -> bool:
@@ -139,6 +148,7 @@ class DRef(BaseRef[T]):
         return self._run(self._set_if_absent(value, ttl))
 
     async def aset_if_absent(self, value: T, *, ttl: Duration | None = None) -> bool:
+        """The async version of `set_if_absent`."""
         return await self._arun(self._set_if_absent(value, ttl))
 
     def compare_and_set(self, old: T, new: T) -> bool:
@@ -146,6 +156,7 @@ class DRef(BaseRef[T]):
         return self._run(self._compare_and_set(old, new))
 
     async def acompare_and_set(self, old: T, new: T) -> bool:
+        """The async version of `compare_and_set`."""
         return await self._arun(self._compare_and_set(old, new))
 
     def get_and_set(self, value: T) -> T:
@@ -153,6 +164,7 @@ class DRef(BaseRef[T]):
         return self._run(self._modify(lambda old: (old, value)))
 
     async def aget_and_set(self, value: T) -> T:
+        """The async version of `get_and_set`."""
         return await self._arun(self._modify(lambda old: (old, value)))
 
     def update(self, function: Callable[[T], T]) -> T:
@@ -181,6 +193,7 @@ class DRef(BaseRef[T]):
         return self._run(self._modify(lambda old: (old, function(self._copy(old)))))
 
     async def aget_and_update(self, function: Callable[[T], T]) -> T:
+        """The async version of `get_and_update`."""
         return await self._arun(self._modify(lambda old: (old, function(self._copy(old)))))
 
     def modify(self, function: Callable[[T], tuple[R, T]]) -> R:
@@ -188,6 +201,7 @@ class DRef(BaseRef[T]):
         return self._run(self._modify(function))
 
     async def amodify(self, function: Callable[[T], tuple[R, T]]) -> R:
+        """The async version of `modify`."""
         return await self._arun(self._modify(function))
 
     def delete(self) -> bool:
@@ -195,6 +209,7 @@ class DRef(BaseRef[T]):
         return self._run(self._delete())
 
     async def adelete(self) -> bool:
+        """The async version of `delete`."""
         return await self._arun(self._delete())
 
     def expire(self, ttl: Duration | None) -> bool:
@@ -202,6 +217,7 @@ class DRef(BaseRef[T]):
         return self._run(self._expire(ttl))
 
     async def aexpire(self, ttl: Duration | None) -> bool:
+        """The async version of `expire`."""
         return await self._arun(self._expire(ttl))
 
     @contextmanager
@@ -221,6 +237,7 @@ class DRef(BaseRef[T]):
 
     @asynccontextmanager
     async def aedit(self, *, timeout: Duration | None = None) -> AsyncIterator[Draft[T]]:
+        """The async version of `edit`, for `async with`."""
         edit = await self._arun(Edit.begin(self, timeout))
         try:
             yield edit.draft
@@ -273,6 +290,7 @@ class DRef(BaseRef[T]):
         return self._run(read_history(self.name, self._bind().schema.decode))
 
     async def ahistory(self) -> list[Record]:
+        """The async version of `history`."""
         return await self._arun(read_history(self.name, self._bind().schema.decode))
 
     # --- flows --------------------------------------------------------------------------------------------------
@@ -445,11 +463,17 @@ def watch(
     buffer: int = DEFAULT_BUFFER,
     timeout: Duration | None = None,
 ) -> Stream[Any]:
-    """The changes of all refs whose names match: `"shop.*"` is a prefix, `"*"` everything, else one exact name.
+    """The changes of all refs whose names match: `"shop.*"` is a prefix, `"*"` everything, else one exact name::
+
+        DRef("shop.banner", default="").set("Sale!")
+        with watch("shop.*") as changes:
+            assert next(changes).name == "shop.banner"
 
     It starts with the snapshot of every existing one, in any order. The process keeps a copy of all that match, and
     compares the stored versions at each heartbeat (15 s), so watch what is needed. Values are decoded by the ref that
     this process declared under the name, else by the back end's codec.
+
+    `every`, `buffer` and `timeout` are those of `DRef.changes`. `using` is the alias in `DREF_BACKENDS`.
     """
 
     def decode(name: str, data: Data | None) -> Any:

@@ -183,14 +183,16 @@ def transaction(*, using: str = ..., attempts: int = ...) -> Transaction: ...
 
 
 def transaction(function: Any = None, /, **options: Any) -> Any:
-    """Several refs change in one atomic step, or none does.
+    """Several refs change in one atomic step, or none does::
 
-        with transaction():                     # or async with
-            a.set(b.get() + 1)
-            c.increment()
+        stock, sold = Counter("stock", default=5), Counter("sold")
+        with transaction():  # or async with
+            stock.decrement()
+            sold.increment()
 
-        @transaction                            # or @transaction(attempts=50); coroutine functions, too
-        def move(amount): ...
+        @transaction(attempts=50)  # or bare; coroutine functions, too
+        def restock():
+            stock.set(stock.get() + sold.get_and_set(0))
 
     Changes are buffered until the end of the block and then written in one batch, if everything that was read inside is
     unchanged. Reads inside the block see the buffered changes. When another writer was first, nothing is written and
@@ -210,10 +212,17 @@ def transaction(function: Any = None, /, **options: Any) -> Any:
 
 
 def join_transaction(using: str = conf.DEFAULT_ALIAS) -> AbstractContextManager[None]:
-    """`with join_transaction(): ref.set(...)` makes ref operations part of the surrounding database transaction.
+    """`with join_transaction(): ref.set(...)` makes ref operations part of the surrounding database transaction::
+
+        def sell(order):
+            with atomic(), join_transaction():
+                order.save()
+                Counter("sold").increment()
 
     Only on the postgres back end, inside `transaction.atomic()` of its database alias; raises `NotJoinable` on others.
     The change is committed or rolled back with that transaction; watchers are notified on commit. Reads have that
     transaction's isolation, serialization failures raise `Conflict`, nothing is retried, and `peek` is bypassed.
+
+    `using` is the alias in `DREF_BACKENDS`.
     """
     return backends.get_backend(using).joined()

@@ -52,14 +52,17 @@ overrides: Final[dict[tuple[str, str], Decision]] = {}
 
 
 class Flag(DRef[bool]):
-    """A shared boolean that can be on for some visitors only.
+    """A shared boolean that can be on for some visitors only::
 
         checkout = Flag("new-checkout")
-        checkout.set(True)                                   # on for everybody
-        checkout.roll_out(percent=10, groups=["beta"])       # on for some
-        if checkout.on(request): ...                         # for this visitor
+        checkout.roll_out(percent=10, groups=["beta"])  # on for some
+        checkout.on(request)  # is it on for this visitor?
+        checkout.set(True)  # on for everybody
+        assert checkout.on(request)
 
     `get()` and `peek()` say whether it is on for everybody.
+
+    `name`, `default`, `using`, `group`, `history`, `label`, `help_text` and `validators` are those of `DRef`.
     """
 
     def __init__(
@@ -87,6 +90,7 @@ class Flag(DRef[bool]):
         return self.explain(who).on
 
     async def aon(self, who: object) -> bool:
+        """The async version of `on`."""
         return (await self.aexplain(who)).on
 
     def variant(self, who: object) -> str | None:
@@ -94,6 +98,7 @@ class Flag(DRef[bool]):
         return self.explain(who).variant or None
 
     async def avariant(self, who: object) -> str | None:
+        """The async version of `variant`."""
         return (await self.aexplain(who)).variant or None
 
     def explain(self, who: object) -> Decision:
@@ -116,6 +121,7 @@ class Flag(DRef[bool]):
             return undecided(self.name, "no thread loaded the visitor in time; in async code, await aon()", error)
 
     async def aexplain(self, who: object) -> Decision:
+        """The async version of `explain`."""
         if overrides and (overridden := self._overridden()) is not None:
             return overridden
         try:
@@ -204,6 +210,7 @@ class Flag(DRef[bool]):
         self.delete()
 
     async def aroll_out(self, **rules: Unpack[Rules]) -> None:
+        """The async version of `roll_out`."""
         self._check_can_roll_out()
         if not rules.keys().isdisjoint(GROUP_RULES):
             rules = await sync_to_async(with_group_names)(rules)
@@ -242,12 +249,15 @@ class Flag(DRef[bool]):
         return self.update(lambda on: not on)
 
     async def atoggle(self) -> bool:
+        """The async version of `toggle`."""
         return await self.aupdate(lambda on: not on)
 
     def on_commit(self, using: str | None = None, *, robust: bool = False) -> FlagOnCommit:
+        """`flag.on_commit().set(True)`: applied when the database transaction commits; see `DRef.on_commit`."""
         return FlagOnCommit(self, using, robust)
 
     def peek(self) -> bool:
+        """Whether the flag is on for everybody, by this process's copy; see `DRef.peek`."""
         if overrides and (overridden := self._overridden()) is not None:
             return overridden.on
         return super().peek()

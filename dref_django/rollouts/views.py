@@ -19,10 +19,11 @@ V = TypeVar("V", bound=Callable[..., Any])
 
 
 def flag_required(flag: Flag | str, *, on: bool = True, redirect_to: Any = None) -> Callable[[V], V]:
-    """Serves the view only to visitors for whom the flag is on; with `on=False`, only to the others.
+    """Serves the view only to visitors for whom the flag is on; with `on=False`, only to the others::
 
-        @flag_required(checkout, redirect_to="old-checkout")
-        def pay(request): ...
+        @flag_required("new-checkout", redirect_to="/old-checkout/")
+        def pay(request):
+            return HttpResponse("The new checkout")
 
     Everybody else gets a 404, or is sent to `redirect_to`, which is anything that Django's `redirect()` takes.
     """
@@ -48,7 +49,11 @@ def flag_required(flag: Flag | str, *, on: bool = True, redirect_to: Any = None)
 
 
 class FlagRequiredMixin:
-    """`flag_required` for class-based views, those of Django REST framework included. Put it before the view class.
+    """`flag_required` for class-based views, those of Django REST framework included. Put it before the view class::
+
+        class PayView(FlagRequiredMixin, View):
+            required_flag = "new-checkout"
+            flag_redirect_to = "/old-checkout/"
 
     Set `required_flag`; `flag_on` and `flag_redirect_to` are the decorator's `on` and `redirect_to`.
     """
@@ -65,6 +70,7 @@ class FlagRequiredMixin:
             )
 
     def get_required_flag(self) -> Flag:
+        """Returns the flag that guards the view; by default `required_flag`."""
         return _flag(_checked(self.required_flag, f"{type(self).__name__}.required_flag"))
 
     def handle_flag_mismatch(self) -> HttpResponseBase:
@@ -72,6 +78,7 @@ class FlagRequiredMixin:
         return _turn_away(self.flag_redirect_to)
 
     def dispatch(self, request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
+        """Serves the view if the flag allows it, else answers with `handle_flag_mismatch`."""
         view: Any = super()
 
         async def adispatch() -> Any:
@@ -96,6 +103,7 @@ class FlagRequiredMixin:
             raise _TurnedAway(self.handle_flag_mismatch())
 
     def handle_exception(self, exc: Exception) -> Any:
+        """Returns the response for a visitor whom `check_throttles` refused. Other errors go to the view class."""
         return exc.args[0] if isinstance(exc, _TurnedAway) else cast("Any", super()).handle_exception(exc)
 
 

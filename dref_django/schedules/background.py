@@ -24,7 +24,11 @@ _services = BackgroundServices()
 
 
 def start_schedules(*, threads: int = THREADS, stop_within: Duration = STOP_WITHIN) -> None:
-    """Runs due schedules in this process, with up to `threads` functions at once per back end.
+    """Runs due schedules in this process, with up to `threads` functions at once per back end::
+
+        # in wsgi.py
+        application = get_wsgi_application()
+        start_schedules(threads=4)
 
     Call it in `asgi.py` or `wsgi.py`, or run `manage.py dref schedule` instead. A process that is forked afterwards
     starts threads of its own with its first request. Calling it again does nothing, and so does a call while `migrate`,

@@ -112,12 +112,13 @@ def schedule(
     time_limit: Duration | None = None,
     formerly: str | Sequence[str] = (),
 ) -> Callable[[F], F]:
-    """Starts a function or task at the scheduled times, on one host of the cluster.
+    """Starts a function or task at the scheduled times, on one host of the cluster::
 
         @schedule("0 3 * * mon-fri", timezone="Europe/Berlin")
         def nightly_billing(): ...
 
-        schedule(every=300)(refresh_prices)
+        @schedule(every="5m")
+        def refresh_prices(): ...
 
     - `expression`: minute, hour, day of month, month, day of week, as in a crontab; "@daily"; or Celery's `crontab()`.
       It needs `dref-django[schedules]`. `timezone`: an IANA name or a ZoneInfo, by default the setting TIME_ZONE. Or
@@ -133,6 +134,7 @@ def schedule(
       tried again for so long.
     - `time_limit`: seconds after which a run counts as stuck, and is reported; it is not ended. By default a run is
       stuck when it has held up the next occurrence for `grace`.
+    - `using`: the alias in `DREF_BACKENDS`.
 
     A task of django.tasks, Celery, Dramatiq, RQ or Procrastinate is enqueued. Returns the function or task unchanged.
     """

@@ -56,7 +56,16 @@ _current: ContextVar[CurrentRun | None] = ContextVar("dref_current_run", default
 
 
 def current_run() -> CurrentRun | None:
-    """Returns the current run (planned time, fencing token, `check()`), or None outside a scheduled function."""
+    """Returns the current run (planned time, fencing token, `check()`), or None outside a scheduled function.
+
+    Example::
+
+        @schedule(every="1h")
+        def send_report():
+            run = current_run()
+            if run is not None:
+                run.check()
+    """
     return _current.get()
 
 

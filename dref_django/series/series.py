@@ -57,12 +57,16 @@ class Series:
     """Count, sum, minimum and maximum of the values that all processes add, for each step of time::
 
         revenue = Series("revenue", keep={"1m": "1d", "1h": "90d"})
-        revenue.add(order.total)
-        revenue.points("30d", step="1d")
+        revenue.add(25)
+        revenue.flush()
+        assert revenue.total("1d") == 25
+        points = revenue.points("30d", step="1d")
 
     `keep` maps each step to the time for which its buckets are kept. A process collects its values and writes them
     within `flush_interval` seconds, each exactly once. If it is killed, it loses those that it has not written; a
     normal exit, a fork and a back end that is away for a while lose nothing. `label` names the series in charts.
+
+    `using` is the alias in `DREF_BACKENDS`.
     """
 
     def __init__(
@@ -87,6 +91,7 @@ class Series:
 
     @property
     def keep(self) -> dict[str, str]:
+        """Maps each step to the time for which its buckets are kept, both as text."""
         return {spelt(step): spelt(keep) for step, keep in sorted(self.resolutions)}
 
     def add(self, value: Number = 1, *, at: datetime | None = None) -> None:
@@ -103,6 +108,7 @@ class Series:
         pending_series.add(backend, self.name, self.resolutions, self._interval, second, (1, value, value, value))
 
     async def aadd(self, value: Number = 1, *, at: datetime | None = None) -> None:
+        """The async version of `add`."""
         self.add(value, at=at)
 
     def on_commit(self, using: str | None = None, *, robust: bool = False) -> SeriesOnCommit:
@@ -119,6 +125,7 @@ class Series:
             raise error
 
     async def aflush(self) -> None:
+        """The async version of `flush`."""
         await asyncio.to_thread(self.flush)
 
     def points(self, window: Duration, of: Statistic = "sum", *, step: Duration | None = None) -> list[Point]:
@@ -131,6 +138,7 @@ class Series:
         return self._run(self._points(window, of, step))
 
     async def apoints(self, window: Duration, of: Statistic = "sum", *, step: Duration | None = None) -> list[Point]:
+        """The async version of `points`."""
         return await self._arun(self._points(window, of, step))
 
     def total(self, window: Duration, of: Statistic = "sum", *, step: Duration | None = None) -> Any:
@@ -138,6 +146,7 @@ class Series:
         return self._run(self._total(window, of, step))
 
     async def atotal(self, window: Duration, of: Statistic = "sum", *, step: Duration | None = None) -> Any:
+        """The async version of `total`."""
         return await self._arun(self._total(window, of, step))
 
     def delete(self) -> None:
@@ -147,6 +156,7 @@ class Series:
         self._run(self._delete())
 
     async def adelete(self) -> None:
+        """The async version of `delete`."""
         await asyncio.to_thread(self.delete)
 
     def _second_of(self, at: object, backend: Backend) -> int:

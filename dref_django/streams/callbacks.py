@@ -192,10 +192,14 @@ _dispatcher: Worker[Callable[[], Any]] = Worker("dref-callbacks", run_job, "a ca
 
 
 def start(alias: str | None = None) -> None:
-    """Starts listening for everything that is registered (`on_change`, signal receivers), on every back end.
+    """Starts listening for everything that is registered (`on_change`, signal receivers), on every back end::
+
+        notice = DRef("notice", default="")
+        subscription = notice.on_change(print)
+        start()
 
     Waits briefly for the current values, except in async code. The first ref operation, request or Celery task of a
-    process calls it.
+    process calls it. `alias` is deprecated.
     """
     global _unbound, _active
     if alias is not None:

@@ -43,7 +43,12 @@ class Reader(Protocol):
 
 
 class Change(Generic[T]):
-    """One change of one ref, as watchers see it.
+    """One change of one ref, as watchers see it::
+
+        motto = DRef("motto", default="Welcome")
+        with motto.changes() as changes:
+            change = next(changes)
+        assert (change.name, change.value) == ("motto", "Welcome")
 
     - `name`: the ref's name; `version`: the value's version, which rises (but see `gap`);
     - `value`: what `get()` would return: after a deletion the default (None without one). Decoded at first use; may
@@ -66,6 +71,7 @@ class Change(Generic[T]):
 
     @property
     def value(self) -> T:
+        """The value after the change. Raises `InvalidValue` if it does not fit the ref's type."""
         if self._value is _UNDECODED:
             self._value = self._decode(self.name, self._data)
         return cast("T", self._value)

@@ -13,11 +13,11 @@ from dref_django.core.clock import Clock, Duration, any_seconds
 class ManualClock(Clock):
     """A clock that moves only on `advance`, so that a test can expire values and leases without sleeping::
 
-        clock = ManualClock()
+        offer, clock = DRef("offer", default=""), ManualClock()
         with isolate(clock=clock):
-            ref.set("soon gone", ttl=60)
+            offer.set("soon gone", ttl=60)
             clock.advance(61)
-            assert ref.get() is None
+            assert offer.get() == ""
 
     `get`, `peek` and the state of locks change at once; watchers and callbacks are called on their own threads.
     A jump that is longer than the lease of a held lock loses the lock, as if the process had been frozen. Waits
@@ -34,9 +34,11 @@ class ManualClock(Clock):
         return f"<ManualClock, {self._passed / 1e6:g} s after its start>"
 
     def now(self) -> int:
+        """Microseconds since 1970, by this clock."""
         return self._began + self._passed
 
     def monotonic(self) -> float:
+        """Seconds by which this clock has been advanced."""
         return self._passed / 1e6
 
     def advance(self, seconds: Duration) -> None:
@@ -52,5 +54,6 @@ class ManualClock(Clock):
             callback()
 
     def on_move(self, callback: Callable[[], None]) -> None:
+        """Calls `callback` after each `advance`. Holds it weakly."""
         with self._mutex:
             self._callbacks.append(weakref.WeakMethod(callback))

@@ -29,11 +29,14 @@ SETTINGS: Final = "settings"
 
 
 class isolate(ContextDecorator):  # noqa: N801 -- reads as a verb wherever it is used
-    """Replaces every alias by an empty back end of its own, and restores the previous ones at the end.
+    """Replaces every alias by an empty back end of its own, and restores the previous ones at the end::
 
-        with isolate(): ...                          # also inside TestCase, and in coroutines
+        visits = Counter("visits")
+        with isolate():  # also inside TestCase, and in coroutines
+            visits.increment()
+        assert visits.get() == 0
 
-        @isolate()                                   # functions, coroutine functions, test classes
+        @isolate()  # functions, coroutine functions, test classes
         class VisitsTests(TestCase): ...
 
     - `backend`: "memory"; "settings" for the back end of the settings under a unique key prefix, which is cleaned
@@ -103,9 +106,13 @@ class isolate(ContextDecorator):  # noqa: N801 -- reads as a verb wherever it is
 
 
 class IsolatedRefsMixin:
-    """Isolates each test of a `unittest` or Django test case, setUp and tearDown included.
+    """Isolates each test of a `unittest` or Django test case, setUp and tearDown included::
 
-    class VisitsTests(IsolatedRefsMixin, TestCase): ...
+        class VisitsTests(IsolatedRefsMixin, TestCase):
+            def test_first_visit(self):
+                self.assertEqual(Counter("visits").increment(), 1)
+
+    `refs_backend` and `refs_clock` are the `backend` and the `clock` of `isolate`.
     """
 
     refs_backend: BackendSetting = "memory"
@@ -113,6 +120,7 @@ class IsolatedRefsMixin:
     refs_clock: Clock | None = None
 
     def run(self, result: unittest.TestResult | None = None) -> unittest.TestResult | None:
+        """Runs one test inside `isolate`."""
         with isolate(self.refs_backend, clock=self.refs_clock):
             return super().run(result)  # type: ignore[misc,no-any-return]
 

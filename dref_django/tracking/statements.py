@@ -34,11 +34,14 @@ _tracked: dict[tuple[type[Model], str, str], Counter] = {}
 
 
 def track(model: type[Model], *, name: str | None = None, using: str = conf.DEFAULT_ALIAS) -> Counter:
-    """Returns a counter that rises by one after each commit that changed rows of the model.
+    """Returns a counter that rises by one after each commit that changed rows of the model::
 
-    ::
+        class Order(models.Model):
+            total = models.IntegerField()
 
-        orders_changed = track(Order)     # in refs.py, so that every process knows it
+        orders_changed = track(Order)  # in refs.py, so that every process knows it
+        Order.objects.create(total=25)
+        assert orders_changed.get() == 1
 
     It sees what the ORM writes, in any database: saves, deletions and their cascades, bulk operations, many-to-many
     relations, and changes through a proxy, a child model or a parent. It does not see triggers, and may miss raw SQL.

@@ -105,7 +105,8 @@ def test_connection_that_another_thread_opened_earlier_is_seen(monkeypatch):
         thread.submit(Order.objects.count).result()
         changed = track(Order)
         thread.submit(Order.objects.create).result()
-        thread.submit(connections.close_all).result()
+        sqlite = thread.submit(lambda: connection.connection).result()
+        thread.submit(sqlite.close).result()  # Django never closes a database in memory
     assert changed.get() == 1
 
 

@@ -92,7 +92,7 @@ class DRefConsumerMixin:
 
 
 class GroupBridge:
-    """Sends the changes of refs into a group of a channel layer, for existing consumers.
+    """Sends the changes of refs into a group of a channel layer, for existing consumers::
 
         GroupBridge("shop.*", group="shop").start()
 

@@ -22,10 +22,16 @@ from tests.support.patience import FOR_EVER, PATIENCE
 
 @pytest.fixture
 def sent():
+    """Only to the test's own back end: that of an earlier test may still be trying to release a lock."""
     batches = []
-    observing.add(batches.append)
+
+    def note(batch):
+        if batch.backend is backends.get_backend():
+            batches.append(batch)
+
+    observing.add(note)
     yield batches
-    observing.remove(batches.append)
+    observing.remove(note)
 
 
 @pytest.mark.usefixtures("every_backend")

@@ -124,6 +124,7 @@ def test_default_is_not_stored(superuser, default):
     assert ref.version() == 0
 
 
+@pytest.mark.trial
 def test_forms_of_a_flag(superuser):
     class Switches:
         flag = Flag("till.switch")

@@ -162,6 +162,7 @@ class TestOneProcess:
         assert next(streams[7]).value == next(streams[257]).value == 1
         assert len(listeners(served_backend, url(served_backend, request)) - before) == 1
 
+    @pytest.mark.trial
     @pytest.mark.usefixtures("any_backend")
     def test_one_loop_per_call_works_again_and_again(self) -> None:
         counter = Counter("n")

@@ -40,6 +40,7 @@ def announce(*operations, backwards=False):
     emit_pre_migrate_signal(0, False, "default", apps=state.apps, plan=[(migration, backwards)])
 
 
+@pytest.mark.trial
 @pytest.mark.django_db
 @pytest.mark.usefixtures("memory")
 def test_only_a_plan_that_would_lose_values_is_refused():

@@ -118,6 +118,7 @@ class TestSomebodyFlushes:
         assert (said.code, f"pid {os.getpid()}" in said.out) == (0, True)
         wait_until(lambda: lag() == 0, "nothing to wait", PATIENCE)
 
+    @pytest.mark.trial
     def test_the_lag_grows_while_the_database_refuses(
         self, article: Article, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
     ) -> None:

@@ -95,6 +95,7 @@ class TestShares:
         third = members()
         assert settle(first, second, third) == [3, 3, 2]  # in the order of their joining
 
+    @pytest.mark.trial
     def test_members_that_leave_are_made_up_for_at_once(self, members: Callable[..., Member]) -> None:
         three = [members() for _ in range(3)]
         settle(*three)
@@ -173,6 +174,7 @@ class TestLoss:
         wait_until(lambda: bool(second.owned), "the second to own it", PATIENCE)
         second.stop()
 
+    @pytest.mark.trial
     def test_gained_and_lost_alternate_when_all_is_lost_within_a_round(self, scripted: ScriptedBackend) -> None:
         told: list[tuple[int, str]] = []
         rounds = [0]

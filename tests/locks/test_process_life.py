@@ -250,6 +250,7 @@ class TestInterpreterExit:
         with lock("a", timeout=PATIENCE):  # at once, but for the place of a waiter that died
             pass
 
+    @pytest.mark.trial
     def test_ends_soon_when_the_server_is_gone(self, setting: str) -> None:
         program = (
             "from tests.support.servers import RedisServer\n"

@@ -190,6 +190,7 @@ class TestFailOver:
 
 
 class TestLoss:
+    @pytest.mark.trial
     def test_broken_lock_ends_the_command(self, on_redis: Backend, start: Start) -> None:
         run = start(on_redis, "--lock", "report", "--ttl", "12", "--grace", "0.1", "--", "sleep", "600")
         wait_until(lambda: run.command is not None, "the command", PATIENCE)
@@ -269,6 +270,7 @@ def test_senseless_arguments_are_code_2(arguments: list[str]) -> None:
     assert dref("run", *arguments).code == 2
 
 
+@pytest.mark.trial
 def test_exit_code_is_the_commands_when_the_lock_cannot_be_released(start: Start) -> None:
     with RedisServer(appendonly=False) as server:
         backend = RedisBackend(Params(options={"URL": server.url}))
@@ -283,6 +285,7 @@ def test_at_least_is_refused_for_a_leader(alone: Start) -> None:
     assert "--at-least" in errors
 
 
+@pytest.mark.trial
 def test_candidate_waits_through_an_outage(start: Start) -> None:
     with RedisServer(appendonly=False) as server:
         server.kill()

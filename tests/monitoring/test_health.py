@@ -113,6 +113,7 @@ class TestLate:
         records.pause("billing", "ann")
         assert health.check().state is State.READY
 
+    @pytest.mark.trial
     def test_occurrence_that_was_not_started_within_its_grace(self, any_backend: Backend) -> None:
         """A scheduler runs, but its only thread is busy."""
         running, release = threading.Event(), threading.Event()

@@ -58,6 +58,7 @@ def after(feature):
     return json.loads(without_settings("-m", "tests.project.footprint", feature, pickled).splitlines()[-1])
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("feature", ROWS_OF)
 def test_feature_changes_what_the_table_says(feature):
     rows = table("What is wrapped or replaced")
@@ -91,6 +92,7 @@ def test_no_command_of_django_or_the_project_is_hidden():
     assert after("start")["commands"] == ["dref"]
 
 
+@pytest.mark.trial
 def test_import_without_settings_breaks_no_test_and_no_bridge(tmp_path):
     (tmp_path / "test_prices.py").write_text(
         "import asyncio\n"
@@ -102,6 +104,7 @@ def test_import_without_settings_breaks_no_test_and_no_bridge(tmp_path):
     assert "1 passed" in without_settings("-m", "pytest", "-q", cwd=tmp_path)
 
 
+@pytest.mark.trial
 def test_refs_that_a_test_imports_late_are_rolled_back(tmp_path):
     (tmp_path / "conftest.py").write_text(
         "import django\n"

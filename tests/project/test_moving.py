@@ -121,11 +121,13 @@ def check(page: str, expected: list[tuple[str, str]], names: dict[str, Any]) -> 
             assert [second(*order, names, may_end=False) for order in ((one, code), (code, one))] == ["waits", "waits"]
 
 
+@pytest.mark.trial
 def test_redis_locks(request: pytest.FixtureRequest, names: dict[str, Any]) -> None:
     with installed(make("redis", request)):
         check("moving_from_redis_locks", REDIS_LOCKS, names)
 
 
+@pytest.mark.trial
 @pytest.mark.usefixtures("postgres_is_default")
 def test_pglock(request: pytest.FixtureRequest, names: dict[str, Any]) -> None:
     with installed(make("postgres", request)):
@@ -137,6 +139,7 @@ def test_pglock(request: pytest.FixtureRequest, names: dict[str, Any]) -> None:
         assert second(without_a_look, without_a_look, names, may_end=True) == "enters"
 
 
+@pytest.mark.trial
 async def test_channel_groups(
     request: pytest.FixtureRequest, redis_server: HasUrl, settings: Any, django_db_blocker: Any
 ) -> None:

@@ -172,6 +172,7 @@ class TestPostgresServer:
             with pytest.raises(psycopg.OperationalError):
                 connection.execute("SELECT 1")
 
+    @pytest.mark.trial
     def test_paused_server_answers_after_resume(self, own_postgres: PostgresServer) -> None:
         with psycopg.connect(own_postgres.url) as connection:
             own_postgres.pause()
@@ -193,6 +194,7 @@ class TestRedisCluster:
             with closing(plain_client(node.url)) as single:
                 assert single.dbsize() > 0
 
+    @pytest.mark.trial
     def test_a_killed_node_rejoins(self) -> None:
         with RedisCluster(appendonly=True) as cluster:
             with cluster_client(cluster.url) as client:

@@ -216,6 +216,7 @@ class TestEvents:
                 assert events.next()[0] is ProviderEvent.PROVIDER_READY
             api.clear_providers()
 
+    @pytest.mark.trial
     def test_server_that_is_away_at_first(self) -> None:
         with RedisServer() as server, isolate({"BACKEND": "redis", "OPTIONS": {"URL": server.url}}):
             Flag("new-checkout").set(True)

@@ -65,6 +65,7 @@ def test_list_fails_while_no_host_starts_schedules(redis: Backend) -> None:
     assert (found.code, found.err) == (0, "")
 
 
+@pytest.mark.trial
 def test_sigterm_lets_functions_end(redis: Backend) -> None:
     with Child(HOST.format(function="def", sleep="time.sleep", seconds=1.5, grace=FOR_EVER), redis) as host:
         host.hears("began")
@@ -100,6 +101,7 @@ def test_sigterm_does_not_wait_for_ever(redis: Backend, function: str, sleep: st
         assert host.ends() == 0
 
 
+@pytest.mark.trial
 def test_worker_that_ends_starts_nothing_while_a_request_goes_on(redis: Backend) -> None:
     program = """
 import time

@@ -87,6 +87,7 @@ for _ in orders():
 """
 
 
+@pytest.mark.trial
 def test_task_in_the_database_that_has_not_ended_is_not_joined_by_the_next(
     request: pytest.FixtureRequest, postgres_server: HasUrl
 ) -> None:

@@ -20,6 +20,7 @@ class SlowPages(ScriptedBackend):
         return await super().asend(commands, now, timeout)
 
 
+@pytest.mark.trial
 def test_snapshot_may_take_longer_than_the_timeout(monkeypatch):
     monkeypatch.setattr(resync, "SCAN_PAGE", 1)
     with installed(SlowPages(timeout=3)) as backend:

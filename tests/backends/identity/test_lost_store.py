@@ -180,6 +180,7 @@ def test_dumpdata_and_flush_do_not_know_the_table(site):
     assert "No changes" in process("manage('makemigrations', '--dry-run')")
 
 
+@pytest.mark.trial
 def test_a_transaction_on_sqlite_is_not_disturbed(site):
     process = site.start()
     process("manage('migrate')", "run = connection.cursor().execute", "run('PRAGMA journal_mode=WAL').fetchall()")
@@ -215,6 +216,7 @@ def test_a_new_release_folder_is_reported(site):
     assert site.start()("views.get(), is_lost(), 'W111' in manage('check', '--deploy')") == [41, False, False]
 
 
+@pytest.mark.trial
 def test_a_folder_that_is_deleted_under_its_host_leaves_one_node(site):
     site.use("raft", {"DATA_DIR": str(site.folder / "data")})
     old, new = site.running(), site.start()
@@ -265,6 +267,7 @@ def test_test_runs_are_not_guarded(settings, server):
     assert backends.get_backend().guard is None
 
 
+@pytest.mark.trial
 def test_the_admin_shows_it_and_lets_those_accept_who_may_change_refs(site, flush):
     site.settings["INSTALLED_APPS"] = [app for app in INSTALLED_APPS if app.startswith(("django.", "dref"))]
     site.settings["ROOT_URLCONF"] = "tests.urls"

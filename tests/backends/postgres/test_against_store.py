@@ -194,6 +194,7 @@ async def test_async_twin_answers_as_the_store_does(make_backend: MakeBackend, m
         commands.learn(replies)
 
 
+@pytest.mark.trial
 def test_pages_of_a_scan_hold_every_name_once_in_the_order_of_code_points(backend: PostgresBackend) -> None:
     names = ["", "\ue000", "\ud7ff", "a", "a\U0010ffff", "a\U0010ffffz", "ab", "b", "z" * 199, "é", "日本", "😀"]
     for name in names:

@@ -151,6 +151,7 @@ def make_site(server, tmp_path):
         IDLE.pop().close()
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("setup", SETUPS.values(), ids=SETUPS)
 def test_we_connect_where_the_orm_does(make_site, setup, django_db_blocker):
     site = make_site(setup)

@@ -361,6 +361,7 @@ def never_opening(backend: PostgresBackend, through: TcpProxy) -> Iterator[None]
             through.cut()
 
 
+@pytest.mark.trial
 def test_connection_that_never_opens_holds_up_others_for_moments(make_backend: MakeBackend, through: TcpProxy) -> None:
     backend = make_backend()
     with never_opening(backend, through):

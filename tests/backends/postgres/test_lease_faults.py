@@ -74,6 +74,7 @@ class TestSilence:
         assert ask(backend, Renew("a", owner(backend), token, TTL)).status is Status.APPLIED
         assert not losses.told.is_set()
 
+    @pytest.mark.trial
     def test_lock_counts_as_lost_before_the_server_grants_it_again(
         self, through: TcpProxy, make_backend: MakeBackend, database: Database, monkeypatch: pytest.MonkeyPatch
     ) -> None:

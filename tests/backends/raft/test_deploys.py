@@ -49,6 +49,7 @@ def start(nodes, *numbers):
     wait_until(lambda: len(nodes.status()["settled"]) == len(nodes.backends), "their places", PATIENCE)
 
 
+@pytest.mark.trial
 def test_three_old_hosts_stop_at_once_after_three_new_ones_have_started(tmp_path, monkeypatch):
     with Nodes(tmp_path, *[THREE] * 6) as nodes:
         start(nodes, 0, 1, 2)
@@ -61,6 +62,7 @@ def test_three_old_hosts_stop_at_once_after_three_new_ones_have_started(tmp_path
         assert nodes.backends[3].execute([Add("n", 1)])[0].data == 2
 
 
+@pytest.mark.trial
 def test_voter_that_restarts_votes_again_by_itself(tmp_path):
     with Nodes(tmp_path, *[THREE] * 4) as nodes:
         start(nodes, 0, 1, 2)

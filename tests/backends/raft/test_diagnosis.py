@@ -65,6 +65,7 @@ def findings():
     return {record["id"]: record for record in dref("doctor", "--json").records}
 
 
+@pytest.mark.trial
 def test_without_a_leader_the_tools_show_what_recover_needs(nodes):
     ids, survivor = [nodes.id(number) for number in range(3)], nodes.backends[0]
     stop(nodes, 1, 2)
@@ -83,6 +84,7 @@ def test_without_a_leader_the_tools_show_what_recover_needs(nodes):
         assert f"that is {ids[0]} ({own['address']}), with last {own['last']}" in text
 
 
+@pytest.mark.trial
 def test_folder_of_a_node_that_cannot_start_is_read(nodes):
     own, backend = nodes.id(0), nodes.backends[0]
     stop(nodes, 0, 1, 2)
@@ -124,6 +126,7 @@ def test_tools_warn_when_the_next_failure_loses_the_majority_and_probes_pass(nod
             assert f"The next failure stops the Raft cluster: 2 of 3 voters run; no answer from {missing}" in text
 
 
+@pytest.mark.trial
 def test_what_nodes_report_is_shown(nodes, monkeypatch):
     real, sick = Node.status, nodes.id(1)
     troubles = {"warnings": ["A disk hangs."], "concerns": ["A copy was refused."]}
@@ -134,6 +137,7 @@ def test_what_nodes_report_is_shown(nodes, monkeypatch):
             assert f"Node {sick} reports: A copy was refused." in text
 
 
+@pytest.mark.trial
 def test_new_host_is_ready_only_when_it_has_taken_its_place(nodes, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(Situation, "_promotion", lambda situation: None)

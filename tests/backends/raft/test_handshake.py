@@ -182,6 +182,7 @@ def pair() -> tuple[Sealer, Opener]:
 
 
 class TestFrames:
+    @pytest.mark.trial
     @given(st.lists(st.binary(max_size=50) | st.integers(250, 260).map(bytes), max_size=8), st.data())
     def test_arrive_whole_however_they_are_cut(self, bodies: list[bytes], data: st.DataObject) -> None:
         sealer, opener = pair()

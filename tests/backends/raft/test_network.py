@@ -70,6 +70,7 @@ async def newcomers(tmp_path: Path) -> AsyncIterator[dict[str, Newcomer]]:
         await newcomer.close()
 
 
+@pytest.mark.trial
 async def test_nodes_that_wait_for_another_one_do_not_talk_all_the_time(newcomers: dict[str, Newcomer]) -> None:
     """Each would answer the other's news at once, as fast as the machine can, until the third one comes."""
     a, b, c = newcomers.values()

@@ -36,6 +36,7 @@ def found(nodes: Nodes) -> None:
     wait_until(lambda: roles(nodes) == ({0, 1, 2}, set()), "three voters", PATIENCE)
 
 
+@pytest.mark.trial
 def test_voter_takes_the_place_of_one_that_does_not_insist(tmp_path: Path) -> None:
     with Nodes(tmp_path, AUTO, AUTO, AUTO, VOTER) as nodes:
         found(nodes)
@@ -48,6 +49,7 @@ def test_voter_takes_the_place_of_one_that_does_not_insist(tmp_path: Path) -> No
         assert nodes.backends[learner].execute([Add("n", 1)])[0].data == 2, "a learner serves all the same"
 
 
+@pytest.mark.trial
 def test_leader_makes_room_when_nobody_else_can(tmp_path: Path) -> None:
     with Nodes(tmp_path, AUTO, VOTER, VOTER, VOTER) as nodes:
         found(nodes)

@@ -68,6 +68,7 @@ def test_value_that_a_follower_has_is_not_sent_to_it_again(tmp_path: Path) -> No
         assert nodes.status()["sent_bytes"] - before < MEGABYTE
 
 
+@pytest.mark.trial
 async def test_values_are_read_in_several_answers_on_an_event_loop(nodes: list[RaftBackend]) -> None:
     replies = await nodes[3].aexecute([Read(f"large-{number:02}") for number in range(MANY)])
     assert [len(reply.data) for reply in replies if isinstance(reply.data, bytes)] == [MEGABYTE] * MANY

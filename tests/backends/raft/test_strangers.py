@@ -214,6 +214,7 @@ def test_a_copy_of_a_member_is_refused_also_while_the_member_is_down(hosts):
     assert hosts.read(3) == 2
 
 
+@pytest.mark.trial
 def test_of_copies_of_a_single_node_that_start_together_at_most_one_serves(hosts):
     hosts.run_alone(0, 1)
     for number in (1, 2):
@@ -262,6 +263,7 @@ def test_the_old_majority_does_not_displace_a_recovered_cluster_which_new_nodes_
     assert hosts.read(1) == 2
 
 
+@pytest.mark.trial
 def test_a_member_whose_folder_is_deleted_reports_it_and_keeps_a_second_node_out(hosts):
     hosts.found(1)
     shutil.rmtree(hosts.folders[2])

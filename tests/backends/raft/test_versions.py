@@ -13,6 +13,7 @@ from tests.support.processes import wait_until
 TAKE = Take("tries", 1, (Window(3_600_000_000, 2),))
 
 
+@pytest.mark.trial
 def test_new_cluster_has_the_commands_at_once_and_keeps_their_results(tmp_path):
     with Nodes(tmp_path, {}, {}, {}) as nodes:
         backends = [nodes.start(number) for number in range(3)]

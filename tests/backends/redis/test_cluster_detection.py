@@ -66,6 +66,7 @@ def test_first_save_of_a_process_writes_all_fields(make_backend, redis_cluster):
         assert listed(backend) == NAMES
 
 
+@pytest.mark.trial
 def test_single_shard_is_used_at_its_url_until_it_grows(make_backend):
     with RedisCluster(1) as cluster:
         (first,) = cluster.nodes
@@ -81,6 +82,7 @@ def test_single_shard_is_used_at_its_url_until_it_grows(make_backend):
         assert_works(backend, 2)
 
 
+@pytest.mark.trial
 def test_server_with_slots_but_without_the_cluster_commands(make_backend):
     with RedisCluster(1) as cluster:
         ask(cluster, "ACL", "SETUSER", "default", "-cluster")

@@ -53,6 +53,7 @@ def listed(backend, command):
     return [row.name for page in pages(backend, command) for row in page]
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("limit", [None, "SLOT_KEYS", "FEW_KEYS"], ids=["small", "scanned", "indexed"])
 def test_names_are_listed_at_each_step_of_a_move_to_a_new_node(backend, migration, monkeypatch, limit):
     if limit:

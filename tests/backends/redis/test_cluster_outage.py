@@ -77,6 +77,7 @@ def test_new_process_counts_and_locks_without_the_shard_of_the_layout_key(cluste
         pass
 
 
+@pytest.mark.trial
 def test_what_needs_every_shard_fails_and_proves_nothing(shard, backend):
     before = marks.identify(backend)
     shard.pause()

@@ -146,6 +146,7 @@ def test_index_expires_long_before_a_key_that_is_deleted_after_it_was_made(backe
     assert 0 < 2 * client.ttl(backend.keys.group_index("shop")) < client.ttl(backend.keys.entry("shop\x1fother.0"))
 
 
+@pytest.mark.trial
 def test_key_that_is_evicted_hides_no_name(backend, client):
     assert own(backend) == []
     old = backend.keys.entry("shop\x1fother.0")

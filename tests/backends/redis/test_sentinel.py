@@ -91,6 +91,7 @@ def sentinel(tmp_path: Path) -> Iterator[tuple[Sentinel, RedisServer]]:
                 yield watching, primary
 
 
+@pytest.mark.trial
 async def test_primary_is_found_again_after_a_fail_over(sentinel: tuple[Sentinel, RedisServer]) -> None:
     watching, primary = sentinel
     options = {"URL": "redis://shop/0", "SENTINELS": [("127.0.0.1", watching.port)], "WAIT_REPLICAS": 1}

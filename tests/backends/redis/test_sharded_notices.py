@@ -175,6 +175,7 @@ async def test_only_changes_near_a_watched_prefix_go_to_all_nodes(cluster, backe
         assert broadcasts(cluster) - before <= 1
 
 
+@pytest.mark.trial
 async def test_listener_leaves_nothing_behind(cluster, backend):
     def subscriptions():
         pattern = backend.keys.channels[:-1] + b"*watched*"

@@ -180,6 +180,7 @@ async def test_locks_exclude_the_tasks_of_several_loops(backend):
         assert stored(backend, NAMES[:20]) == [6] * 20
 
 
+@pytest.mark.trial
 async def test_history_of_many_tasks_is_linearizable_while_connections_break(proxied, proxy):
     faults = [proxy.cut, proxy.drop_replies, proxy.drop_requests] * 2
     with installed(proxied):

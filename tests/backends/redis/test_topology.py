@@ -114,6 +114,7 @@ def test_map_is_asked_for_only_when_it_may_be_wrong(node: Callable[[bytes], Node
     assert only.asked == [pack(b"CLUSTER", b"SLOTS")]
 
 
+@pytest.mark.trial
 def test_node_that_hangs_leaves_time_for_the_others(node: Callable[[bytes], Node]) -> None:
     hanging = node(b"")
     well = node(whole_map(hanging.port))

@@ -9,6 +9,7 @@ import asyncio
 import gc
 import os
 import secrets
+import signal
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
@@ -51,6 +52,10 @@ hypothesis.settings.register_profile(
 hypothesis.settings.register_profile("explore", hypothesis.settings.get_profile("dref"), derandomize=False)
 hypothesis.settings.load_profile("dref")
 
+
+# A shell's background job ignores Ctrl-C, and the servers that tests stop by it would inherit that.
+if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
 pytest_plugins = ["tests.support.repeating"]
 

@@ -18,8 +18,11 @@ import logging
 import mmap
 import multiprocessing
 import os
+import signal
+import sys
 import threading
 from collections.abc import Callable, MutableMapping
+from contextlib import suppress
 from enum import IntEnum
 from multiprocessing.util import Finalize, register_after_fork
 from typing import Any, Final, Generic, NamedTuple, TypeVar
@@ -198,18 +201,26 @@ def _after_fork() -> None:
     _start_anew()
 
 
+def _ignore_further_orders_to_quit() -> None:
+    """After Ctrl-C gunicorn tells a worker twice to quit. A SystemExit inside a hook would lose what it is writing."""
+    with suppress(ValueError):  # only the main thread can set handlers, and only there they raise
+        signal.signal(signal.SIGINT, signal.SIG_IGN)
+        signal.signal(signal.SIGQUIT, signal.SIG_IGN)
+    if hubs := sys.modules.get("gevent.hub"):  # there a greenlet may be about to raise it
+        hubs.get_hub().SYSTEM_ERROR = (SystemError,)
+
+
 def end_process(**_: object) -> None:
     """Runs what is registered for the exit of the process. May be called again."""
     global _exiting
     current_pid()  # runs pending fork hooks first, so that a child does not shut down its parent's resources
     _exiting = True
+    if "gunicorn.workers.base" in sys.modules:
+        _ignore_further_orders_to_quit()
     for hooks in reversed(_hooks):
         if hooks.at_exit is not None:
             try:
-                try:
-                    hooks.at_exit()
-                except SystemExit:  # after Ctrl-C, gunicorn tells a worker twice to exit
-                    hooks.at_exit()
+                hooks.at_exit()
             except Exception:
                 logger.exception("dref: a step of the shutdown failed")
 

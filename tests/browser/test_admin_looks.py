@@ -59,7 +59,16 @@ def look(staff: Staff, name: str, pictures: Path, others: Path) -> None:
 
 def hold_up_a_consumer(demo: Demo, request: pytest.FixtureRequest) -> None:
     """In the demo's store: one event is set aside, and the next one fails."""
-    with installed(make("redis", request, prefix="dref", options={"URL": demo._environments[0]["DREF_DEMO_URL"]})):
+
+    def in_the_store():
+        return installed(make("redis", request, prefix="dref", options={"URL": demo._environments[0]["DREF_DEMO_URL"]}))
+
+    def clean_up():  # or later tests find the demo DEGRADED
+        with in_the_store():
+            operations.discard(orders, "billing")
+            orders.delete()
+
+    with in_the_store():
         orders = Log("shop.orders", keep=1000)
         orders.consumer("billing", backoff=FOR_EVER)(lambda event: event.value["customer"])
         for number in range(4):
@@ -67,6 +76,7 @@ def hold_up_a_consumer(demo: Demo, request: pytest.FixtureRequest) -> None:
         consume(orders, raise_errors=False)
         operations.skip(orders, "billing")
         consume(orders, raise_errors=False)
+    request.addfinalizer(clean_up)
 
 
 def test_pages_have_no_fault_and_fit_their_window(

@@ -11,7 +11,7 @@ from dref_django.refs import echoes
 from tests.management.conftest import dref
 
 NAMING = re.compile(
-    r"""(?:GROUP: Final = |grouped\([^()\n]*, )"(dref\.[a-z.]+)"|"(dref\.[a-z.]+)" \+ GROUP_SEPARATOR"""
+    r"""(?:(?:GROUP|STORE): Final = |grouped\([^()\n]*, )"(dref\.[a-z.]+)"|"(dref\.[a-z.]+)" \+ GROUP_SEPARATOR"""
     r"""|PREFIX: Final = "(dref\.[a-z.]+):"|RESERVED \+ "([a-z.]+)"""
 )
 

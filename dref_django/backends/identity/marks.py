@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from dref_django.backends.recipes import pages
 from dref_django.core.commands import ABSENT, OP_ID_SIZE, Add, Read, Reply, Scan, Status, Write
 from dref_django.core.names import grouped
-from dref_django.core.reserved import Kind, group_of
+from dref_django.core.reserved import STORE, Kind, group_of
 from dref_django.exceptions import DRefError
 
 if TYPE_CHECKING:
     from dref_django.backends.base import Backend
 
-GROUP: Final = "dref.store"
+GROUP: Final = STORE
 ID: Final = grouped("id", GROUP)
 CONTINUES: Final = grouped("continues.", GROUP)
 """Followed by the id of a store whose place this one has taken on purpose. The value is this store's id."""

@@ -71,7 +71,7 @@ class Contender:
         return (self.cost()[1] - before) / self.size
 
     async def _client(self) -> LeanClient:
-        from dref_django.live import rights
+        from dref_django.live.access import rights
 
         client = await connect(self._port, [CLOCK], {CLOCK: rights.issue(CLOCK, "redis", rights.ANYBODY)})
         await until(client, lambda: CLOCK in client.texts, PATIENCE)

@@ -19,9 +19,9 @@ def main() -> None:
     from django.template import Context, Engine
 
     from dref_django.fields import DRefCounterField, DRefField, DRefManager
-    from dref_django.fields.mirror_columns import Columns
-    from dref_django.fields.mirror_comparison import Source
-    from dref_django.fields.mirror_flusher import Flusher
+    from dref_django.fields.mirror.columns import Columns
+    from dref_django.fields.mirror.comparison import Source
+    from dref_django.fields.mirror.flusher import Flusher
 
     class Article(models.Model):
         title = models.CharField(max_length=200)

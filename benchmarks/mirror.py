@@ -96,7 +96,7 @@ def by_hand(model: Any, url: str) -> None:
 
 def by_flusher() -> None:
     """From its start until it has compared all rows and follows changes."""
-    from dref_django.fields.mirror_flusher import Flusher
+    from dref_django.fields.mirror.flusher import Flusher
 
     flusher = Flusher("redis")
     thread = threading.Thread(target=flusher.run)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from .compat import modules as _old_modules
 
 if TYPE_CHECKING:
-    from .core.requests import is_refresh
+    from .core.hooks.current_request import is_refresh
     from .exceptions import (
         Conflict,
         CounterOverflow,
@@ -63,7 +63,7 @@ __path__.append(_old_modules.FOLDER)
 
 _HOMES = {
     "refs.counter": ("BufferedCounter", "Counter"),
-    "core.requests": ("is_refresh",),
+    "core.hooks.current_request": ("is_refresh",),
     "tracking.statements": ("track",),
     "locks.election": ("Election",),
     "exceptions": (

@@ -33,18 +33,18 @@ class DrefDjangoConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        from .core import bridges, requests
-        from .core.arguments import is_on
+        from .core.hooks import call_chain, current_request
+        from .core.parsing import is_on
         from .logs import discovery
         from .tracking import connected
 
-        bridges.install()
+        call_chain.install()
         connected.remember()
         autodiscover_modules("refs", "schedules")  # as the admin finds admin.py: declared, not connected
         discovery.import_declaring()
         request_started.connect(_start_registered, dispatch_uid="dref_django.start_registered")
-        request_started.connect(requests.begin, dispatch_uid="dref_django.requests")
-        request_finished.connect(requests.end, dispatch_uid="dref_django.requests")
+        request_started.connect(current_request.begin, dispatch_uid="dref_django.requests")
+        request_finished.connect(current_request.end, dispatch_uid="dref_django.requests")
         post_migrate.connect(_complete_tables, sender=self, dispatch_uid="dref_django.complete_tables")
         for signal in (pre_migrate, post_migrate):
             signal.connect(_follow_renames, sender=self, dispatch_uid="dref_django.follow_renames")
@@ -59,13 +59,13 @@ class DrefDjangoConfig(AppConfig):
         for setting, module in _OBSERVERS.items():
             if is_on(setting, getattr(settings, setting, False)):
                 _enable(setting, module)
-        has_ref_fields = "dref_django.fields.inserts" in sys.modules
+        has_ref_fields = "dref_django.fields.lifecycle.inserts" in sys.modules
         if has_ref_fields and apps.is_installed("rest_framework"):
-            from .fields import rest_framework
+            from .fields.integrations import rest_framework
 
             rest_framework.register()
         if aliases := _aliases_that_may_be_raft():
-            from .core.serving import when_serving
+            from .core.process.serving import when_serving
 
             when_serving(partial(_join_clusters, aliases))
 
@@ -132,7 +132,7 @@ def _follow_renames(
 
 def _end_process(**_: Any) -> None:
     """Celery's workers run no `atexit` hook."""
-    lifecycle = sys.modules.get("dref_django.core.lifecycle")
+    lifecycle = sys.modules.get("dref_django.core.process.lifecycle")
     if lifecycle is not None:
         lifecycle.end_process()
 
@@ -159,7 +159,7 @@ def _check_settings(**kwargs: Any) -> list[checks.CheckMessage]:
 
 def _check_servers(**kwargs: Any) -> list[checks.CheckMessage]:
     from .compat.checks import check_stripes
-    from .fields.renames.strays import check_strays
+    from .fields.renames.unclaimed import check_strays
     from .limits.checks import check_support
     from .monitoring.checks import check_servers
 

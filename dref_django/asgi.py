@@ -64,7 +64,9 @@ class _Handler(ASGIHandler):
 
 
 def _websocket_application(own_routes: Iterable[Any] | str) -> Application:
-    from .live import limits, origin, routing  # first: without Channels it says what to install
+    from .live import routing  # first: without Channels it says what to install
+    from .live.access import origin
+    from .live.settings import configured
 
     # isort: split
     from channels.auth import AuthMiddlewareStack
@@ -75,7 +77,7 @@ def _websocket_application(own_routes: Iterable[Any] | str) -> Application:
     router = AuthMiddlewareStack(URLRouter([*routes, *routing.websocket_urlpatterns, re_path("", _no_route)]))  # type: ignore[arg-type]
 
     async def checked(scope: Any, receive: Any, send: Any) -> None:
-        if reason := origin.refusal(origin.request_of(scope), limits.configured().origins):
+        if reason := origin.refusal(origin.request_of(scope), configured().origins):
             await _refuse(reason, receive, send)
         else:
             await router(scope, receive, send)

@@ -9,13 +9,13 @@ from channels.db import database_sync_to_async
 from django.urls import path
 
 from dref_django import DRefError, Presence
-from dref_django.live import limits
 from dref_django.live.consumers import DRefConsumer
+from dref_django.live.settings import configured
 
 from .policy import ROOM
 
 VISITOR: Final = "visitor"
-room = Presence(ROOM, ttl=limits.configured().presence_lease)
+room = Presence(ROOM, ttl=configured().presence_lease)
 
 
 class DashboardConsumer(DRefConsumer):
@@ -40,4 +40,4 @@ def _visitor_of(scope: Any) -> str:
     return str(scope["session"].get(VISITOR, ""))
 
 
-websocket_urlpatterns = [path(limits.configured().url[1:], DashboardConsumer.as_asgi())]
+websocket_urlpatterns = [path(configured().url[1:], DashboardConsumer.as_asgi())]

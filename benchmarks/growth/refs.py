@@ -180,15 +180,15 @@ class Pages(Kind):
     is_stored = False
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        from dref_django.live.fanout import Fanout
+        from dref_django.live.delivery.fanout import Fanout
 
         super().__init__(loop)
         self.fanout = Fanout(self.backend, loop)
         self.sent = asyncio.Event()
 
     def outbox(self) -> Any:
-        from dref_django.live.limits import Limits
-        from dref_django.live.outbox import Outbox
+        from dref_django.live.delivery.outbox import Outbox
+        from dref_django.live.settings import Limits
 
         async def send(message: str) -> None:
             self.sent.set()

@@ -1,6 +1,6 @@
 """Refs, locks, schedules and the health of back ends in Django's admin.
 
-Registered with the default site; `register(site)` adds the same pages to a site of your own. `pages.py` has the
+Registered with the default site; `register(site)` adds the same pages to a site of your own. `urls.py` has the
 addresses. `editor.py` and `inputs.py` make forms from types.
 """
 
@@ -11,7 +11,7 @@ from django.contrib.admin import AdminSite
 
 from dref_django.models import Ref, RefFlag, RefSettings
 
-from .pages import EntryAdmin, RefAdmin
+from .urls import EntryAdmin, RefAdmin
 
 __all__ = ["RefAdmin", "register"]
 

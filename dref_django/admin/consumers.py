@@ -17,7 +17,7 @@ from dref_django.logs.log import Log
 
 from . import rights
 from .audit import NothingDone, recorded
-from .frame import Frame
+from .layout import Frame
 from .logs import EVENTS, asking, log_in, shown
 
 

@@ -20,8 +20,8 @@ from dref_django.refs import catalog
 from dref_django.refs.base import UNSET, BaseRef
 from dref_django.refs.transactions import transaction
 
-from .frame import Frame
 from .inputs import Input, form_type, inputs_for, refuse_other_kind, with_edits
+from .layout import Frame
 
 ATTEMPTS: Final = 3
 """How often a form is compared with the stored values again, if they change while it is saved."""

@@ -9,7 +9,7 @@ from django import forms
 from django.contrib.auth import get_user_model
 from django.utils.translation import gettext_lazy as _
 
-from dref_django.core.arguments import as_list
+from dref_django.core.parsing import as_list
 from dref_django.inputs.reader import read_text, refusals_of
 from dref_django.rollouts.rollout import Condition, Rollout, Rules
 from dref_django.rollouts.texts import read_conditions

@@ -25,8 +25,8 @@ from dref_django.rollouts.rollout import Rollout, changed
 from . import rights
 from .audit import NothingDone
 from .flag_form import edited_rules, form_for
-from .frame import Frame
 from .labels import in_words, setting_labels
+from .layout import Frame
 from .sparkline import sparkline
 
 CHANGES: Final = 50

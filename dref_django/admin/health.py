@@ -13,13 +13,13 @@ from dref_django import backends
 from dref_django.backends import Backend
 from dref_django.backends.identity.comparison import accept
 from dref_django.exceptions import Conflict, DRefError
-from dref_django.fields import ownership
+from dref_django.fields.databases import ownership
 from dref_django.monitoring.health import Health, State, check_all
 from dref_django.streams.hub import FeedStatus, get_hub
 
 from . import rights
 from .audit import NothingDone, recorded
-from .frame import Frame
+from .layout import Frame
 
 RAFT: Final = "raft"
 LEVELS = {checks.INFO: "note", checks.WARNING: "warning", checks.ERROR: "error"}

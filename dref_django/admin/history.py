@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from dref_django.exceptions import DRefError
-from dref_django.live import render
-from dref_django.live.view import view_of
+from dref_django.live.protocol.json_view import view_of
+from dref_django.live.rendering import render
 from dref_django.refs import catalog
 from dref_django.refs.base import UNSET
 from dref_django.refs.declared import known_ref

@@ -13,7 +13,7 @@ from dref_django.limits.limit import Limit
 
 from . import rights
 from .audit import NothingDone, recorded
-from .frame import Frame
+from .layout import Frame
 
 PAGE: Final = 100
 

@@ -16,7 +16,7 @@ from dref_django.refs.catalog import label
 
 from . import rights
 from .audit import NothingDone, recorded
-from .frame import Frame
+from .layout import Frame
 
 PAGE: Final = 100
 ELECTION: Final = "election"

@@ -10,7 +10,7 @@ from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
 from django.utils.translation import gettext as _
 
 from dref_django.exceptions import InvalidName, InvalidValue
-from dref_django.live.view import view_of
+from dref_django.live.protocol.json_view import view_of
 from dref_django.logs import catalog, reading
 from dref_django.logs.consumers.checkpoints import stored_names
 from dref_django.logs.consumers.states import states
@@ -19,7 +19,7 @@ from dref_django.logs.log import Log, known_log
 
 from . import rights
 from .audit import recorded
-from .frame import Frame
+from .layout import Frame
 
 LOGS: Final = 25
 EVENTS: Final = 50

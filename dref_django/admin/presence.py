@@ -16,7 +16,7 @@ from dref_django.locks.presence import Presence
 from dref_django.locks.presence_publisher import GROUP
 
 from . import rights
-from .frame import Frame
+from .layout import Frame
 
 PAGE: Final = 25
 """Rooms per page; the members of each room are read."""

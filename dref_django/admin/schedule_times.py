@@ -15,14 +15,14 @@ from dref_django import backends
 from dref_django.schedules import records
 from dref_django.schedules.clock import BackendClock
 from dref_django.schedules.declared import Schedule, find_schedule
+from dref_django.schedules.overrides import Times, last_change, read_times, upcoming, zone_of
 from dref_django.schedules.sessions import older_schedulers
 from dref_django.schedules.states import changed_times
-from dref_django.schedules.times import Times, last_change, read_times, upcoming, zone_of
 from dref_django.schedules.timetable import Timetable
 
 from . import rights
 from .audit import NothingDone, recorded
-from .frame import Frame
+from .layout import Frame
 
 PREVIEWED: Final = 5
 """How many of the next runs are shown."""

@@ -10,12 +10,12 @@ from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 
-from dref_django.schedules import leftovers, records
+from dref_django.schedules import records, undeclared
 from dref_django.schedules.rules import Run
 
 from . import rights
 from .audit import NothingDone, recorded
-from .frame import Frame
+from .layout import Frame
 
 
 class Action(NamedTuple):
@@ -68,7 +68,7 @@ def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
     except (ImportError, ValueError) as error:  # an invalid timetable, which `manage.py check` reports as well
         return frame.error_page(error)
     schedulers = [f"{info.host} pid {info.pid}" for info in records.schedulers(frame.using)]
-    left = [each for each in leftovers.find(frame.using) if each.name.startswith(prefix)]
+    left = [each for each in undeclared.find(frame.using) if each.name.startswith(prefix)]
     context = {"title": _("Schedules"), "prefix": prefix, "rows": rows, "hosts": schedulers, "leftovers": left}
     return frame.render("schedules.html", context)
 
@@ -110,7 +110,7 @@ def _forget(frame: Frame, request: HttpRequest) -> HttpResponse:
     name = request.POST.get("name", "")
     try:
         with recorded(request, f"schedule {name}", "It was forgotten."):
-            if not leftovers.forget(name, request.user.get_username(), frame.using):
+            if not undeclared.forget(name, request.user.get_username(), frame.using):
                 raise NothingDone
         messages.success(request, _("The schedule %(name)s was forgotten.") % {"name": name})
     except NothingDone:

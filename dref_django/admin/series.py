@@ -12,14 +12,14 @@ from django.utils.formats import number_format
 from django.utils.translation import gettext as _
 
 from dref_django.exceptions import InvalidName, InvalidValue
-from dref_django.live.charts import MOST_BUCKETS
+from dref_django.live.sources.charts import MOST_BUCKETS
 from dref_django.series import catalog
 from dref_django.series.buckets import STATISTICS, Statistic
 from dref_django.series.reading import Query, Reading
 from dref_django.series.spans import DAY, span, spelt
 
 from . import rights
-from .frame import Frame
+from .layout import Frame
 from .sparkline import Sparkline, line_of
 
 PAGE: Final = 25

@@ -16,8 +16,8 @@ from dref_django.rollouts.flag import Flag, running_rollout
 
 from . import rights
 from .editor import Editor, Sheet
-from .frame import Frame
 from .labels import refs_of, title_of
+from .layout import Frame
 
 
 def listing(frame: Frame, request: HttpRequest) -> HttpResponse:

@@ -15,7 +15,7 @@ from dref_django.exceptions import DRefError
 from dref_django.limits.catalog import limits
 from dref_django.locks import inspection, presence_publisher
 from dref_django.logs import catalog as logs
-from dref_django.schedules import leftovers
+from dref_django.schedules import undeclared
 from dref_django.schedules.declared import schedules
 from dref_django.series.pages import PREFIX as SERIES_PREFIX
 from dref_django.series.series import declared_series
@@ -41,7 +41,7 @@ def in_use(using: str) -> frozenset[str]:
         found = {
             "elections": any(inspection.locks(kind="election", using=using)),
             "presence": _is_stored(presence_publisher.GROUP + GROUP_SEPARATOR, using),
-            "schedules": schedules(using) or leftovers.find(using),
+            "schedules": schedules(using) or undeclared.find(using),
             "series": declared_series(using) or _is_stored(SERIES_PREFIX, using),
             "logs": logs.names(using=using),
             "limits": limits(using),

@@ -14,9 +14,9 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 from django.utils.module_loading import import_string
 
-from dref_django.core import hypercorn_exit, lifecycle, uvicorn_exit
-from dref_django.core.arguments import bare
 from dref_django.core.deprecation import old_names
+from dref_django.core.parsing import bare
+from dref_django.core.process import hypercorn_exit, lifecycle, uvicorn_exit
 
 from . import settings as conf
 from .base import DEFAULT_ALIAS, Backend, Params

@@ -23,10 +23,10 @@ from django.conf import settings
 
 from dref_django.core.clock import SYSTEM, Clock
 from dref_django.core.commands import SINCE, Acquire, Command, Notice, Release, Reply, Wake, check_batch
+from dref_django.core.concurrency.drivers import arun, run
 from dref_django.core.deprecation import OldMember
-from dref_django.core.lifecycle import Stage, current_pid, register, same_process
+from dref_django.core.process.lifecycle import Stage, current_pid, register, same_process
 from dref_django.core.reserved import STORE
-from dref_django.core.runner import arun, run
 from dref_django.exceptions import DRefError, Unavailable, Unsupported
 
 from .contents import Contents, all_rows

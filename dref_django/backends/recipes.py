@@ -27,11 +27,11 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar, cast
 
 from django.core.exceptions import SynchronousOnlyOperation
 
-from dref_django.core import lifecycle
 from dref_django.core.commands import OP_ID_SIZE, Acquire, Command, Release, Reply, Scan, ScanLeases
-from dref_django.core.futures import Future
-from dref_django.core.runner import arun, run
-from dref_django.core.waker import Waker
+from dref_django.core.concurrency.drivers import arun, run
+from dref_django.core.concurrency.futures import Future
+from dref_django.core.concurrency.waker import Waker
+from dref_django.core.process import lifecycle
 from dref_django.exceptions import Unavailable
 
 from .base import Backend, Params

@@ -15,8 +15,8 @@ import time
 from collections.abc import Generator, Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
-from dref_django.core.backoff import Backoff
 from dref_django.core.commands import MUTATIONS, Add, Append, Check, Command, Delete, Find, Release, Reply, Status, Take
+from dref_django.core.concurrency.backoff import Backoff
 from dref_django.exceptions import DRefError, OutcomeUnknown
 
 if TYPE_CHECKING:

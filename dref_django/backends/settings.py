@@ -18,7 +18,7 @@ from django.conf import settings
 from django.core import mail
 from django.core.exceptions import ImproperlyConfigured
 
-from dref_django.core.arguments import as_number, as_seconds, bare, may_be_secret, shown
+from dref_django.core.parsing import as_number, as_seconds, bare, may_be_secret, shown
 
 from . import base, urls
 from .base import Params

@@ -8,17 +8,17 @@ from typing import Final, cast
 
 from dref_django.backends import Backend
 from dref_django.backends.contents import MARKERS
-from dref_django.backends.identity import damage, marks
+from dref_django.backends.identity import damage, store_id
 from dref_django.backends.recipes import drive, new_idempotency_key
 from dref_django.core.commands import INT_MAX, Add, Data, Delete, Expire, Read, Row, Status, Write, in_batches
 from dref_django.core.names import grouped, is_reserved
 from dref_django.exceptions import CounterOverflow, OutcomeUnknown
-from dref_django.logs.copying import by_log, is_filed, whole
+from dref_django.logs.backup import by_log, is_filed, whole
 from dref_django.logs.pages import log_of, open_name
-from dref_django.logs.replacing import LeftOut, Replacement
+from dref_django.logs.restore import LeftOut, Replacement
 from dref_django.refs.counter import BufferedCounter, Counter
 from dref_django.schedules import states
-from dref_django.series import copying
+from dref_django.series import copy
 from dref_django.series.pages import series_of
 
 from .codecs import CodecCheck
@@ -159,7 +159,7 @@ class Copier:
     def _inherit(self) -> None:
         """Workers that change to the target must not report it as an exchanged store."""
         copy_owners(self._source, self._target)
-        marks.inherit(self._target, self._intact.lineage)
+        store_id.inherit(self._target, self._intact.lineage)
         self.has_copied = True
 
     def _has_changed(self, row: Row) -> bool:
@@ -173,7 +173,7 @@ class Copier:
                 changes.append(self._addition(row) or self._write(row, read_at))
             else:
                 replaces = self._receipts.overwrites and row.name not in self.copied
-                drive(self._target, copying.merge(series, row, overwrite=replaces))
+                drive(self._target, copy.merge(series, row, overwrite=replaces))
                 self._receipts.send([], {row.name: _as_copied(row, read_at)})
         for batch in batches(self._target, changes):
             after: dict[str, Copied | None] = {each.name: _as_copied(rows[each.name], read_at) for each in batch}
@@ -254,7 +254,7 @@ class Copier:
         others = sorted(names - logs.keys())
         for batch in batches(self._target, (Delete(name, op=new_idempotency_key()) for name in others)):
             deletions = [each for each in batch if not self.copied[each.name].has_expired(self._now())]
-            of_series = [each.name + copying.COPIED for each in deletions if series_of(each.name) is not None]
+            of_series = [each.name + copy.COPIED for each in deletions if series_of(each.name) is not None]
             deletions += [Delete(name, op=new_idempotency_key()) for name in of_series]
             self._receipts.send([*deletions], {each.name: None for each in batch})
 

@@ -16,13 +16,13 @@ from dref_django.core.commands import ABSENT, Add, Data, Delete, Read, Row, Scan
 from dref_django.core.names import COPIED_SUFFIX, GROUP_SEPARATOR, grouped
 from dref_django.core.reserved import Kind, group_of
 from dref_django.exceptions import DRefError, InvalidValue
-from dref_django.logs import copying
+from dref_django.logs import backup
 from dref_django.logs.pages import Page, log_of, open_name
-from dref_django.logs.replacing import is_record_of_move
+from dref_django.logs.restore import is_record_of_move
 from dref_django.refs.base import BaseRef
 from dref_django.refs.declared import known_ref
 from dref_django.schedules import states, wakeups
-from dref_django.series.copying import is_copied_page
+from dref_django.series.copy import is_copied_page
 
 C = TypeVar("C", bound=Add | Delete | Write)
 Progress: TypeAlias = Callable[[str, int], None]
@@ -99,9 +99,9 @@ def portable_contents(backend: Backend) -> Iterator[Contents]:
         yield contents._replace(rows=rows if contents.is_one_moment else _with_whole_logs(execute, rows))
 
 
-def _with_whole_logs(execute: copying.Execute, rows: Iterator[Row]) -> Iterator[Row]:
-    for log, together in copying.by_log(rows):
-        yield from together if log is None else copying.whole(execute, log, together)
+def _with_whole_logs(execute: backup.Execute, rows: Iterator[Row]) -> Iterator[Row]:
+    for log, together in backup.by_log(rows):
+        yield from together if log is None else backup.whole(execute, log, together)
 
 
 def batches(backend: Backend, commands: Iterable[C]) -> Iterator[list[C]]:

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, cast
 
 from dref_django.backends import Backend
 from dref_django.backends.contents import MARKERS, MOVE, all_rows
-from dref_django.backends.identity import marks
+from dref_django.backends.identity import store_id
 from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core.commands import ABSENT, Add, Delete, Read, Row, Status, Write
 from dref_django.core.names import RESERVED, grouped, is_reserved
@@ -116,7 +116,7 @@ class Receipts:
 
     def _source_state(self) -> list[int]:
         """Changes with a restore or a copy into the source, after which its differences are not counts."""
-        return [*marks.lineage(self._source)[:1], self._source.execute([Read(marks.ID)])[0].version]
+        return [*store_id.lineage(self._source)[:1], self._source.execute([Read(store_id.ID)])[0].version]
 
 
 def end_move(target: Backend) -> None:

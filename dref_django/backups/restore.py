@@ -12,13 +12,13 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple, cast
 
 from dref_django.backends import Backend
-from dref_django.backends.identity import marks
+from dref_django.backends.identity import store_id
 from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core.commands import ABSENT, Check, Data, Delete, Read, Row, Status, Write
 from dref_django.exceptions import Conflict, DRefError, OutcomeUnknown
-from dref_django.logs.copying import by_log
+from dref_django.logs.backup import by_log
 from dref_django.logs.pages import entry_name, log_of
-from dref_django.logs.replacing import COPIED, Replacement
+from dref_django.logs.restore import COPIED, Replacement
 
 from . import clocks
 from .codecs import CodecCheck
@@ -144,7 +144,7 @@ class Restore:
         self._execute([ours])
         check_no_evictions(self._target, evictions)
         wake_schedulers(self._target)
-        marks.inherit(self._target, [] if missing else self._file.header.stores)
+        store_id.inherit(self._target, [] if missing else self._file.header.stores)
         self._execute([Delete(MARKER, ours.expect, new_idempotency_key())])
         return Restored(written, self._file.footer.entries - written - kept, deleted, kept)
 

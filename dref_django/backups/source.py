@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Final
 
 from dref_django.backends import Backend
-from dref_django.backends.identity import comparison, damage, marks
+from dref_django.backends.identity import comparison, damage, store_id
 from dref_django.backends.identity.comparison import Loss
 from dref_django.core.commands import Read
 from dref_django.core.names import grouped
@@ -32,8 +32,8 @@ class Source:
         if self._marker.data is not None:
             raise Refused(f"{backend.params.setting}: {PROBLEM}. {HINT}")
         with suppress(DRefError):  # a full server cannot be given an id, and needs its backup all the more
-            marks.identify(backend)
-        self.lineage = marks.lineage(backend)
+            store_id.identify(backend)
+        self.lineage = store_id.lineage(backend)
         try:
             _refuse(self._find_loss())
         except Unavailable as error:
@@ -55,7 +55,7 @@ class Source:
 
     def check(self) -> None:
         """Raises `Refused` if what was read so far may be incomplete."""
-        if self.lineage and marks.identify(self._backend).id != self.lineage[0]:
+        if self.lineage and store_id.identify(self._backend).id != self.lineage[0]:
             raise Refused("The source was emptied or exchanged while it was read.")
         if self._backend.execute([Read(MARKER)])[0].version > self._marker.version:
             raise Refused("A restore has changed the source while it was read.")

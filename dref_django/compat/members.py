@@ -8,10 +8,10 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from dref_django.backends.base import Backend
-from dref_django.core import lifecycle
 from dref_django.core.clock import Clock
 from dref_django.core.commands import Command, Reply
 from dref_django.core.deprecation import warn_deprecated
+from dref_django.core.process import lifecycle
 
 if TYPE_CHECKING:
     from dref_django.fields import DRefField

@@ -17,6 +17,7 @@ MODULES: Final = {
     "history": "refs.history",
     "inspection": "locks.inspection",
     "live.counting": "live.page_counts",
+    "live.limits": "live.settings",
     "metrics": "monitoring.metrics",
     "pytest_plugin": "testing.pytest_plugin",
     "tracing": "monitoring.tracing",

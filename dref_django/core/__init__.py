@@ -1,1 +1,1 @@
-"""The base layer: commands and their meaning, codecs, clocks and threads. It depends on no back end."""
+"""The base layer. It depends on no back end. Begin with `commands.py`; `store.py` says what each one does."""

@@ -11,9 +11,9 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Any, Final, TypeAlias
 
-from dref_django.core.arguments import as_seconds
 from dref_django.core.deprecation import OldMember
 from dref_django.core.durations import EXAMPLES
+from dref_django.core.parsing import as_seconds
 
 _MONOTONIC: Final[int | None] = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
 

@@ -163,7 +163,7 @@ class Append:
 
 @dataclass(slots=True)
 class Take:
-    """Counts `cost` in all windows if each has room for it, by the rule in `windows.py`. Must be alone in its batch.
+    """Counts `cost` in all windows if each has room for it; see `sliding_window.py`. Must be alone in its batch.
 
     `Reply.data` is what remains in the tightest window. OVERFLOW changes nothing, and `Reply.left` is the time after
     which the cost fits. Both replies have no other fields. WRONG_KIND if the value was not written by a Take.

@@ -15,9 +15,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar, TypeVarTuple
 
-from . import lifecycle
-from .futures import Future
-from .threads import in_native_thread, native_selector, patching_gevent, start_native_thread
+from .concurrency.futures import Future
+from .concurrency.threads import in_native_thread, native_selector, patching_gevent, start_native_thread
+from .process import lifecycle
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")

@@ -1,10 +1,12 @@
-"""Names in order. Adding or removing one takes about the same time, however many there are."""
+"""Names in order, and a dict by name. Adding one or finding a prefix takes no longer when there are many."""
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import Final, TypeVar
+
+V = TypeVar("V")
 
 CHUNK: Final = 1000
 """The most names in one list. An insertion moves half of them."""
@@ -45,3 +47,24 @@ class SortedNames:
                 if not name.startswith(prefix):
                     return
                 yield name
+
+
+class NameMap(dict[str, V]):
+    """A dict that also finds the names with a prefix. Change it only by item assignment and `del`."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._sorted = SortedNames()
+
+    def __setitem__(self, name: str, value: V) -> None:
+        if name not in self:
+            self._sorted.add(name)
+        super().__setitem__(name, value)
+
+    def __delitem__(self, name: str) -> None:
+        super().__delitem__(name)
+        self._sorted.remove(name)
+
+    def under(self, prefix: str) -> list[V]:
+        """The values of the names that begin with the prefix, in the order of the names."""
+        return [self[name] for name in self._sorted.under(prefix)]

@@ -59,12 +59,12 @@ from .commands import (
     notice_of,
 )
 from .leases import Lease
+from .sliding_window import take
 from .sorted_names import SortedNames
 from .splices import apply_splice
-from .windows import take
 
 VERSION: Final = 2
-"""The version of the command set, and of the rules here, in `leases.py` and in `windows.py`.
+"""The version of the command set, and of the rules here, in `leases.py` and in `sliding_window.py`.
 
 The nodes of an embedded cluster apply the same commands and must come to the same state, also while two releases run
 side by side. So a release that adds a command (`commands.SINCE`) or changes what one does raises this number, and a

@@ -14,7 +14,8 @@ from django.db import connections, models
 from dref_django import backends
 from dref_django.backends import settings as conf
 
-from . import aliases, names, ownership
+from . import names
+from .databases import aliases, ownership
 from .definitions import DRefField, declared_fields
 
 if TYPE_CHECKING:

@@ -27,8 +27,10 @@ from dref_django.exceptions import InvalidValue
 from dref_django.refs.base import UNSET, Unset, checked_default
 from dref_django.refs.declared import register_finder
 
-from . import forms, names, saving, snapshots
-from .mirror_columns import Columns, MirroredBoolean, MirroredInteger
+from . import forms, names
+from .integrations import snapshots
+from .lifecycle import saving
+from .mirror.columns import Columns, MirroredBoolean, MirroredInteger
 from .plain_values import MISFIT, PlainValues
 from .row_refs import FieldRefs, RowCounter, RowFlag, RowRef
 
@@ -55,7 +57,7 @@ class DRefField(models.Field, Generic[T]):
       (the alias in DREF_BACKENDS) and `codec` are those of `DRef`.
     - `name`: the pattern of the refs' names, with `{app}`, `{model}`, `{field}` and, required, `{pk}`.
     - `mirror` (counters and flags): two more columns, `score_mirror` and `score_version`, follow the value within a
-      second, so that the database can filter and sort by it; see `mirror_flusher.py`.
+      second, so that the database can filter and sort by it; see `mirror/flusher.py`.
     - `group`: the pattern of their group; `"{model}.{pk}"` puts all refs of a row into one slot of a Redis Cluster.
 
     Of Django's options it takes `verbose_name`, `help_text`, `editable`, `blank`, `serialize`, `choices`, `validators`

@@ -18,12 +18,12 @@ from django.core.signals import setting_changed
 from django.db import DEFAULT_DB_ALIAS, models
 from django.utils.module_loading import import_string
 
-from dref_django.core.arguments import bare
 from dref_django.core.commands import MAX_NAME_LENGTH, check_name
 from dref_django.core.names import GROUP_SEPARATOR, grouped
+from dref_django.core.parsing import bare
 from dref_django.exceptions import InvalidName
 
-from .aliases import naming_alias
+from .databases.aliases import naming_alias
 
 Namespace = Callable[[type[models.Model], str], str]
 

@@ -29,12 +29,12 @@ from dref_django.exceptions import DRefError
 from dref_django.refs.catalog import checked
 
 from . import names
+from .databases.ownership import ADVICE, Ownership
+from .databases.records import RECORDS
 from .definitions import DRefCounterField, DRefField, ref_field
-from .mirror_columns import pages
-from .mirror_comparison import falls_short
-from .ownership import ADVICE, Ownership
-from .records import RECORDS
-from .saving import Task, apply
+from .lifecycle.saving import Task, apply
+from .mirror.columns import pages
+from .mirror.comparison import falls_short
 
 logger = logging.getLogger("dref_django")
 
@@ -121,7 +121,7 @@ class _CopyOperation(Operation):
         self.ref = ref
         self.copied = column + COPIED
         self.destination: Destination | None = None
-        """Set by `migrate` from its plan; see `planned_columns.py`."""
+        """Set by `migrate` from its plan; see `migration_guard.py`."""
 
     def state_forwards(self, app_label: str, state: ProjectState) -> None:
         pass

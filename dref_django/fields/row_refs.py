@@ -20,9 +20,11 @@ from dref_django.refs.on_commit import CounterOnCommit, FlagOnCommit, OnCommit
 from dref_django.refs.ref import DRef, expected_version
 from dref_django.rollouts.flag import Flag
 
-from . import early_writes, row_state, saving, snapshots
+from . import row_state
+from .integrations import snapshots
+from .lifecycle import early_writes, saving
+from .lifecycle.uncommitted import Uncommitted
 from .row_state import Edited, Loaded, Staged, UnsavedRow
-from .uncommitted import Uncommitted
 
 if TYPE_CHECKING:
     from .definitions import DRefField

@@ -19,7 +19,7 @@ from django.core.exceptions import ValidationError
 from django.utils.translation import gettext as _
 
 from dref_django.core.codecs import Schema, get_codec
-from dref_django.core.codecs.refusal import TOO_DEEP, key_step
+from dref_django.core.codecs.errors import TOO_DEEP, key_step
 from dref_django.core.codecs.structs import is_struct
 from dref_django.core.codecs.typed import title_of
 from dref_django.exceptions import InvalidValue

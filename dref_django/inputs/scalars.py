@@ -19,8 +19,8 @@ from django.utils.formats import get_format
 from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 
-from dref_django.core.arguments import as_boolean
 from dref_django.core.durations import microseconds_of
+from dref_django.core.parsing import as_boolean
 
 from .records import without_none
 

@@ -15,14 +15,14 @@ from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Flow, Pause, adrive, drive, new_idempotency_key
 from dref_django.core.clock import Duration, any_seconds, clock
 from dref_django.core.commands import Delete, Read, Reply, Status, Take, check_name
-from dref_django.core.waker import Waker
-from dref_django.core.windows import read_tallies, room_in
+from dref_django.core.concurrency.waker import Waker
+from dref_django.core.sliding_window import read_tallies, room_in
 from dref_django.exceptions import DRefError, InvalidName, LimitTimeout, WrongKind
 
 from .keys import Key, entry_name
 from .outages import outages_of
 from .rates import Rate, is_rate, spelt, windows_of
-from .refusals import refusals_of
+from .refusal_cache import refusals_of
 from .settings import CHOICES, WhenUnavailable, configured
 
 LONGEST_NAME: Final = 100

@@ -15,12 +15,12 @@ from typing import Final, NamedTuple
 
 from dref_django.backends.base import Backend
 from dref_django.core import event_loop
-from dref_django.core.backoff import Backoff
 from dref_django.core.clock import clock
 from dref_django.core.commands import Read
-from dref_django.core.futures import Future
-from dref_django.core.lifecycle import PerBackend, Stage
-from dref_django.core.supervisor import LOG_EVERY, STABLE
+from dref_django.core.concurrency.backoff import Backoff
+from dref_django.core.concurrency.futures import Future
+from dref_django.core.concurrency.supervisor import LOG_EVERY, STABLE
+from dref_django.core.process.lifecycle import PerBackend, Stage
 from dref_django.exceptions import DRefError, Unavailable
 
 logger = logging.getLogger("dref_django")

@@ -7,10 +7,10 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final, TypeAlias
 
-from dref_django.core.arguments import as_seconds, bare
 from dref_django.core.clock import Duration
 from dref_django.core.commands import MAX_LIMIT, MAX_PERIOD, Window
 from dref_django.core.durations import SECOND, UNITS, largest_unit, microseconds_of
+from dref_django.core.parsing import as_seconds, bare
 
 Rate: TypeAlias = str | tuple[int, Duration]
 

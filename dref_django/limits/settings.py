@@ -15,7 +15,7 @@ from django.core.signals import setting_changed
 from django.utils.encoding import force_bytes
 from django.utils.module_loading import import_string
 
-from dref_django.core.arguments import as_list, as_number, bare
+from dref_django.core.parsing import as_list, as_number, bare
 
 WhenUnavailable: TypeAlias = Literal["refuse", "allow", "raise"]
 

@@ -21,7 +21,7 @@ from weakref import WeakKeyDictionary
 
 from django.http import HttpRequest
 
-from dref_django.core import lifecycle
+from dref_django.core.process import lifecycle
 
 from .limit import LONGEST_NAME
 

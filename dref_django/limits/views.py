@@ -19,7 +19,7 @@ from django.utils.cache import add_never_cache_headers
 from django.utils.translation import gettext as _
 
 from dref_django.backends import settings as conf
-from dref_django.core.arguments import as_list
+from dref_django.core.parsing import as_list
 
 from .addresses import client_address
 from .keys import Key, key_text

@@ -19,8 +19,8 @@ from django.utils.functional import lazy
 from django.utils.module_loading import import_string
 from django.views.decorators.debug import sensitive_variables
 
-from dref_django.core.arguments import bare
-from dref_django.core.views import V, endpoint, has_login_middleware
+from dref_django.core.hooks.view_exemptions import V, endpoint, has_login_middleware
+from dref_django.core.parsing import bare
 
 from . import policy
 from .sse import is_login_required

@@ -7,9 +7,11 @@ from typing import Any
 
 from dref_django.backends import settings as conf
 
-from . import limits, origin, policy, wire
-from .connection import Connection
-from .sessions import Session, login_of
+from . import policy, settings
+from .access import origin
+from .access.sessions import Session, login_of
+from .page.connection import Connection
+from .protocol import wire
 
 try:
     from channels.generic.websocket import AsyncWebsocketConsumer
@@ -46,7 +48,7 @@ class DRefConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
                 await self._connection.end()
 
     async def connect(self) -> None:
-        bounds = limits.configured()
+        bounds = settings.configured()
         if reason := origin.refusal(origin.request_of(self.scope), bounds.origins):
             logger.warning("dref: refused a websocket: %s", reason)
             await self.close()  # before it was accepted: the handshake is answered with 403

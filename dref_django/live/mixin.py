@@ -17,10 +17,10 @@ import threading
 from typing import Any
 
 from dref_django.backends import settings as conf
-from dref_django.core.backoff import RETRY
 from dref_django.core.clock import MAX_SECONDS
+from dref_django.core.concurrency.backoff import RETRY
+from dref_django.core.concurrency.supervisor import Supervisor
 from dref_django.core.names import parsed_pattern
-from dref_django.core.supervisor import Supervisor
 from dref_django.exceptions import DRefError, LockLost
 from dref_django.locks.election import Election
 from dref_django.refs.ref import watch
@@ -28,9 +28,9 @@ from dref_django.streams.change import Change
 from dref_django.streams.stream import Stream
 
 from . import policy
+from .access.sessions import login_of
 from .policy import WATCH
-from .sessions import login_of
-from .view import view_of
+from .protocol.json_view import view_of
 
 logger = logging.getLogger("dref_django")
 

@@ -34,7 +34,7 @@ from dref_django.rollouts.visitor import Visitor, avisitor_of, visitor_of
 
 from . import policy
 from .callers import Service, authenticate, caller_endpoint
-from .event_stream import event_stream
+from .delivery.event_stream import event_stream
 
 logger = logging.getLogger("dref_django")
 

@@ -7,10 +7,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from dref_django.core import lifecycle
+from dref_django.core.process import lifecycle
 
 if TYPE_CHECKING:
-    from .connection import Connection
+    from .page.connection import Connection
 
 
 class Counts(NamedTuple):

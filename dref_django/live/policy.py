@@ -19,10 +19,10 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
-from dref_django.core.arguments import bare
 from dref_django.core.names import is_reserved
+from dref_django.core.parsing import bare
 
-from .database import in_thread
+from .access.sync_calls import in_thread
 
 logger = logging.getLogger("dref_django")
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from django.urls import path
 
-from . import limits
+from . import settings
 from .consumers import DRefConsumer
 
-websocket_urlpatterns: list[Any] = [path(limits.configured().url.removeprefix("/"), DRefConsumer.as_asgi())]
+websocket_urlpatterns: list[Any] = [path(settings.configured().url.removeprefix("/"), DRefConsumer.as_asgi())]

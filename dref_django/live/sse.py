@@ -18,13 +18,15 @@ from django.http import HttpRequest, HttpResponse, HttpResponseBase, HttpRespons
 from django.utils.functional import lazy
 
 from dref_django.backends import settings as conf
-from dref_django.core.views import V, endpoint
+from dref_django.core.hooks.view_exemptions import V, endpoint
 
-from . import limits, origin, policy, wire
-from .connection import Connection
-from .event_stream import event_stream
-from .sessions import Session, login_of
-from .view import to_json
+from . import policy, settings
+from .access import origin
+from .access.sessions import Session, login_of
+from .delivery.event_stream import event_stream
+from .page.connection import Connection
+from .protocol import wire
+from .protocol.json_view import to_json
 
 logger = logging.getLogger("dref_django")
 
@@ -62,7 +64,7 @@ async def events(request: HttpRequest, using: str = conf.DEFAULT_ALIAS) -> HttpR
         return HttpResponse("Server-Sent Events need an ASGI server.\n", status=501, content_type="text/plain")
     if request.method != "GET":
         return HttpResponse(status=405, headers={"Allow": "GET"})
-    bounds = limits.configured()
+    bounds = settings.configured()
     request.get_host()  # raises DisallowedHost
     if "Origin" in request.headers and (reason := origin.refusal(request, bounds.origins)):
         logger.warning("dref: refused a stream of Server-Sent Events: %s", reason)
@@ -73,7 +75,7 @@ async def events(request: HttpRequest, using: str = conf.DEFAULT_ALIAS) -> HttpR
 class _Stream:
     """One page. A message counts as received when the server asks for the next one."""
 
-    def __init__(self, request: ASGIRequest, using: str, bounds: limits.Limits) -> None:
+    def __init__(self, request: ASGIRequest, using: str, bounds: settings.Limits) -> None:
         self._request, self._using, self._bounds = request, using, bounds
         self._texts: asyncio.Queue[str | None] = asyncio.Queue(1)
         self._positions: dict[str, list[Any]] | None = {}

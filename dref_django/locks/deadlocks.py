@@ -21,8 +21,8 @@ from dref_django.core.names import GROUP_SEPARATOR
 from dref_django.exceptions import DRefError, LockTimeout
 
 from .inspection import this_holder
-from .kept import rivals
 from .lease import Grant, new_owner, release_all_soon
+from .until_commit import rivals
 
 CHECK_EVERY: Final = 1.0
 """Seconds, as PostgreSQL's `deadlock_timeout`."""

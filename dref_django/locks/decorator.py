@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
 from asgiref.sync import iscoroutinefunction
 
+from dref_django.core.concurrency.user_functions import checked_result, refuse_generator
 from dref_django.core.deprecation import compat
-from dref_django.core.user_functions import checked_result, refuse_generator
 from dref_django.exceptions import LockTimeout
 
 if TYPE_CHECKING:

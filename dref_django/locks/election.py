@@ -22,10 +22,10 @@ from dref_django.backends.recipes import Flow, adrive, drive, new_idempotency_ke
 from dref_django.core import names as naming
 from dref_django.core.clock import Duration
 from dref_django.core.codecs import get_codec
-from dref_django.core.codecs.refusal import TOO_DEEP
+from dref_django.core.codecs.errors import TOO_DEEP
 from dref_django.core.commands import ABSENT, Data, Read, Reply, Write, check_name
-from dref_django.core.lifecycle import current_pid
-from dref_django.core.user_functions import checked_callback
+from dref_django.core.concurrency.user_functions import checked_callback
+from dref_django.core.process.lifecycle import current_pid
 from dref_django.exceptions import DRefError, InvalidValue, LockLost
 from dref_django.streams.callbacks import call_back
 from dref_django.streams.watchers import Look, Watcher

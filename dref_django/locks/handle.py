@@ -10,10 +10,10 @@ from typing import Any
 
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Flow
-from dref_django.core.bridges import Block
 from dref_django.core.commands import Release, Reply
-from dref_django.core.lifecycle import current_pid
-from dref_django.core.waker import Waker
+from dref_django.core.concurrency.waker import Waker
+from dref_django.core.hooks.call_chain import Block
+from dref_django.core.process.lifecycle import current_pid
 from dref_django.exceptions import LockLost
 from dref_django.streams.callbacks import call_back
 

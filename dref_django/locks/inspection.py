@@ -15,8 +15,8 @@ from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.recipes import Flow, adrive, drive, pages, scan
 from dref_django.core.commands import Break, Inspect, LeaseInfo, Reply, ScanLeases, Status, check_name
-from dref_django.core.lifecycle import current_pid
 from dref_django.core.names import GROUP_SEPARATOR
+from dref_django.core.process.lifecycle import current_pid
 
 PAGE: Final = 200
 

@@ -19,9 +19,9 @@ from typing import Final
 
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Flow, Pause
-from dref_django.core import lifecycle
 from dref_django.core.clock import clock
 from dref_django.core.commands import Acquire, Inspect, Release, Reply, Status
+from dref_django.core.process import lifecycle
 from dref_django.exceptions import DRefError, LockTimeout, Unavailable
 from dref_django.streams.hub import get_hub
 from dref_django.streams.outages import outlasting

@@ -1,7 +1,7 @@
 """Provides named locks for the whole cluster.
 
-`lease.py` acquires a lock's lease, `renewal.py` renews it, `scope.py` tracks `with` blocks, `kept.py` keeps locks
-for transactions, and `decorator.py` guards functions. docs/guide/locks.md explains how a lock can be lost.
+`lease.py` acquires a lock's lease, `renewal.py` renews it, `scope.py` tracks `with` blocks, `until_commit.py` keeps
+locks for transactions, and `decorator.py` guards functions. docs/guide/locks.md explains how a lock can be lost.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Flow, adrive, brief_if_cancelled, drive, is_in_loop
-from dref_django.core import bridges
 from dref_django.core.clock import Duration, clock, seconds
 from dref_django.core.commands import Release, Reply, check_name
-from dref_django.core.lifecycle import current_pid
-from dref_django.core.user_functions import checked_callback
-from dref_django.core.waker import Waker
+from dref_django.core.concurrency.user_functions import checked_callback
+from dref_django.core.concurrency.waker import Waker
+from dref_django.core.hooks import call_chain
+from dref_django.core.process.lifecycle import current_pid
 from dref_django.exceptions import DRefError, LockLost, LockTimeout
 from dref_django.streams.outages import outlasting
 
@@ -31,13 +31,13 @@ from .deadlocks import watching
 from .decorator import decorated, is_name_function
 from .handle import LockHandle, hold, notify_lost
 from .inspection import this_holder_json
-from .kept import Keeper, check_at_commit, current_keeper, keeper_of
 from .lease import DEFAULT_TTL, MIN_TTL, Grant, acquire_lease, release_all_soon
 from .scope import Blocks, Scope
+from .until_commit import Keeper, check_at_commit, current_keeper, keeper_of
 
 logger = logging.getLogger("dref_django")
 
-bridges.install()  # for programs without the app; with it, `ready()` does so before the first call
+call_chain.install()  # for programs without the app; with it, `ready()` does so before the first call
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -193,7 +193,7 @@ class Lock(Generic[OtherwiseT]):
                 left = max(deadline - clock(), 0) if taken else timeout
                 attempt = partial(self._grant, backend, name, left)
                 flow = attempt() if left < math.inf else outlasting(attempt, self.lease(name), Waker())
-                if left and self._holders == 1 and (taken or bridges.blocks() or current_keeper()):
+                if left and self._holders == 1 and (taken or call_chain.blocks() or current_keeper()):
                     flow = watching(backend, flow, self.lease(name), partial(self._held_meanwhile, taken), left)
                 grant = yield from flow
                 taken.append(hold(backend, name, grant, self.ttl))
@@ -285,7 +285,7 @@ class Lock(Generic[OtherwiseT]):
         scope = self._blocks.leave(self, sys._getframe(1))
         loss: LockLost | None = None
         try:
-            if self._leave(scope, error, bridges.own_transactions()):
+            if self._leave(scope, error, call_chain.own_transactions()):
                 drive(scope.owned[0].backend, self._release(scope.owned, strict=False))
         except LockLost as lost:
             loss = lost
@@ -305,7 +305,7 @@ class Lock(Generic[OtherwiseT]):
 
     async def __aexit__(self, kind: Any, error: BaseException | None, traceback: Any) -> None:
         scope = self._blocks.leave(self, sys._getframe(1))
-        ends_now = self._leave(scope, error, bridges.lent_transactions())
+        ends_now = self._leave(scope, error, call_chain.lent_transactions())
         if scope.is_reentered:  # the outer block reports a loss
             return
         ours = await scope.was_cancelled(kind, error, traceback)
@@ -347,7 +347,7 @@ class Lock(Generic[OtherwiseT]):
         scope.keys, scope.handles, scope.is_reentered = outer.keys, outer.handles, True
         return scope
 
-    def _leave(self, scope: Scope, error: BaseException | None, transactions: bridges.Transactions | None) -> bool:
+    def _leave(self, scope: Scope, error: BaseException | None, transactions: call_chain.Transactions | None) -> bool:
         """Ends the block. Returns whether the caller must release now; else that is done when its work is over."""
         scope.close(error)
         calls = list(scope.calls)
@@ -355,9 +355,9 @@ class Lock(Generic[OtherwiseT]):
             check_at_commit(scope, error, transactions)
             keeper_of(transactions.thread).keep(scope, transactions, partial(self._release_late, scope.owned))
         elif calls and scope.owned:
-            bridges.after(calls, lambda: self._release_late(scope.owned))  # keeps the scope alive for `_reentered`
+            call_chain.after(calls, lambda: self._release_late(scope.owned))  # keeps the scope alive for `_reentered`
         if scope.end_turn is not None:
-            bridges.after(calls, partial(scope.end_turn, scope))
+            call_chain.after(calls, partial(scope.end_turn, scope))
         return bool(scope.owned) and transactions is None and not calls
 
     # --- transactions -------------------------------------------------------------------------------------------
@@ -447,8 +447,8 @@ def lock(*names: Any, **options: Any) -> Any:
 
 def _surrounding() -> list[Scope]:
     """The blocks of locks that the caller is part of."""
-    scopes = [block for block in bridges.blocks() if isinstance(block, Scope)]
-    chain = bridges.call_chain() if scopes else ()
+    scopes = [block for block in call_chain.blocks() if isinstance(block, Scope)]
+    chain = call_chain.call_chain() if scopes else ()
     return [scope for scope in scopes if scope.covers(chain)]
 
 

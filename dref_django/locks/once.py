@@ -25,12 +25,12 @@ from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Flow, adrive, drive, new_idempotency_key
-from dref_django.core import bridges, transaction_hooks
 from dref_django.core import names as naming
 from dref_django.core.clock import Duration, seconds
 from dref_django.core.codecs import get_codec
 from dref_django.core.commands import ABSENT, Delete, Read, Reply, Write, check_name
-from dref_django.core.user_functions import checked_result, refuse_generator
+from dref_django.core.concurrency.user_functions import checked_result, refuse_generator
+from dref_django.core.hooks import call_chain, transaction_end
 from dref_django.exceptions import DRefError, InvalidName, LockTimeout
 
 from .decorator import Namer, namer, names_argument
@@ -100,7 +100,7 @@ class Turn:
     def __exit__(self, kind: Any, error: BaseException | None, traceback: Any) -> None:
         if self._held is not None:
             if error is None:
-                _successes[self._held] = _Success(bridges.own_transactions())
+                _successes[self._held] = _Success(call_chain.own_transactions())
             self._guard.__exit__(kind, error, traceback)
         self._warn_unless_asked(error)
 
@@ -115,7 +115,7 @@ class Turn:
     async def __aexit__(self, kind: Any, error: BaseException | None, traceback: Any) -> None:
         if self._held is not None:
             if error is None:
-                _successes[self._held] = _Success(bridges.lent_transactions())
+                _successes[self._held] = _Success(call_chain.lent_transactions())
             await self._guard.__aexit__(kind, error, traceback)
         self._warn_unless_asked(error)
 
@@ -280,7 +280,7 @@ class _DoneAlready(Exception):
 class _Success:
     """A successful run. It counts once all open transactions have committed; a savepoint rollback may still undo it."""
 
-    def __init__(self, transactions: bridges.Transactions | None) -> None:
+    def __init__(self, transactions: call_chain.Transactions | None) -> None:
         self._connections = [] if transactions is None else transactions.connections
         self.pending = len(self._connections)
         self.is_handed_over = False
@@ -290,11 +290,11 @@ class _Success:
             transactions.in_own_thread(self._hook)
 
     def _hook(self) -> None:
-        transaction_hooks.first_at_commit(self._connections, self.committed)
+        transaction_end.first_at_commit(self._connections, self.committed)
         self._is_hooked = True
 
     def counts(self) -> bool:
-        return self.pending == 0 or not self._is_hooked or transaction_hooks.is_due(self._connections, self.committed)
+        return self.pending == 0 or not self._is_hooked or transaction_end.is_due(self._connections, self.committed)
 
     def committed(self) -> None:
         self.pending -= 1

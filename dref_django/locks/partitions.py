@@ -19,15 +19,15 @@ from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.recipes import Flow, drive, new_idempotency_key, refuse_running_loop
 from dref_django.core import names as naming
-from dref_django.core.arguments import as_number
-from dref_django.core.backoff import RETRY, Backoff
-from dref_django.core.chance import chance
 from dref_django.core.clock import Duration, seconds
 from dref_django.core.commands import Acquire, Add, Reply, Status, check_name
-from dref_django.core.lifecycle import current_pid
-from dref_django.core.supervisor import Supervisor
-from dref_django.core.user_functions import checked_callback
-from dref_django.core.waker import Waker
+from dref_django.core.concurrency.backoff import RETRY, Backoff
+from dref_django.core.concurrency.jitter import chance
+from dref_django.core.concurrency.supervisor import Supervisor
+from dref_django.core.concurrency.user_functions import checked_callback
+from dref_django.core.concurrency.waker import Waker
+from dref_django.core.parsing import as_number
+from dref_django.core.process.lifecycle import current_pid
 from dref_django.exceptions import DRefError, LockLost
 from dref_django.streams.buffer import Buffer
 from dref_django.streams.callbacks import run_job

@@ -17,7 +17,7 @@ from dref_django.backends import settings as conf
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Await, Flow, adrive, drive, scan
 from dref_django.core.clock import Duration, seconds
-from dref_django.core.codecs.refusal import TOO_DEEP
+from dref_django.core.codecs.errors import TOO_DEEP
 from dref_django.core.commands import Data, Row, Scan, check_name
 from dref_django.exceptions import DRefError, InvalidValue
 from dref_django.streams.watchers import Look, Watcher

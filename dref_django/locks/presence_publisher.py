@@ -23,11 +23,12 @@ from typing import Any, Final
 
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Flow, adrive, new_idempotency_key, scan
-from dref_django.core import event_loop, lifecycle
-from dref_django.core.backoff import RETRY
+from dref_django.core import event_loop
 from dref_django.core.commands import Acquire, Command, Delete, Inspect, Reply, Row, Scan, Status, Write, in_batches
-from dref_django.core.futures import Future
+from dref_django.core.concurrency.backoff import RETRY
+from dref_django.core.concurrency.futures import Future
 from dref_django.core.names import GROUP_SEPARATOR, grouped
+from dref_django.core.process import lifecycle
 from dref_django.core.splices import make_splice
 from dref_django.exceptions import DRefError, Unavailable, ValueTooLarge
 

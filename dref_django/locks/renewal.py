@@ -13,13 +13,13 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from dref_django.backends.base import Backend
-from dref_django.core import lifecycle
-from dref_django.core.backoff import Backoff
 from dref_django.core.clock import clock
 from dref_django.core.commands import Release, Renew, Reply, Status
+from dref_django.core.concurrency.backoff import Backoff
+from dref_django.core.concurrency.supervisor import Supervisor
+from dref_django.core.concurrency.threads import job_queue
 from dref_django.core.deprecation import compat
-from dref_django.core.supervisor import Supervisor
-from dref_django.core.threads import job_queue
+from dref_django.core.process import lifecycle
 from dref_django.exceptions import DRefError
 from dref_django.streams.hub import get_hub
 

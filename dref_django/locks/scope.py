@@ -11,8 +11,8 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
-from dref_django.core.bridges import Block, Place, here
-from dref_django.core.lifecycle import current_pid
+from dref_django.core.hooks.call_chain import Block, Place, here
+from dref_django.core.process.lifecycle import current_pid
 from dref_django.exceptions import LockLost
 
 from .handle import LockHandle
@@ -114,7 +114,7 @@ class Scope(Block):
         self.handles: tuple[LockHandle, ...] = ()
         self.owned: tuple[LockHandle, ...] = ()
         self.end_turn: Callable[[Scope], None] | None = None
-        """Lets the next task of the same transaction in, see `kept.py`."""
+        """Lets the next task of the same transaction in, see `until_commit.py`."""
         self.is_reentered = False
         self._pid = current_pid()
 

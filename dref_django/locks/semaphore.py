@@ -12,11 +12,11 @@ from typing import Final, Unpack
 
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Flow
-from dref_django.core.arguments import as_number
-from dref_django.core.chance import chance
 from dref_django.core.clock import clock
 from dref_django.core.commands import Acquire, Inspect, Release, Reply, Status
+from dref_django.core.concurrency.jitter import chance
 from dref_django.core.names import GROUP_SEPARATOR
+from dref_django.core.parsing import as_number
 from dref_django.exceptions import LockTimeout
 
 from .handle import renewed

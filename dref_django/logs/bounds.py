@@ -5,9 +5,9 @@ from __future__ import annotations
 from functools import reduce
 from typing import Any, Final, NamedTuple
 
-from dref_django.core.arguments import as_number
 from dref_django.core.clock import seconds
 from dref_django.core.commands import INT_MAX
+from dref_django.core.parsing import as_number
 
 SECOND: Final = 1_000_000
 GRACE: Final = 7 * 86_400 * SECOND

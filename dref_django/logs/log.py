@@ -12,7 +12,7 @@ from dref_django.backends import settings as conf
 from dref_django.backends.recipes import Flow, adrive, drive
 from dref_django.core.clock import Duration
 from dref_django.core.commands import check_name
-from dref_django.core.lifecycle import same_process
+from dref_django.core.process.lifecycle import same_process
 from dref_django.exceptions import DRefError, InvalidName
 from dref_django.refs import unit_of_work
 from dref_django.refs.on_commit import after_commit

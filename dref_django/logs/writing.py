@@ -1,4 +1,4 @@
-"""The recipes that change a log. Most appends are one `Append`; all else is a turn of the page (`turning.py`)."""
+"""The recipes that change a log. Most appends are one `Append`; all else is a turn of the page (`rotation.py`)."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from typing import Final, cast
 from dref_django.backends.recipes import Flow, new_idempotency_key, scan
 from dref_django.core.clock import clock
 from dref_django.core.commands import Append, Delete, Read, Reply, Row, Scan, Status, in_batches
-from dref_django.core.requests import is_refresh
+from dref_django.core.hooks.current_request import is_refresh
 from dref_django.exceptions import Conflict, DRefError, OutcomeUnknown
-from dref_django.refs import echoes
+from dref_django.refs import refresh_writes
 
 from .binding import Binding
 from .bounds import MARGIN, SECOND
 from .events import Position
 from .pages import REGISTER, Page, filed_prefix, packed, page_name
-from .turning import MOST_REMOVED, Turn
+from .rotation import MOST_REMOVED, Turn
 
 logger = logging.getLogger("dref_django")
 
@@ -44,7 +44,7 @@ def append(binding: Binding, codec: int, value: bytes) -> Flow[Position]:
     if reply.left is not None:
         yield from _outlive(binding, reply.left)
     if is_refresh():
-        yield from echoes.note(binding.open, reply.version)
+        yield from refresh_writes.note(binding.open, reply.version)
     return Position(cast("int", reply.data), key, binding.checksum)
 
 

@@ -11,10 +11,10 @@ from django.core.exceptions import ImproperlyConfigured
 
 from dref_django import backends
 from dref_django.backends import settings as conf
-from dref_django.backends.identity import marks
+from dref_django.backends.identity import store_id
 from dref_django.core.codecs import InvalidCodec, get_codec
 from dref_django.exceptions import DRefError
-from dref_django.live import limits, policy
+from dref_django.live import policy, settings
 from dref_django.refs.declared import clashes
 
 from .ofrep_checks import check_credentials
@@ -52,7 +52,7 @@ def check_settings(**_: Any) -> list[checks.CheckMessage]:
 def check_live_settings(**_: Any) -> list[checks.CheckMessage]:
     """dref.E040: DREF_LIVE is wrong. dref.E041: DREF_POLICY names no policy. Then the routes are checked."""
     messages: list[checks.CheckMessage] = check_credentials()
-    for configured, check in ((limits.configured, "dref.E040"), (policy.configured, "dref.E041")):
+    for configured, check in ((settings.configured, "dref.E040"), (policy.configured, "dref.E041")):
         try:
             configured()
         except ImproperlyConfigured as error:
@@ -102,11 +102,11 @@ def _holds_refs(name: str) -> bool:
     """Whether the back end can be used with this project's settings, and has refs that were not moved."""
     try:
         with closing(backends.make_backend(conf.replacement(conf.DEFAULT_ALIAS, name))) as backend:
-            if not marks.holds_values(backend, PROBE_TIMEOUT):
+            if not store_id.holds_values(backend, PROBE_TIMEOUT):
                 return False
-            left = marks.lineage(backend)
+            left = store_id.lineage(backend)
     except (DRefError, ImproperlyConfigured):
         return False
     with suppress(DRefError):  # another check reports it
-        return not left or all(left[0] not in marks.lineage(backends.get_backend(alias)) for alias in conf.aliases())
+        return not left or all(left[0] not in store_id.lineage(backends.get_backend(alias)) for alias in conf.aliases())
     return True

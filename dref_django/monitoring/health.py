@@ -28,8 +28,8 @@ from dref_django.backends import Backend
 from dref_django.backends import settings as conf
 from dref_django.core.clock import Duration, any_seconds
 from dref_django.core.commands import Read
+from dref_django.core.hooks.view_exemptions import endpoint
 from dref_django.core.names import grouped
-from dref_django.core.views import endpoint
 from dref_django.exceptions import DRefError
 from dref_django.streams.hub import get_hub
 

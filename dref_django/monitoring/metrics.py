@@ -25,7 +25,7 @@ from dref_django import backends
 from dref_django.backends import observing
 from dref_django.backends.base import Executed
 from dref_django.core.commands import Acquire, Break, Release, Renew, Reply, Status
-from dref_django.core.views import endpoint
+from dref_django.core.hooks.view_exemptions import endpoint
 from dref_django.exceptions import DRefError, OutcomeUnknown, Unavailable
 from dref_django.limits import limit
 from dref_django.live.page_counts import counts
@@ -197,7 +197,7 @@ def _live(aliases: Sequence[str]) -> Iterator[Metric]:
 def _mirror() -> Metric:
     """The delay of mirrored columns that this process writes."""
     lag = GaugeMetricFamily("dref_mirror_lag_seconds", "Age of the oldest change to flush.", labels=["alias"])
-    flusher = sys.modules.get("dref_django.fields.mirror_flusher")  # loaded only where one runs
+    flusher = sys.modules.get("dref_django.fields.mirror.flusher")  # loaded only where one runs
     if flusher is not None:
         for alias, seconds in flusher.Flusher.lags().items():
             lag.add_metric([alias], seconds)

@@ -14,10 +14,10 @@ from dref_django.backends import Backend
 from dref_django.backends.identity import comparison, guard
 from dref_django.backends.memory import MemoryBackend
 from dref_django.backups import unfinished
-from dref_django.core.supervisor import failures
+from dref_django.core.concurrency.supervisor import failures
 from dref_django.exceptions import DRefError
-from dref_django.fields import ownership
-from dref_django.fields.mirror_flusher import reported_trouble
+from dref_django.fields.databases import ownership
+from dref_django.fields.mirror.flusher import reported_trouble
 from dref_django.limits.catalog import why_failing
 from dref_django.logs.catalog import why_unsupported
 from dref_django.logs.consumers.states import counted, declared_states, why_stranded

@@ -11,7 +11,7 @@ from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.urls import URLPattern, URLResolver, get_resolver
 
-from dref_django.core.views import has_login_middleware
+from dref_django.core.hooks.view_exemptions import has_login_middleware
 from dref_django.live import policy
 
 FOR_METRICS: Final = "Route scrape_with_token(...), or login_not_required(scrape) where only Prometheus can reach it."

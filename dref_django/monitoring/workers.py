@@ -22,10 +22,10 @@ from prometheus_client.multiprocess import MultiProcessCollector
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.registry import Collector
 
-from dref_django.core import lifecycle
-from dref_django.core.supervisor import Supervisor
-from dref_django.core.threads import start_thread
-from dref_django.core.waker import Waker
+from dref_django.core.concurrency.supervisor import Supervisor
+from dref_django.core.concurrency.threads import start_thread
+from dref_django.core.concurrency.waker import Waker
+from dref_django.core.process import lifecycle
 
 INTERVAL: Final = 5.0
 """Seconds between two writes of a worker's file."""

@@ -15,11 +15,11 @@ from dref_django.backends import settings as conf
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Await, Executor, Flow, Step, Within, adrive, drive
 from dref_django.core import names as naming
-from dref_django.core.arguments import as_number
 from dref_django.core.codecs import Schema, get_codec, type_of_default
 from dref_django.core.commands import INT_MAX, INT_MIN, Data, Read, Reply, check_name
 from dref_django.core.deprecation import compat
-from dref_django.core.lifecycle import same_process
+from dref_django.core.parsing import as_number
+from dref_django.core.process.lifecycle import same_process
 from dref_django.exceptions import CounterOverflow, InvalidValue, NotFound, Unavailable
 from dref_django.streams.cache_entry import CacheEntry, NearValue
 from dref_django.streams.callbacks import start_registered

@@ -12,7 +12,7 @@ from dref_django.backends.recipes import Flow, new_idempotency_key, refuse_runni
 from dref_django.core.clock import Duration, any_seconds
 from dref_django.core.commands import Add, Status
 from dref_django.core.deprecation import compat
-from dref_django.core.requests import is_refresh
+from dref_django.core.hooks.current_request import is_refresh
 from dref_django.exceptions import CounterOverflow, DRefError, OutcomeUnknown, Unavailable, WrongKind
 
 from .base import FormOptions, checked_amount, checked_default, form_options, undeclared

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 from dref_django.backends.recipes import Flow
-from dref_django.core import bridges
 from dref_django.core import names as naming
 from dref_django.core.clock import Duration, any_seconds
 from dref_django.core.commands import ABSENT, KEEP, Read, Reply, Status
+from dref_django.core.hooks import call_chain
 from dref_django.exceptions import Conflict, DRefError
 from dref_django.locks.handle import LockHandle, hold
 from dref_django.locks.lease import acquire_lease
@@ -40,7 +40,7 @@ class Edit(Generic[T]):
         self._held = held
         self._read = read
         self.draft = Draft(ref._decode_or_fail(read.data))
-        self._block = bridges.Block()
+        self._block = call_chain.Block()
         held.block = weakref.ref(self._block)
         self._block.open()
 
@@ -76,7 +76,7 @@ class Edit(Generic[T]):
     def release(self, error: BaseException | None) -> Flow[None]:
         self._block.close(error)
         if calls := list(self._block.calls):
-            bridges.after(calls, self._held.release_soon)
+            call_chain.after(calls, self._held.release_soon)
             return
         try:
             yield from self._held.release_flow()

@@ -20,11 +20,11 @@ from asgiref.sync import iscoroutinefunction
 from django.utils.decorators import sync_and_async_middleware
 
 from dref_django.backends.recipes import Flow, Pause, new_idempotency_key
-from dref_django.core.backoff import Backoff
 from dref_django.core.codecs import get_codec
 from dref_django.core.commands import ABSENT, Add, Command, Data, Delete, Read, Reply, Status, Write
+from dref_django.core.concurrency.backoff import Backoff
+from dref_django.core.concurrency.waker import Waker
 from dref_django.core.names import HISTORY_SUFFIX
-from dref_django.core.waker import Waker
 from dref_django.exceptions import Conflict, DRefError, InvalidValue
 
 from .tracked_value import TrackedValue

@@ -23,7 +23,7 @@ from dref_django.exceptions import Conflict, OutcomeUnknown, Unavailable
 
 from . import unit_of_work
 from .base import checked_amount
-from .blocks import Scope
+from .savepoints import Scope
 
 if TYPE_CHECKING:
     from .counter import BufferedCounter, Counter

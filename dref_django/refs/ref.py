@@ -17,13 +17,13 @@ from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.recipes import Call, Flow, brief_if_cancelled, drive, is_in_loop, new_idempotency_key
 from dref_django.core import names as naming
-from dref_django.core.arguments import as_seconds
 from dref_django.core.clock import MAX_SECONDS, UNDER_MAX, Duration, any_seconds
 from dref_django.core.commands import ABSENT, KEEP, Add, Data, Delete, Expire, Read, Release, Reply, Status, Ttl, Write
 from dref_django.core.deprecation import OldMember
 from dref_django.core.durations import EXAMPLES
-from dref_django.core.lifecycle import same_process
-from dref_django.core.requests import is_refresh
+from dref_django.core.hooks.current_request import is_refresh
+from dref_django.core.parsing import as_seconds
+from dref_django.core.process.lifecycle import same_process
 from dref_django.core.splices import make_splice
 from dref_django.exceptions import Conflict, DRefError, InvalidValue, Unavailable
 from dref_django.locks.lease import Grant, acquire_lease
@@ -33,7 +33,7 @@ from dref_django.streams.change import Change
 from dref_django.streams.hub import FeedStatus
 from dref_django.streams.stream import Stream
 
-from . import echoes, unit_of_work
+from . import refresh_writes, unit_of_work
 from .base import UNSET, BaseRef, undeclared
 from .declared import known_ref
 from .editing import Draft, Edit
@@ -408,7 +408,7 @@ class DRef(BaseRef[T]):
         history = self._history or history
         reply: Reply = (yield from recorded(self.name, command, history)) if history else (yield command)
         if is_refresh() and reply.status is Status.APPLIED and unit_of_work.current.get() is None:
-            yield from echoes.note(self.name, reply.version)
+            yield from refresh_writes.note(self.name, reply.version)
         return reply
 
     def _delete(self) -> Flow[bool]:

@@ -17,10 +17,10 @@ from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.recipes import Call, Flow, Pause, adrive, drive, refuse_running_loop
 from dref_django.core import names as naming
-from dref_django.core.backoff import Backoff
 from dref_django.core.commands import Release
-from dref_django.core.user_functions import checked_result, refuse_generator
-from dref_django.core.waker import Waker
+from dref_django.core.concurrency.backoff import Backoff
+from dref_django.core.concurrency.user_functions import checked_result, refuse_generator
+from dref_django.core.concurrency.waker import Waker
 from dref_django.exceptions import Conflict, DRefError, LockTimeout
 from dref_django.locks.lease import Grant, acquire_lease
 

@@ -21,7 +21,6 @@ from typing import TYPE_CHECKING, Final
 
 from dref_django.backends.base import Backend, Params
 from dref_django.backends.recipes import Flow, adrive, drive
-from dref_django.core import bridges
 from dref_django.core.commands import (
     MUTATIONS,
     Command,
@@ -31,13 +30,14 @@ from dref_django.core.commands import (
     Status,
     Write,
 )
-from dref_django.core.requests import is_refresh
+from dref_django.core.hooks import call_chain
+from dref_django.core.hooks.current_request import is_refresh
 from dref_django.exceptions import Conflict, DRefError
 from dref_django.locks.scope import Scope as LockScope
 from dref_django.streams.hub import get_hub
 
-from . import echoes
-from .blocks import Journal, Scope
+from . import refresh_writes
+from .savepoints import Journal, Scope
 from .tracked_value import UNREAD, TrackedValue
 
 if TYPE_CHECKING:
@@ -64,7 +64,7 @@ class UnitOfWork:
         self._mutex = threading.Lock()
         self._overlapped = False
         """Two reads ran at the same time, so neither has checked the other."""
-        self._seen_blocks = weakref.WeakSet(bridges.blocks())
+        self._seen_blocks = weakref.WeakSet(call_chain.blocks())
         """Blocks of locks: those around the transaction, and those in which it has changed a ref."""
 
     # --- as an executor of recipes -------------------------------------------------------------------------------
@@ -101,7 +101,7 @@ class UnitOfWork:
         return tracked.apply(command) if journal is None else journal.apply(tracked, command, scope)
 
     def _warn_inside_once(self, name: str) -> None:
-        for block in bridges.blocks():
+        for block in call_chain.blocks():
             if block in self._seen_blocks or not isinstance(block, LockScope):
                 continue
             self._seen_blocks.add(block)
@@ -251,7 +251,7 @@ class UnitOfWork:
         if is_refresh():
             for tracked, reply in zip(values, replies, strict=True):
                 if tracked.changed:
-                    yield from echoes.note(tracked.name, reply.version)
+                    yield from refresh_writes.note(tracked.name, reply.version)
 
     def conflict_error(self) -> Conflict:
         return Conflict(

@@ -11,7 +11,7 @@ from django.conf import settings
 from django.db import connections, transaction
 from django.utils.module_loading import import_string
 
-from dref_django.core.arguments import bare
+from dref_django.core.parsing import bare
 
 from .facts import MissingFact
 

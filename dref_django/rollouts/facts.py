@@ -19,7 +19,7 @@ from django.core.exceptions import SynchronousOnlyOperation
 
 from dref_django import backends
 from dref_django.backends.recipes import is_in_loop
-from dref_django.core.threads import start_native_thread
+from dref_django.core.concurrency.threads import start_native_thread
 
 logger = logging.getLogger("dref_django")
 

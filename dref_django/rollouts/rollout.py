@@ -10,7 +10,7 @@ from enum import StrEnum
 from inspect import isroutine
 from typing import Any, Final, NamedTuple, TypedDict
 
-from dref_django.core.arguments import as_list, as_number, bare, is_on
+from dref_django.core.parsing import as_list, as_number, bare, is_on
 from dref_django.exceptions import InvalidValue
 
 from .texts import items_of, text_of

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from enum import Enum
 from typing import Any
 
-from dref_django.core.arguments import as_list
+from dref_django.core.parsing import as_list
 from dref_django.exceptions import InvalidValue
 
 

@@ -10,12 +10,12 @@ from importlib import import_module
 from django.apps import apps
 from django.conf import settings
 
-from dref_django.core.background import BackgroundServices
 from dref_django.core.clock import Duration, any_seconds
-from dref_django.core.lifecycle import Stage, register
+from dref_django.core.concurrency.background import BackgroundServices
+from dref_django.core.process.lifecycle import Stage, register
 
+from .command_detection import is_brief, loading_command
 from .declared import Schedule, schedule_declared, schedules
-from .loading import is_brief, loading_command
 from .scheduler import STOP_WITHIN, THREADS, Scheduler
 
 logger = logging.getLogger("dref_django")

@@ -11,8 +11,8 @@ from collections.abc import Iterable
 from itertools import groupby
 from typing import Final, NamedTuple
 
-from dref_django.core.arguments import bare
 from dref_django.core.durations import microseconds_of
+from dref_django.core.parsing import bare
 
 
 class Field(NamedTuple):

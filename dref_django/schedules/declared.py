@@ -13,7 +13,7 @@ from django.dispatch import Signal
 from dref_django.backends import settings as conf
 from dref_django.core.clock import Duration, seconds
 from dref_django.core.commands import check_name
-from dref_django.core.user_functions import refuse_generator
+from dref_django.core.concurrency.user_functions import refuse_generator
 
 from .crontab import Crontab, is_crontab, pin_app
 from .tasks import enqueuer

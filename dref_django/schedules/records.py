@@ -15,12 +15,12 @@ from . import rules
 from .clock import BackendClock
 from .cron_line import read_line
 from .declared import Schedule, find_schedule, schedules
+from .overrides import Times, read_times, times_of, with_times, zone_of
 from .rules import Outcome, Request, Run, State, is_late, stuck_run, wake_at
 from .sessions import SESSION as SESSION
 from .sessions import older_schedulers
 from .sessions import schedulers as schedulers
 from .states import changed_times, copies_of, newest, state_of
-from .times import Times, read_times, times_of, with_times, zone_of
 from .timetable import Every
 from .wakeups import announce
 

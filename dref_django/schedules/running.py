@@ -15,9 +15,9 @@ from typing import Any, Final, TypeAlias
 
 from django.db import connections, transaction
 
-from dref_django.core.backoff import Backoff
-from dref_django.core.jobs import await_job, text_of
-from dref_django.core.waker import Waker
+from dref_django.core.concurrency.backoff import Backoff
+from dref_django.core.concurrency.jobs import await_job, text_of
+from dref_django.core.concurrency.waker import Waker
 from dref_django.locks.handle import LockHandle
 from dref_django.refs.transactions import join_transaction
 

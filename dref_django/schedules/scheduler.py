@@ -17,21 +17,21 @@ from typing import Final
 from django.db import DEFAULT_DB_ALIAS
 
 from dref_django import backends
-from dref_django.core.arguments import bare
-from dref_django.core.backoff import RETRY
-from dref_django.core.chance import chance
 from dref_django.core.clock import clock as monotonic
-from dref_django.core.supervisor import Supervisor
-from dref_django.core.waker import Waker
+from dref_django.core.concurrency.backoff import RETRY
+from dref_django.core.concurrency.jitter import chance
+from dref_django.core.concurrency.supervisor import Supervisor
+from dref_django.core.concurrency.waker import Waker
+from dref_django.core.parsing import bare
 from dref_django.exceptions import Conflict, DRefError
 from dref_django.locks.handle import LockHandle
 from dref_django.locks.inspection import this_holder
 from dref_django.refs.ref import AT_ONCE
 
-from . import leftovers, reports
+from . import reports, undeclared
 from .clock import MEASURE_EVERY, BackendClock
 from .declared import Schedule, schedule_declared, schedules
-from .looks import Looks
+from .due_queue import Looks
 from .rules import Claimant, State, Step, claim, give_back, replaced_at, wake_at
 from .running import Change, Runner
 from .sessions import FreeLeases, Session, new_session_name, older_schedulers
@@ -162,7 +162,7 @@ class Scheduler:
         known = {schedule.name: KnownState(schedule, self._times) for schedule in new}
         adopt_all(list(known.values()), now)
         if not self._known:
-            leftovers.report(self._using)
+            undeclared.report(self._using)
         self._known |= known
         for schedule in new:
             self._looks[schedule.name] = EPOCH

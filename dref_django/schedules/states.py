@@ -24,8 +24,8 @@ from dref_django.refs.ref import AT_ONCE, DRef, expected_version
 
 from . import reports
 from .declared import Schedule
+from .overrides import AllTimes, Times, times_of, under_all_names, with_times
 from .rules import State, adopt, keep_pause
-from .times import AllTimes, Times, times_of, under_all_names, with_times
 
 logger = logging.getLogger("dref_django")
 

@@ -17,7 +17,7 @@ from zoneinfo import ZoneInfo, available_timezones
 from django.conf import settings
 
 from dref_django.core import clock
-from dref_django.core.arguments import bare
+from dref_django.core.parsing import bare
 
 from .cron_line import doubts, read_line
 from .crontab import Crontab, fields_of

@@ -11,8 +11,8 @@ from datetime import datetime
 
 from django.db import connections
 
-from dref_django.core.jobs import place_of
-from dref_django.core.threads import job_queue, start_thread
+from dref_django.core.concurrency.jobs import place_of
+from dref_django.core.concurrency.threads import job_queue, start_thread
 
 from . import reports
 from .declared import Schedule

@@ -17,8 +17,8 @@ from typing import Final
 
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import drive
-from dref_django.core import lifecycle
-from dref_django.core.chance import chance
+from dref_django.core.concurrency.jitter import chance
+from dref_django.core.process import lifecycle
 from dref_django.exceptions import Conflict, DRefError, OutcomeUnknown, Unavailable
 from dref_django.refs.write_behind import WriteBehind
 

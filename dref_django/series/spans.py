@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from dref_django.core.arguments import as_seconds
 from dref_django.core.clock import MAX_SECONDS
 from dref_django.core.durations import SECOND, largest_unit
+from dref_django.core.parsing import as_seconds
 
 DAY: Final = 86_400
 

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from dref_django.backends.recipes import Flow, Pause
-from dref_django.core.backoff import Backoff
 from dref_django.core.commands import Read, Reply, Status, Write
-from dref_django.core.waker import Waker
+from dref_django.core.concurrency.backoff import Backoff
+from dref_django.core.concurrency.waker import Waker
 from dref_django.exceptions import Conflict, OutcomeUnknown
 
 from .buckets import Bucket, merged

@@ -27,12 +27,12 @@ from django.db import close_old_connections
 from dref_django import backends
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import is_in_loop, server_time
-from dref_django.core import lifecycle
 from dref_django.core.clock import clock
+from dref_django.core.concurrency.futures import Future
+from dref_django.core.concurrency.job_thread import Worker
+from dref_django.core.concurrency.user_functions import check_callback_result, checked_callback
 from dref_django.core.deprecation import warn_deprecated
-from dref_django.core.futures import Future
-from dref_django.core.job_thread import Worker
-from dref_django.core.user_functions import check_callback_result, checked_callback
+from dref_django.core.process import lifecycle
 from dref_django.exceptions import DRefError
 
 from .buffer import DEFAULT_BUFFER, Buffer

@@ -19,13 +19,14 @@ from functools import partial
 from typing import Final
 
 from dref_django.backends.base import Backend
-from dref_django.backends.identity import marks
-from dref_django.core import event_loop, lifecycle
+from dref_django.backends.identity import store_id
+from dref_django.core import event_loop
 from dref_django.core.commands import Notice, Wake
-from dref_django.core.futures import Future
+from dref_django.core.concurrency.futures import Future
+from dref_django.core.concurrency.supervisor import Supervisor
+from dref_django.core.concurrency.waker import Waker
 from dref_django.core.names import is_covered
-from dref_django.core.supervisor import Supervisor
-from dref_django.core.waker import Waker
+from dref_django.core.process import lifecycle
 from dref_django.exceptions import DRefError
 
 from .cache_entry import CacheEntry, NearValue, Recheck
@@ -176,7 +177,7 @@ class Hub:
         self._subscriptions = FeedSubscriptions(feed, self._on_confirmed)
         if self.backend.guard is not None:
             self.backend.guard.refresh_copies = self.refresh
-            self._subscriptions.add(Topic(marks.ID))  # the first process that sees a loss tells all others
+            self._subscriptions.add(Topic(store_id.ID))  # the first process that sees a loss tells all others
         work: dict[str, tuple[str, Callable[[], Awaitable[None]]]] = {
             "feed": ("listening for changes", partial(listen, feed, self)),
             "subscriptions": ("subscribing", self._subscriptions.run),
@@ -348,7 +349,7 @@ class Hub:
 
     def notice(self, notices: Sequence[Notice]) -> None:
         for notice in notices:
-            if notice.name == marks.ID:
+            if notice.name == store_id.ID:
                 self._check_store()
             self._cache.notice(notice)
 

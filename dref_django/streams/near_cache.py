@@ -14,8 +14,8 @@ from typing import Final
 
 from dref_django.core.clock import Clock
 from dref_django.core.commands import Data, Notice, Patch, Splice
-from dref_django.core.name_map import NameMap
 from dref_django.core.names import prefixes_of
+from dref_django.core.sorted_names import NameMap
 from dref_django.core.splices import apply_splice
 
 from .cache_entry import CacheEntry, NearValue, Recheck

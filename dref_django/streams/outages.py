@@ -8,10 +8,10 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from dref_django.backends.recipes import Flow, Pause
-from dref_django.core import lifecycle
-from dref_django.core.backoff import RETRY
 from dref_django.core.clock import clock
-from dref_django.core.waker import Waker
+from dref_django.core.concurrency.backoff import RETRY
+from dref_django.core.concurrency.waker import Waker
+from dref_django.core.process import lifecycle
 from dref_django.exceptions import Unavailable, Unsupported
 
 logger = logging.getLogger("dref_django")

@@ -18,10 +18,10 @@ from typing import Final
 
 from dref_django.backends.base import Backend
 from dref_django.core import event_loop
-from dref_django.core.backoff import Backoff
 from dref_django.core.commands import Read, Reply, Row, Scan, in_batches
+from dref_django.core.concurrency.backoff import Backoff
+from dref_django.core.concurrency.supervisor import Supervisor
 from dref_django.core.names import prefixes_of
-from dref_django.core.supervisor import Supervisor
 from dref_django.exceptions import DRefError, Unavailable
 
 from .cache_entry import CacheEntry, Recheck

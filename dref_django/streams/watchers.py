@@ -14,10 +14,10 @@ from typing import Generic, NamedTuple, Self, TypeVar
 
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Await, Flow, Pause, adrive, drive
-from dref_django.core.backoff import RETRY
 from dref_django.core.clock import Duration, any_seconds, clock
-from dref_django.core.lifecycle import current_pid
-from dref_django.core.waker import Waker
+from dref_django.core.concurrency.backoff import RETRY
+from dref_django.core.concurrency.waker import Waker
+from dref_django.core.process.lifecycle import current_pid
 from dref_django.exceptions import Unavailable, Unsupported
 
 from .buffer import Buffer

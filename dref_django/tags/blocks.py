@@ -19,8 +19,8 @@ from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
 from dref_django.core.clock import clock
-from dref_django.core.requests import Served, served
-from dref_django.live import changed
+from dref_django.core.hooks.current_request import Served, served
+from dref_django.live.sources import changed
 from dref_django.logs.log import Log
 from dref_django.logs.pages import log_of, open_name
 from dref_django.refs.base import undeclared

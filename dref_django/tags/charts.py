@@ -9,7 +9,7 @@ from django import template
 from django.utils.safestring import SafeString
 
 from dref_django.backends import settings as conf
-from dref_django.core.arguments import as_seconds
+from dref_django.core.parsing import as_seconds
 from dref_django.refs.ref import DRef
 from dref_django.series.series import Series
 

@@ -16,9 +16,10 @@ from django.utils.safestring import SafeString
 
 from dref_django.backends import settings as conf
 from dref_django.exceptions import DRefError
-from dref_django.live import render, tickets
-from dref_django.live.parts import Part
-from dref_django.live.view import to_json, view_of
+from dref_django.live.access import tickets
+from dref_django.live.protocol.json_view import to_json, view_of
+from dref_django.live.rendering import render
+from dref_django.live.rendering.parts import Part
 from dref_django.logs import catalog as logs
 from dref_django.refs.declared import known_ref
 from dref_django.refs.in_templates import refs_as_they_are

@@ -10,7 +10,8 @@ from django.urls import get_script_prefix
 from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString
 
-from dref_django.live import limits, tickets
+from dref_django.live import settings
+from dref_django.live.access import tickets
 from dref_django.logs.log import Log
 
 from .elements import attributes_of
@@ -45,7 +46,7 @@ def dref_script(context: Context, nonce: str = "") -> SafeString:
     where Django (`csp_nonce` in the context) or django-csp (`request.csp_nonce`) leave it."""
     places = nonce, context.get("csp_nonce"), getattr(context.get("request"), "csp_nonce", None)
     found = next((each for each in places if each is not None and str(each)), None)  # an unused lazy nonce is false
-    bounds, root = limits.configured(), get_script_prefix().removesuffix("/")
+    bounds, root = settings.configured(), get_script_prefix().removesuffix("/")
     own = {"type": "module", "src": static("dref_django/dref.js"), "data-dref-url": bounds.url and root + bounds.url}
     if bounds.events_url:
         own["data-dref-events-url"] = root + bounds.events_url

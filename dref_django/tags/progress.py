@@ -11,7 +11,7 @@ from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
 from dref_django.backends import settings as conf
-from dref_django.live import render
+from dref_django.live.rendering import render
 from dref_django.refs.ref import DRef
 
 from .elements import as_ref, attributes_of, carried

@@ -12,9 +12,10 @@ from django.core.exceptions import SynchronousOnlyOperation
 from django.template import Context
 from django.templatetags.cache import CacheNode
 
-from dref_django.core.requests import is_refresh
-from dref_django.live import policy, rights
-from dref_django.live.parts import Part
+from dref_django.core.hooks.current_request import is_refresh
+from dref_django.live import policy
+from dref_django.live.access import rights
+from dref_django.live.rendering.parts import Part
 from dref_django.rollouts.caches import current_request, mark_personal
 from dref_django.rollouts.facts import wait_for_thread
 

@@ -23,9 +23,9 @@ from dref_django.backends.recipes import adrive, is_in_loop
 from dref_django.core import event_loop
 from dref_django.core.commands import check_name
 from dref_django.exceptions import DRefError, Unavailable
-from dref_django.live.charts import PREFIX, USUAL_POINTS, Chart, zone_name
-from dref_django.live.render import EMPTY, formatted
-from dref_django.live.view import to_json
+from dref_django.live.protocol.json_view import to_json
+from dref_django.live.rendering.render import EMPTY, formatted
+from dref_django.live.sources.charts import PREFIX, USUAL_POINTS, Chart, zone_name
 from dref_django.refs.base import LONGEST_BLOCK, undeclared
 from dref_django.refs.declared import known_ref
 from dref_django.refs.ref import DRef

@@ -12,9 +12,9 @@ from django.utils.safestring import SafeString
 
 from dref_django.backends import settings as conf
 from dref_django.core.names import RESERVED
-from dref_django.live import render
-from dref_django.live.flags import PREFIX as FLAG_PREFIX
-from dref_django.live.view import to_json
+from dref_django.live.protocol.json_view import to_json
+from dref_django.live.rendering import render
+from dref_django.live.sources.flags import PREFIX as FLAG_PREFIX
 from dref_django.refs.declared import known_ref
 from dref_django.refs.ref import DRef
 from dref_django.rollouts.flag import Flag, flag_for

@@ -27,8 +27,8 @@ from dref_django.backends import Backend
 from dref_django.backends import settings as conf
 from dref_django.backends.memory import MemoryBackend
 from dref_django.backends.recipes import new_idempotency_key, pages
-from dref_django.core.arguments import bare
 from dref_django.core.commands import Break, Delete, Row, Scan, ScanLeases, Write
+from dref_django.core.parsing import bare
 from dref_django.exceptions import DRefError
 
 _is_installed = False

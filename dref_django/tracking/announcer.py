@@ -16,11 +16,11 @@ from typing import Final
 from dref_django import backends
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import drive, new_idempotency_key
-from dref_django.core import lifecycle
 from dref_django.core.commands import Add, Command, Reply, Status
-from dref_django.core.supervisor import Supervisor
-from dref_django.core.threads import start_thread
-from dref_django.core.waker import Waker
+from dref_django.core.concurrency.supervisor import Supervisor
+from dref_django.core.concurrency.threads import start_thread
+from dref_django.core.concurrency.waker import Waker
+from dref_django.core.process import lifecycle
 from dref_django.exceptions import CounterOverflow, DRefError, WrongKind
 from dref_django.refs import unit_of_work
 from dref_django.refs.counter import Counter

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from dref_django.core import transaction_hooks
+from dref_django.core.hooks import transaction_end
 from dref_django.refs.counter import Counter
 
 from .announcer import announce
@@ -42,11 +42,11 @@ def announce_at_commit(counter: Counter, connection: BaseDatabaseWrapper) -> Non
     if not connection.in_atomic_block and connection.get_autocommit():
         announce(counter)
     elif not connection.in_atomic_block or not connection.commit_on_exit:  # the project calls commit() itself
-        transaction_hooks.after_manual_commit(connection, _Announcement(counter))
-    elif connection not in transaction_hooks.open_transactions():  # in a TestCase, for `captureOnCommitCallbacks`
-        if _Announcement(counter) not in transaction_hooks.newest_first(connection):
+        transaction_end.after_manual_commit(connection, _Announcement(counter))
+    elif connection not in transaction_end.open_transactions():  # in a TestCase, for `captureOnCommitCallbacks`
+        if _Announcement(counter) not in transaction_end.newest_first(connection):
             connection.on_commit(_Announcement(counter))
-    elif not transaction_hooks.is_due([connection], change := _Change(counter)):
+    elif not transaction_end.is_due([connection], change := _Change(counter)):
         # Not `on_commit`: a hook of the project that raises would drop ours, and the rows' own refs must come first.
-        transaction_hooks.first_at_commit([connection], change)
-        transaction_hooks.after_all([connection], change.ended)
+        transaction_end.first_at_commit([connection], change)
+        transaction_end.after_all([connection], change.ended)

@@ -11,7 +11,7 @@ from django.contrib.admin.models import LogEntry
 from django.test import Client
 
 from dref_django import schedule
-from dref_django.schedules import declared, leftovers, records
+from dref_django.schedules import declared, records, undeclared
 from dref_django.schedules.scheduler import Scheduler
 from tests.admin.conftest import ROOT, ClientOf
 from tests.admin.test_refs import text_of
@@ -115,7 +115,7 @@ def test_stored_schedule_that_is_not_declared_is_shown_and_forgotten(client_of: 
     assert "paused by ann" in text_of(changer.get(PAGE)).partition("Stored, but not declared")[2]
     assert changer.post(PAGE, {"name": "jobs.charge", "action": "forget"}).status_code == 403
     assert "jobs.charge was forgotten" in press(superuser, "jobs.charge", "forget")
-    assert (leftovers.find("default"), LogEntry.objects.get().change_message) == ([], "It was forgotten.")
+    assert (undeclared.find("default"), LogEntry.objects.get().change_message) == ([], "It was forgotten.")
 
 
 class TestTimes:

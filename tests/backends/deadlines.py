@@ -6,7 +6,7 @@ from dataclasses import replace
 from unittest.mock import patch
 
 from dref_django.backends import retry
-from dref_django.core.backoff import Backoff
+from dref_django.core.concurrency.backoff import Backoff
 from tests.support.patience import FOR_EVER, PATIENCE
 
 

@@ -12,7 +12,7 @@ from dref_django import Counter, backends
 from dref_django.backends import Backend, Params
 from dref_django.backends import settings as conf
 from dref_django.backends.memory import MemoryBackend
-from dref_django.core import lifecycle
+from dref_django.core.process import lifecycle
 
 MEMORY = conf.SHORT_NAMES["memory"]
 

@@ -14,13 +14,13 @@ import redis
 
 from dref_django import Counter, DRef, Flag, lock
 from dref_django.backends import Params
-from dref_django.backends.identity import marks
+from dref_django.backends.identity import store_id
 from dref_django.backends.memory import MemoryBackend
 from dref_django.core.clock import Clock
 from dref_django.core.commands import INT_MIN, Delete, Read, Write
 from dref_django.core.names import grouped
 from dref_django.exceptions import Unavailable
-from dref_django.management.dref import transfer
+from dref_django.management.dref.console import transfer
 from dref_django.monitoring import health
 from dref_django.schedules import records, states
 from dref_django.schedules.declared import schedule
@@ -101,7 +101,7 @@ def test_everything_comes_along_from_any_back_end_into_any_other(source, target,
     assert now.version > was.version
     with lock("report", timeout=0) as after:
         assert after.token > before.token
-    assert marks.lineage(new)[1:] == marks.lineage(old)
+    assert store_id.lineage(new)[1:] == store_id.lineage(old)
 
 
 @pytest.mark.usefixtures("own_schedules")
@@ -227,7 +227,7 @@ def test_interrupted_backup_leaves_the_earlier_file(trouble, saved, midway):
 
 def test_store_that_is_emptied_meanwhile_is_not_saved(new_store, file, midway):
     backend = fill(new_store("redis"))
-    midway(lambda: backend.execute([Delete(name) for name in (*NUMBERS, marks.ID)]))
+    midway(lambda: backend.execute([Delete(name) for name in (*NUMBERS, store_id.ID)]))
     assert "emptied" in dref("backup", file).err
     assert not file.exists()
 

@@ -15,7 +15,7 @@ from dref_django.backups.entries import Refused, is_empty
 from dref_django.backups.receipts import forget
 from dref_django.core.commands import Write
 from dref_django.exceptions import Unavailable
-from dref_django.logs import catalog, replacing
+from dref_django.logs import catalog, restore
 from dref_django.logs.consumers import operations
 from dref_django.logs.consumers.states import states
 from dref_django.logs.pages import log_of, open_name
@@ -171,7 +171,7 @@ def test_events_expire_when_they_would_have(new_store, file):
 
 @pytest.mark.parametrize("at_once", [250, 2], ids=["one batch", "parked"])
 def test_a_restore_to_an_older_state_gives_readers_a_gap(new_store, file, monkeypatch, at_once):
-    monkeypatch.setattr(replacing, "AT_ONCE", at_once)
+    monkeypatch.setattr(restore, "AT_ONCE", at_once)
     store, orders, other = new_store(), Log("orders", keep=700), Log("orders.later")
     earlier = add(orders, 600, size=100)[300]
     done("backup", file)
@@ -189,7 +189,7 @@ def test_a_restore_to_an_older_state_gives_readers_a_gap(new_store, file, monkey
 
 @pytest.mark.parametrize("burst", [0, 1, 5])
 def test_nobody_sees_two_histories_during_a_restore(new_store, file, monkeypatch, burst):
-    monkeypatch.setattr(replacing, "AT_ONCE", 3)
+    monkeypatch.setattr(restore, "AT_ONCE", 3)
     new_store()
     add(orders := Log("orders"), 30, "saved")
     done("backup", file)
@@ -276,7 +276,7 @@ class TestMove:
             assert checkpoint(there) == positions[expected]
 
     def test_goes_on_wherever_it_was_interrupted(self, request, monkeypatch):
-        monkeypatch.setattr(replacing, "AT_ONCE", 2)
+        monkeypatch.setattr(restore, "AT_ONCE", 2)
         for requests in itertools.count():
             with installed(make("memory", request)) as old, installed(make("memory", request), "new") as new:
                 here, there, counted = Log("orders"), Log("orders", using="new"), itertools.count()

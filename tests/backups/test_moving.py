@@ -7,7 +7,7 @@ import pytest
 
 from dref_django import Counter, DRef, Flag, backends
 from dref_django.backends.contents import MARKERS
-from dref_django.backends.identity import marks
+from dref_django.backends.identity import store_id
 from dref_django.backups.copy import Copier
 from dref_django.backups.entries import Refused
 from dref_django.core.commands import Add, Delete, Expire, Read, Scan, Write
@@ -60,7 +60,7 @@ def test_new_counters_add_up_and_other_values_do_not(kind, new_store):
     old.execute([Write("kind", 7)])
     copier.refresh()
     assert stored(new) == {"today": 101, stock.name: 151, limit.name: 1, "kind": 7}
-    assert marks.lineage(new)[1:] == marks.lineage(old)
+    assert store_id.lineage(new)[1:] == store_id.lineage(old)
 
 
 def test_expiry_in_the_source_takes_nothing_from_new_workers(new_store):
@@ -81,7 +81,7 @@ def test_emptied_source_deletes_nothing(new_store):
     old.execute([Write("visits", 41)])
     copier = Copier(old, new)
     copier.refresh()
-    old.execute([Delete("visits"), Delete(marks.ID)])
+    old.execute([Delete("visits"), Delete(store_id.ID)])
     with pytest.raises(Refused, match="emptied"):
         copier.refresh()
     assert stored(new) == {"visits": 41}

@@ -7,7 +7,7 @@ import dref_django
 from dref_django import Counter
 from dref_django.backends.recipes import drive
 from dref_django.core.reserved import GROUPS
-from dref_django.refs import echoes
+from dref_django.refs import refresh_writes
 from tests.management.conftest import dref
 
 NAMING = re.compile(
@@ -26,7 +26,7 @@ def test_every_group_that_the_source_names_has_a_row():
 def test_the_echo_of_a_refresh_is_not_saved(new_store, file):
     backend = new_store()
     Counter("visits").increment()
-    drive(backend, echoes.note("visits", 1))
+    drive(backend, refresh_writes.note("visits", 1))
     assert "1 saved" in dref("backup", str(file)).out
     new_store(codec="json")
     assert dref("restore", str(file)).code == 0

@@ -5,7 +5,8 @@ from typing import Any
 
 import pytest
 
-from dref_django.live import limits, render
+from dref_django.live import settings
+from dref_django.live.rendering import render
 from tests.browser.module import Module
 
 
@@ -178,8 +179,8 @@ def test_many_names_are_asked_for_in_messages_that_the_server_takes(module: Modu
     module.sockets(2)
     module.greet()
     texts = module.run("sockets.at(-1).sent")
-    assert max(map(len, texts)) < limits.Limits().max_message_size
-    assert len(texts) < limits.Limits().burst
+    assert max(map(len, texts)) < settings.Limits().max_message_size
+    assert len(texts) < settings.Limits().burst
     messages = [json.loads(text) for text in texts]
     assert [name for message in messages for name in message["names"]] == names
     assert sum(len(message["resume"]) for message in messages) == len(names)

@@ -11,7 +11,7 @@ from dref_django import DRef, InvalidValue, Lock, Presence
 from dref_django.backends import settings as conf
 from dref_django.inputs.reader import read_json, read_text
 from dref_django.limits.rates import windows_of
-from dref_django.live import limits
+from dref_django.live import settings
 from dref_django.refs import catalog
 from dref_django.schedules.cron_line import read_line
 from dref_django.series.spans import span
@@ -26,7 +26,7 @@ def ttl_after(write):
 
 def live_setting(text):
     with override_settings(DREF_LIVE={"RECHECK": text}):
-        return limits.configured().recheck
+        return settings.configured().recheck
 
 
 def backend_setting(text):

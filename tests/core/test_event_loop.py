@@ -7,7 +7,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 from dref_django.core import event_loop
-from dref_django.core.waker import Waker
+from dref_django.core.concurrency.waker import Waker
 from tests.support.processes import run_python
 from tests.support.scripted import PATIENCE
 
@@ -39,7 +39,7 @@ class TestLoop:
 
     def test_exit_ends_what_runs_after_later_stages_have_ended(self) -> None:
         program = (
-            "import asyncio\nfrom dref_django.core import event_loop, lifecycle\n"
+            "import asyncio\nfrom dref_django.core import event_loop; from dref_django.core.process import lifecycle\n"
             "async def run():\n"
             "    try:\n        await asyncio.Event().wait()\n    finally:\n        print('cancelled')\n"
             "event_loop.STOP_TIMEOUT = 60\n"

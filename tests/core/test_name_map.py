@@ -1,7 +1,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dref_django.core.name_map import NameMap
+from dref_django.core.sorted_names import NameMap
 
 names = st.text("ab\U0010ffff", max_size=3)
 

@@ -6,8 +6,7 @@ from hypothesis import strategies as st
 
 from dref_django.core import sorted_names
 from dref_django.core.commands import Acquire, Write
-from dref_django.core.name_map import NameMap
-from dref_django.core.sorted_names import CHUNK, SortedNames
+from dref_django.core.sorted_names import CHUNK, NameMap, SortedNames
 from dref_django.core.store import Store
 
 names = st.text("\0a\U0010ffff", max_size=3)

@@ -26,7 +26,7 @@ from django.urls import include, path, resolve
 
 import dref_django
 from dref_django import DRef, Flag, Log, Series, schedule
-from dref_django.core.views import endpoint
+from dref_django.core.hooks.view_exemptions import endpoint
 from dref_django.live import ofrep
 from dref_django.live.page_counts import counts
 from dref_django.live.policy import AsyncPolicy, Policy

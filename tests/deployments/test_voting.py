@@ -89,7 +89,7 @@ get_wsgi_application()(RequestFactory().get("/nothing/").environ, lambda *respon
 """
 SAY_THREADS = """
 import atexit, threading
-from dref_django.core import lifecycle  # its exit handler, which stops the node, runs after ours
+from dref_django.core.process import lifecycle  # its exit handler, which stops the node, runs after ours
 atexit.register(lambda: print("\\nstarted:", any(each.name == "dref-raft" for each in threading.enumerate())))
 from dref_django import Counter
 declared = Counter("declared")

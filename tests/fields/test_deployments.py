@@ -156,7 +156,7 @@ def test_flusher_of_a_copy_neither_stops_the_live_columns_nor_changes_the_values
     shutil.copy(site.folder / "live.db", site.folder / "copy.db")
     program = """
         from dref_django import lock
-        from dref_django.fields.mirror_flusher import Flusher
+        from dref_django.fields.mirror.flusher import Flusher
 
         Article.objects.filter(pk=2).update(score_mirror=5, score_version=1)
         assert "dref adopt" in manage("dref mirror --once --missing restore")

@@ -6,7 +6,7 @@ import redis
 from django.db import connections
 
 from dref_django import Limit, backends
-from dref_django.limits import refusals
+from dref_django.limits import refusal_cache
 from tests.limits.conftest import passes
 from tests.support.children import Child
 from tests.support.crowd import on_threads
@@ -52,12 +52,12 @@ def test_of_8_threads_exactly_100_calls_pass():
 class TestFloodOfKeys:
     def test_the_process_and_the_store_keep_only_so_many(self, clock, monkeypatch):
         """The embedded cluster has the same store."""
-        monkeypatch.setattr(refusals, "MOST", 50)
+        monkeypatch.setattr(refusal_cache, "MOST", 50)
         limit, backend = Limit("flood", "1/s"), backends.get_backend()
         for key in range(1000):
             clock.advance(0.01)
             assert passes(limit, 2, key) == 1
-            assert len(refusals.refusals_of(backend)) <= 50
+            assert len(refusal_cache.refusals_of(backend)) <= 50
             assert backend._store.size() <= 100 * 17 / 16 + 2
 
     def test_on_redis_every_key_expires_with_its_period(self, request, redis_server):

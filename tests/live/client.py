@@ -11,7 +11,7 @@ from channels.testing import WebsocketCommunicator
 
 from dref_django.live.consumers import DRefConsumer
 from dref_django.live.policy import FOLLOW, WATCH, Policy
-from dref_django.live.wire import SUBPROTOCOL
+from dref_django.live.protocol.wire import SUBPROTOCOL
 from tests.support.patience import PATIENCE
 
 TIMEOUT = PATIENCE / 2  # less than the default RECHECK, which would hide a logout that goes unnoticed

@@ -9,7 +9,8 @@ import pytest
 from django.core.checks import run_checks
 from django.core.exceptions import ImproperlyConfigured
 
-from dref_django.live import limits, policy
+from dref_django.live import policy
+from dref_django.live import settings as limits
 from tests.live.client import OnlyTest
 
 ROOT = Path(__file__).resolve().parent.parent.parent
@@ -71,7 +72,7 @@ def test_missing_channels_is_said_in_one_sentence() -> None:
         "from django.conf import settings\n"
         "settings.configure(INSTALLED_APPS=['django.contrib.auth', 'django.contrib.contenttypes', 'dref_django'])\n"
         "import django; django.setup()\n"
-        "import dref_django.live.fanout, dref_django.live.connection\n"
+        "import dref_django.live.delivery.fanout, dref_django.live.page.connection\n"
         "try:\n"
         "    import dref_django.live.routing\n"
         "except ImportError as error:\n"

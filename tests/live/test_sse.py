@@ -143,7 +143,9 @@ async def test_heartbeat_tells_that_the_server_is_there_and_a_slow_page_stays(
     limits: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     limits(HEARTBEAT=0.05)
-    monkeypatch.setattr("dref_django.live.outbox.time", ManualClock())  # a ping that waits for an answer is the last
+    monkeypatch.setattr(
+        "dref_django.live.delivery.outbox.time", ManualClock()
+    )  # a ping that waits for an answer is the last
     async with listening("name=test.a") as stream:
         await stream.expect("watching")
         await stream.expect("snapshot")

@@ -19,7 +19,7 @@ import pytest
 
 from dref_django import LockLost, LockTimeout, lock
 from dref_django.backends import Backend
-from dref_django.core import lifecycle
+from dref_django.core.process import lifecycle
 from dref_django.locks.inspection import locks
 from tests.support.effort import repeats
 from tests.support.patience import PATIENCE

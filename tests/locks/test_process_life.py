@@ -174,7 +174,7 @@ def test_lease_of_a_daemon_thread_is_not_given_away_at_exit(served_backend: Back
     program = f"""
 import contextlib, threading
 from django.db import connection, transaction
-from dref_django.core.lifecycle import end_process
+from dref_django.core.process.lifecycle import end_process
 connection.settings_dict["NAME"] = ":memory:"
 entered = threading.Event()
 

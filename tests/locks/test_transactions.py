@@ -11,8 +11,8 @@ from django.db import Error, connection, connections, transaction
 from django.test import TestCase
 
 from dref_django import Lock, LockLost, LockTimeout, Semaphore, lock
-from dref_django.core import transaction_hooks
 from dref_django.core.commands import Release
+from dref_django.core.hooks import transaction_end
 from dref_django.locks.inspection import break_lock, lock_info, locks
 from tests.app.models import Order
 from tests.locks.conftest import InThread
@@ -213,7 +213,7 @@ class TestAgain:
         with transaction.atomic():
             with lock("a"):
                 pass
-            transaction_hooks.first_at_commit([connections["default"]], lambda: break_lock("a"))
+            transaction_end.first_at_commit([connections["default"]], lambda: break_lock("a"))
         assert "lost" in caplog.text
 
     def test_next_transaction_takes_it_anew(self) -> None:

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import pytest
 from django.core.management import CommandError, call_command
 
-from dref_django.management.dref import probes
+from dref_django.management.dref import self_test
 from tests.support.patience import FOR_EVER, PATIENCE
 
 
@@ -40,5 +40,5 @@ def dref(*arguments: str) -> Outcome:
 @pytest.fixture(autouse=True)
 def _patient_doctor(monkeypatch: pytest.MonkeyPatch) -> None:
     """That this machine is busy is no illness of the server."""
-    monkeypatch.setattr(probes, "SLOW_AFTER", FOR_EVER)
-    monkeypatch.setattr(probes, "PATIENCE", PATIENCE)
+    monkeypatch.setattr(self_test, "SLOW_AFTER", FOR_EVER)
+    monkeypatch.setattr(self_test, "PATIENCE", PATIENCE)

@@ -14,7 +14,7 @@ from django.db import connections
 from dref_django import schedule
 from dref_django.backends import Params
 from dref_django.backends.raft.backend import RaftBackend
-from dref_django.management.dref import probes
+from dref_django.management.dref import self_test
 from dref_django.migrations._scripts import EVERYTHING
 from dref_django.schedules import records
 from example_project.servers.pgbouncer import PgBouncer
@@ -41,14 +41,14 @@ def found() -> dict[str, str]:
 
 def hurry(probe: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """This probe, which will wait in vain, gets a short TIMEOUT."""
-    original = getattr(probes, probe)
+    original = getattr(self_test, probe)
 
     def hurried(*arguments: Any) -> Iterator[object]:
         with time_limit(0.5), monkeypatch.context() as patch:
-            patch.setattr(probes, "PATIENCE", 0.5)
+            patch.setattr(self_test, "PATIENCE", 0.5)
             yield from original(*arguments)
 
-    monkeypatch.setattr(probes, probe, hurried)
+    monkeypatch.setattr(self_test, probe, hurried)
 
 
 class TestRedis:
@@ -98,7 +98,7 @@ class TestRedis:
     def test_that_is_slow(self, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
         with installed(make("redis", request, options={"DB": 1})):
             assert dref("doctor").code == 0
-            monkeypatch.setattr("dref_django.management.dref.probes.SLOW_AFTER", 0.0)
+            monkeypatch.setattr("dref_django.management.dref.self_test.SLOW_AFTER", 0.0)
             assert set(found()) == {"dref.W073"}
 
 
@@ -118,7 +118,7 @@ class TestPostgres:
     def test_behind_a_pooler(
         self, request: pytest.FixtureRequest, place: dict[str, Any], monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(probes, "PATIENCE", 0.5)  # only the notification is waited for in vain, not the write
+        monkeypatch.setattr(self_test, "PATIENCE", 0.5)  # only the notification is waited for in vain, not the write
         with PgBouncer(int(place["PORT"])) as pooler:
             place["PORT"] = str(pooler.port)
             with installed(make("postgres", request, options={"DATABASE_ALIAS": self.alias}, heartbeat=FOR_EVER)):

@@ -3,7 +3,7 @@
 import pytest
 
 from dref_django import Limit
-from dref_django.management.dref import exits
+from dref_django.management.dref.console import exits
 from tests.limits.conftest import clock, own_limits, passes  # noqa: F401
 from tests.management.conftest import dref
 

@@ -14,8 +14,8 @@ from dref_django.logs import catalog
 from dref_django.logs.consumers.testing import consume
 from dref_django.logs.log import undeclared
 from dref_django.logs.pages import open_name
-from dref_django.management.dref import exits
 from dref_django.management.dref import logs as command
+from dref_django.management.dref.console import exits
 from tests.logs.consumers.conftest import billing, deploy, state
 from tests.management.conftest import dref
 from tests.support.own_logs import empty_store, own_logs  # noqa: F401

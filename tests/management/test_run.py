@@ -17,7 +17,7 @@ from dref_django.backends import Backend, Params
 from dref_django.backends.memory import MemoryBackend
 from dref_django.backends.redis import RedisBackend
 from dref_django.locks.inspection import break_lock
-from dref_django.management.dref import exits
+from dref_django.management.dref.console import exits
 from tests.management.conftest import dref
 from tests.support.forked import Python, module
 from tests.support.kinds import installed, make

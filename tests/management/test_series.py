@@ -4,7 +4,7 @@ from decimal import Decimal
 
 import pytest
 
-from dref_django.management.dref import exits
+from dref_django.management.dref.console import exits
 from tests.management.conftest import dref
 from tests.series.conftest import added, clock, series  # noqa: F401
 

@@ -9,7 +9,7 @@ from django.core.management import CommandError, call_command
 from django.forms import modelform_factory
 
 from dref_django import DRef, Flag, InvalidValue, ValueTooLarge, schedule, transaction
-from dref_django.live import writes
+from dref_django.live.page import writes
 from dref_django.refs.base import undeclared
 from dref_django.schedules import records, states
 from dref_django.schedules.declared import schedules

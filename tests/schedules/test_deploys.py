@@ -10,7 +10,7 @@ from contextlib import ExitStack
 import pytest
 
 from dref_django import current_run, schedule
-from dref_django.schedules import declared, leftovers, records, scheduler
+from dref_django.schedules import declared, records, scheduler, undeclared
 from dref_django.schedules.checks import check_schedules
 from dref_django.schedules.declared import Schedule, schedules
 from dref_django.schedules.rules import State
@@ -41,7 +41,7 @@ class TestFormerName:
         records.pause("jobs.charge", "ann")
         records.change_times("jobs.charge", "bob", "@daily")
         deploy("billing.charge", formerly="jobs.charge")
-        assert (records.statuses()[0].state.paused_by, leftovers.find("default")) == ("ann", [])
+        assert (records.statuses()[0].state.paused_by, undeclared.find("default")) == ("ann", [])
         with schedulers():
             until(lambda: "billing.charge" in changed_times("default").get())
         deploy("billing.charge")

@@ -9,8 +9,8 @@ import pytest
 from dref_django import current_run, schedule
 from dref_django.schedules import records
 from dref_django.schedules.declared import Schedule
+from dref_django.schedules.overrides import Times, with_times
 from dref_django.schedules.rules import State, adopt, leave_times
-from dref_django.schedules.times import Times, with_times
 from dref_django.testing import ManualClock, isolate
 from tests.management.conftest import dref
 from tests.schedules.test_queues import has_adopted, until

@@ -9,8 +9,8 @@ import pytest
 
 from dref_django import DRef, schedule
 from dref_django.backups.entries import is_portable
-from dref_django.schedules import declared, leftovers, records, scheduler
-from dref_django.schedules.looks import Looks
+from dref_django.schedules import declared, records, scheduler, undeclared
+from dref_django.schedules.due_queue import Looks
 from dref_django.schedules.states import GROUP, interventions, read, stored_under
 from dref_django.schedules.timetable import EPOCH
 from dref_django.schedules.wakeups import KEPT, RECENT, Wakeups, recent
@@ -52,7 +52,7 @@ def test_each_intervention_is_named_once_and_counted_for_the_last_release(wakeup
     records.change_times("c", "ann", "@daily")
     assert taken(wakeups) == {"c"}
     assert interventions("default").get() == 4
-    assert (leftovers.find("default"), is_portable(recent("default").name)) == ([], False)
+    assert (undeclared.find("default"), is_portable(recent("default").name)) == ([], False)
 
 
 @pytest.mark.parametrize("older", "abc", ids=["first", "between", "last"])

@@ -219,7 +219,9 @@ class TestProcesses:
         assert totals(series()) == [115] * 3
 
     def test_a_value_of_a_later_exit_handler_is_written(self, request):
-        program = 'from dref_django.core.lifecycle import end_process\nend_process()\nSeries("revenue").add(3)\n'
+        program = (
+            'from dref_django.core.process.lifecycle import end_process\nend_process()\nSeries("revenue").add(3)\n'
+        )
         with installed(make("redis", request)) as backend, Child(program + "import os\nos._exit(0)", backend) as child:
             assert child.ends() == 0
             assert series().total("24h") == 3

@@ -54,7 +54,7 @@ IMPORTED = (
     "dref_django.backends.raft.backend",
     "dref_django.backends.redis.backend",
     "dref_django.fields",
-    "dref_django.live.view",
+    "dref_django.live.protocol.json_view",
     "dref_django.locks.election",
     "dref_django.locks.once",
     "dref_django.locks.partitions",

@@ -15,8 +15,8 @@ from django.views.decorators.cache import cache_page
 import dref_django
 from dref_django import Counter, DRef, Flag, backends, is_refresh
 from dref_django.core.commands import Read
-from dref_django.live.changed import ChangeSource
-from dref_django.refs import echoes
+from dref_django.live.sources.changed import ChangeSource
+from dref_django.refs import refresh_writes
 from dref_django.streams.hub import get_hub
 from dref_django.tags.elements import warn_once
 from dref_django.testing import isolate
@@ -118,7 +118,7 @@ def test_pages_hear_of_a_busy_counter_once_per_pause_and_of_its_last_change(monk
 
     heard = []
     loop = SimpleNamespace(call_later=lambda seconds, end: pauses.append(end))
-    monkeypatch.setattr("dref_django.live.changed.asyncio", SimpleNamespace(get_running_loop=lambda: loop))
+    monkeypatch.setattr("dref_django.live.sources.changed.asyncio", SimpleNamespace(get_running_loop=lambda: loop))
     source = Source("dref.changed:changed", backends.get_backend())
     source.open(Pages())
     try:
@@ -222,5 +222,5 @@ def test_refresh_that_sets_a_flag_with_a_rollout_makes_an_echo(client, serve):
     flag.roll_out(percent=10)
     serve(lambda request: (flag.set(True), HttpResponse())[1])
     client.get("/", headers=REFRESH)
-    (noted,) = backends.get_backend().execute([Read(echoes.record_of("beta"))])
-    assert echoes.versions_in(noted.data) == [flag.version()]
+    (noted,) = backends.get_backend().execute([Read(refresh_writes.record_of("beta"))])
+    assert refresh_writes.versions_in(noted.data) == [flag.version()]

@@ -12,7 +12,7 @@ import dref_django
 from dref_django import Counter, DRef, backends, track
 from dref_django.backends import Params
 from dref_django.backends import settings as conf
-from dref_django.core import supervisor
+from dref_django.core.concurrency import supervisor
 from dref_django.fields import DRefQuerySet
 from dref_django.testing import isolate
 from dref_django.tracking import announcer, connected

@@ -16,7 +16,8 @@ from dref_django.backends.contents import MOVE
 from dref_django.core.commands import Read
 from dref_django.exceptions import Conflict, Unavailable
 
-from . import damage, database, marks
+from . import damage, database
+from . import store_id as marks
 from .damage import Cause
 
 CHECK_ID: Final = "dref.W110"

@@ -17,7 +17,7 @@ from dref_django.core.commands import OP_ID_SIZE, RETENTION, Add, Delete, Read, 
 from dref_django.core.names import grouped
 from dref_django.exceptions import DRefError
 
-from .marks import GROUP, has_id
+from .store_id import GROUP, has_id
 
 if TYPE_CHECKING:
     from dref_django.backends.base import Backend

@@ -22,16 +22,16 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from dref_django.backends import settings as conf
 from dref_django.backends.base import Backend
 from dref_django.backends.memory import MemoryBackend
-from dref_django.core import lifecycle
 from dref_django.core.commands import Add, Append, Command, Reply, Status, Write
-from dref_django.core.job_thread import Worker
+from dref_django.core.concurrency.job_thread import Worker
+from dref_django.core.concurrency.supervisor import Supervisor
+from dref_django.core.concurrency.threads import is_uwsgi_master
+from dref_django.core.concurrency.waker import Waker
+from dref_django.core.process import lifecycle
 from dref_django.core.reserved import Kind, group_of
-from dref_django.core.supervisor import Supervisor
-from dref_django.core.threads import is_uwsgi_master
-from dref_django.core.waker import Waker
 from dref_django.exceptions import DRefError
 
-from . import damage, database, marks
+from . import damage, database, store_id
 from .comparison import Loss, compare, database_in_use, exchange, has_taken_over
 from .damage import Cause, Change
 
@@ -60,7 +60,7 @@ class Guard:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         self._supervisor = Supervisor(WORK, backend.params.alias, expected=(DatabaseError,))
-        self._seen: marks.Identity | None = None
+        self._seen: store_id.Identity | None = None
         self.is_restoring = False
         """A restore does not raise the tally: to try a backup in a spare store is not to move there."""
         self._tally = 0  # the highest that the store is known to have had
@@ -158,7 +158,7 @@ class Guard:
         if self._seen is None:
             damage.begin(backend)
         is_lost = change is not None and bool(change.name) and damage.has_lost(backend, change)
-        found = marks.identify(backend)
+        found = store_id.identify(backend)
         before, self._holds_values = self._seen or found, self._holds_values or is_lost
         if found != before:
             self._compare_at = 0.0
@@ -193,10 +193,10 @@ class Guard:
         if self.refresh_copies is not None:
             self.refresh_copies(found != before)
         expected = before if self._exchange is None else self._exchange.expected
-        if marks.continues(self._backend, found, expected):
+        if store_id.continues(self._backend, found, expected):
             self._exchange = None
         elif found != before and (self._holds_values or self._exchange is not None):
-            marks.note_replaced(self._backend, found, expected)
+            store_id.note_replaced(self._backend, found, expected)
             self._exchange = exchange(self._backend, expected, found)
         if found != before:
             self._tally, self._holds_values = 0, False
@@ -212,7 +212,7 @@ class Guard:
             if using is not None:
                 remembered = database.remembered(using, self._backend.params.alias)
             if using is not None and remembered is not None:
-                self._tally = max(self._tally, database.tally(using, marks.label(found)))
+                self._tally = max(self._tally, database.tally(using, store_id.label(found)))
                 self._holds_values = self._holds_values or found in remembered.values()
             self._exchange = compare(self._backend, found, remembered)
             self._examine(found, change)
@@ -242,8 +242,8 @@ class Guard:
     def _remember(self, using: str, found: int, former: int | None) -> None:
         """A store is remembered from its first value on, or when it has taken the place of the remembered one."""
         backend = self._backend
-        if former is None and not self._holds_values and backend.slot(marks.ID) is None:  # a cluster lists slowly
-            self._holds_values = marks.holds_values(backend)  # an earlier release, or a copy, has written them
+        if former is None and not self._holds_values and backend.slot(store_id.ID) is None:  # a cluster lists slowly
+            self._holds_values = store_id.holds_values(backend)  # an earlier release, or a copy, has written them
         is_first = former is None and self._holds_values and self._exchange is None
         if is_first or (former is not None and has_taken_over(backend, found, former)):
             self._wait_for_transaction()
@@ -254,7 +254,7 @@ class Guard:
                 self._report(self._exchange)
         # On SQLite a write fails the transactions that have read, so a running process keeps the tally to itself.
         if not self._is_tally_remembered and (lifecycle.is_exiting() or connections[using].vendor != "sqlite"):
-            database.raise_tally(using, marks.label(found), self._tally)
+            database.raise_tally(using, store_id.label(found), self._tally)
             self._is_tally_remembered = True
 
     def _wait_for_transaction(self) -> None:

@@ -14,7 +14,7 @@ from django.utils.connection import ConnectionDoesNotExist
 from psycopg import ProgrammingError
 from psycopg.conninfo import conninfo_to_dict
 
-from dref_django.core.arguments import may_be_secret
+from dref_django.core.parsing import may_be_secret
 
 ENGINE_VENDOR: Final = "postgresql"
 

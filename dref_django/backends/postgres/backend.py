@@ -15,9 +15,9 @@ from dref_django.backends.base import Backend, Params, Sink
 from dref_django.backends.contents import Contents
 from dref_django.backends.retry import NotSent, ReplyLost
 from dref_django.core import event_loop
-from dref_django.core.arguments import as_number, bare, shown
 from dref_django.core.commands import LEASE_COMMANDS, Acquire, Command, Notice, Reply, Status, Take, named
-from dref_django.core.posix import require_posix
+from dref_django.core.parsing import as_number, bare, shown
+from dref_django.core.process.posix import require_posix
 from dref_django.core.store import Event
 from dref_django.exceptions import DRefError, Unavailable
 

@@ -19,11 +19,11 @@ import psycopg
 from django.core.exceptions import ImproperlyConfigured
 
 from dref_django.backends.retry import NotSent
-from dref_django.core.backoff import Backoff
-from dref_django.core.chance import chance
 from dref_django.core.commands import Notice, Patch
-from dref_django.core.supervisor import Supervisor
-from dref_django.core.threads import job_queue, start_thread
+from dref_django.core.concurrency.backoff import Backoff
+from dref_django.core.concurrency.jitter import chance
+from dref_django.core.concurrency.supervisor import Supervisor
+from dref_django.core.concurrency.threads import job_queue, start_thread
 from dref_django.exceptions import DRefError
 
 from . import create_and_drop

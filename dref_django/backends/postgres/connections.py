@@ -22,7 +22,7 @@ from psycopg.types.numeric import Int8BinaryDumper, Int8Dumper
 
 from dref_django.backends.credentials import hiding_locals
 from dref_django.core.commands import SINCE, Command
-from dref_django.core.threads import in_native_thread
+from dref_django.core.concurrency.threads import in_native_thread
 from dref_django.exceptions import DRefError, Unsupported
 
 from .address import Address

@@ -21,9 +21,9 @@ from django.db.transaction import TransactionManagementError
 
 from dref_django.backends.base import Params
 from dref_django.core.commands import LEASE_COMMANDS, Command, Find, Read, Reply, Scan, Take, named
+from dref_django.core.hooks.transaction_end import newest_first
 from dref_django.core.names import GROUP_SEPARATOR, LOGS
 from dref_django.core.store import Event
-from dref_django.core.transaction_hooks import newest_first
 from dref_django.exceptions import Conflict, DRefError, Unavailable
 
 from .connections import MISSING, PATIENCE, Unusable, missing_for

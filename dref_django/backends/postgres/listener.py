@@ -24,9 +24,9 @@ from django.core.exceptions import ImproperlyConfigured
 
 from dref_django.backends.retry import NotSent
 from dref_django.core import event_loop
-from dref_django.core.backoff import Backoff
 from dref_django.core.commands import Notice, Patch, Wake
-from dref_django.core.supervisor import Supervisor
+from dref_django.core.concurrency.backoff import Backoff
+from dref_django.core.concurrency.supervisor import Supervisor
 from dref_django.exceptions import DRefError
 
 from . import create_and_drop

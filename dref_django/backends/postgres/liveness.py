@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Any, Final
 from psycopg.conninfo import make_conninfo
 from psycopg.pq import PGconn, Ping
 
-from dref_django.core.threads import in_native_thread
+from dref_django.core.concurrency.threads import in_native_thread
 
 from .deadlines import AsyncConnection
 from .statements import load

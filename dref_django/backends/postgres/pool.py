@@ -25,15 +25,15 @@ from psycopg.pq import TransactionStatus
 from dref_django.backends.recipes import is_in_loop
 from dref_django.backends.retry import NotSent
 from dref_django.core import event_loop
-from dref_django.core.chance import chance
-from dref_django.core.waker import Waker
+from dref_django.core.concurrency.jitter import chance
+from dref_django.core.concurrency.waker import Waker
 
 from .address import Address
 from .blocked_rows import Attempts
+from .connect_backoff import Refusals, is_still_good
 from .connections import HIGH_USAGE, SHARE_IN_USE, aopen_connection, open_connection
 from .engine import is_connecting
 from .place import Place
-from .refusals import Refusals, is_still_good
 from .statements import Rows
 
 DEFAULT_SIZE: Final = 4

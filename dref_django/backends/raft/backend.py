@@ -18,9 +18,9 @@ from typing import TYPE_CHECKING, Any
 from dref_django.backends.base import Backend, Params, Sink
 from dref_django.backends.contents import Contents
 from dref_django.backends.retry import NotSent
-from dref_django.core import lifecycle
 from dref_django.core.commands import Acquire, Command, Reply
-from dref_django.core.posix import require_posix
+from dref_django.core.process import lifecycle
+from dref_django.core.process.posix import require_posix
 from dref_django.exceptions import Unavailable, ValueTooLarge
 
 from . import contents

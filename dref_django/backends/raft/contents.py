@@ -26,10 +26,10 @@ import msgpack
 from dref_django.backends.contents import MARKERS, Contents, all_rows
 from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core.commands import ABSENT, Notice, Patch, Row, Write
+from dref_django.core.concurrency.waker import Waker
 from dref_django.core.names import grouped
 from dref_django.core.splices import apply_splice
 from dref_django.core.store import Event
-from dref_django.core.waker import Waker
 from dref_django.exceptions import Unavailable
 
 from .feeds import Subscriber

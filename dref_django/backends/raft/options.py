@@ -20,7 +20,7 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
 from dref_django.backends.base import Params
-from dref_django.core.arguments import as_list, as_number, bare
+from dref_django.core.parsing import as_list, as_number, bare
 
 from .transport.handshake import MAX_SECRETS, Secrets
 from .transport.resolver import join_address, split_address

@@ -20,8 +20,8 @@ from redis.exceptions import RedisError
 from dref_django.backends.base import Backend, Params, Sink
 from dref_django.backends.retry import NotSent, ReplyLost
 from dref_django.core.commands import CHANGES, Command, Reply, Scan, ScanLeases, named
-from dref_django.core.runner import arun, run
-from dref_django.core.threads import in_native_thread
+from dref_django.core.concurrency.drivers import arun, run
+from dref_django.core.concurrency.threads import in_native_thread
 from dref_django.exceptions import DRefError
 
 from . import checks, errors

@@ -20,8 +20,8 @@ import redis.asyncio
 from redis.exceptions import InvalidResponse, RedisError, ResponseError
 
 from dref_django.backends.credentials import hiding_locals
-from dref_django.core.posix import input_probe
-from dref_django.core.threads import in_native_thread
+from dref_django.core.concurrency.threads import in_native_thread
+from dref_django.core.process.posix import input_probe
 
 from . import errors
 from .options import Server

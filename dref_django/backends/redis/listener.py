@@ -21,8 +21,8 @@ from redis.exceptions import InvalidResponse, RedisError
 
 from dref_django.backends.base import Sink
 from dref_django.backends.retry import NotSent
-from dref_django.core.backoff import Backoff
 from dref_django.core.commands import Data, Notice, Patch, Splice, Wake
+from dref_django.core.concurrency.backoff import Backoff
 from dref_django.exceptions import DRefError
 
 from . import errors

@@ -1,7 +1,8 @@
 """Defines for each operation of the back end what to send to which server, and what the answers mean. No I/O here.
 
 An operation is a generator: it yields requests, receives their results, and returns a result. The back end runs it in
-the calling thread or on an event loop (`core/runner.py`). It raises `NotSent`, `ReplyLost`, or a non-retryable error.
+the calling thread or on an event loop (`core/concurrency/drivers.py`). It raises `NotSent`, `ReplyLost`, or a
+non-retryable error.
 """
 
 from __future__ import annotations
@@ -16,7 +17,6 @@ from redis.crc import key_slot
 from redis.exceptions import AskError, MovedError, NoScriptError, RedisError, TryAgainError
 
 from dref_django.backends.retry import NotSent, ReplyLost
-from dref_django.core.chance import chance
 from dref_django.core.commands import (
     LEASE_COMMANDS,
     MUTATIONS,
@@ -31,6 +31,7 @@ from dref_django.core.commands import (
     Take,
     in_batches,
 )
+from dref_django.core.concurrency.jitter import chance
 from dref_django.core.cursors import ListedCursor, Listing, skip_to
 from dref_django.core.names import GROUP_SEPARATOR
 from dref_django.exceptions import DRefError, OutcomeUnknown

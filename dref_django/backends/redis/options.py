@@ -16,8 +16,8 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
 from dref_django.backends.base import Params
-from dref_django.core.arguments import as_list, as_number, bare, is_on, may_be_secret, shown
 from dref_django.core.deprecation import compat
+from dref_django.core.parsing import as_list, as_number, bare, is_on, may_be_secret, shown
 
 DEFAULT_MAX_CONNECTIONS: Final = 100
 PARSE_URL: Final[Any] = redis.connection.parse_url  # without types

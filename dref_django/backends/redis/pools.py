@@ -19,7 +19,8 @@ from typing import Any, Final, Generic, TypeVar
 from weakref import WeakSet
 
 from dref_django.backends.retry import NotSent, ReplyLost
-from dref_django.core import event_loop, lifecycle
+from dref_django.core import event_loop
+from dref_django.core.process import lifecycle
 
 from . import errors
 from .connection import Address, LoopConnection, ThreadConnection

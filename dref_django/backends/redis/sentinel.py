@@ -23,10 +23,11 @@ from redis.exceptions import RedisError
 from dref_django.backends.base import Params
 from dref_django.backends.credentials import hiding_locals
 from dref_django.backends.retry import NotSent
-from dref_django.core import event_loop, lifecycle
-from dref_django.core.backoff import Backoff
-from dref_django.core.futures import Future
-from dref_django.core.threads import is_uwsgi_master
+from dref_django.core import event_loop
+from dref_django.core.concurrency.backoff import Backoff
+from dref_django.core.concurrency.futures import Future
+from dref_django.core.concurrency.threads import is_uwsgi_master
+from dref_django.core.process import lifecycle
 from dref_django.exceptions import DRefError
 
 from . import errors

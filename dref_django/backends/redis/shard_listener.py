@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 from redis.crc import key_slot
 from redis.exceptions import InvalidResponse, RedisError
 
-from dref_django.core.backoff import Backoff
+from dref_django.core.concurrency.backoff import Backoff
 
 from . import errors
 from .pools import opened

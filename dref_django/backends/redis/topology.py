@@ -16,7 +16,7 @@ from redis.crc import REDIS_CLUSTER_HASH_SLOTS
 from redis.exceptions import RedisError, ResponseError
 
 from dref_django.backends.retry import NotSent
-from dref_django.core.chance import chance
+from dref_django.core.concurrency.jitter import chance
 from dref_django.exceptions import DRefError
 
 from . import errors

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from .plan import ANY, Conversion, Keep, Plan, plan_of, unchanged
-from .refusal import Refused, describe, key_step
+from .converter import ANY, Conversion, Keep, Plan, plan_of, unchanged
+from .errors import Refused, describe, key_step
 
 _ARRAYS: Final = (list, tuple, set, frozenset)
 """Stored types that can be read as a tuple or set. The last three were written while the ref was untyped."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from .refusal import MAX_DEPTH, TOO_DEEP, Refused, a_kind, key_step, short
+from .errors import MAX_DEPTH, TOO_DEEP, Refused, a_kind, key_step, short
 
 
 class Gate:

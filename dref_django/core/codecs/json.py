@@ -6,8 +6,8 @@ import json
 import math
 from typing import Any, Final, NoReturn
 
+from .errors import Refused
 from .exact import Gate
-from .refusal import Refused
 
 
 class JsonCodec:

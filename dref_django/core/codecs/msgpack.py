@@ -14,8 +14,8 @@ from uuid import UUID
 
 import msgpack
 
+from .errors import Refused
 from .exact import Gate
-from .refusal import Refused
 from .scalars import TEXT, zone_objection
 
 BIG_INT: Final = 1

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pickle
 from typing import Final
 
-from .refusal import Refused, a_kind
+from .errors import Refused, a_kind
 from .scalars import TEXT
 
 PROTOCOL: Final = 5

@@ -11,8 +11,8 @@ import typing
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, get_args, get_origin
 
-from .plan import Conversion, Plan, Unsupported, plan_of
-from .refusal import Refused, key_step
+from .converter import Conversion, Plan, Unsupported, plan_of
+from .errors import Refused, key_step
 
 
 def is_named_tuple(kind: type) -> bool:

@@ -14,9 +14,9 @@ from dref_django.core.commands import INT_MAX, INT_MIN, Data
 from dref_django.exceptions import CounterOverflow, DRefError, InvalidValue, ValueTooLarge
 
 from .base import Codec
-from .plan import ANY, Plan, Unsupported
+from .converter import ANY, Plan, Unsupported
+from .errors import TOO_DEEP, Refused, describe, key_step
 from .records import is_named_tuple
-from .refusal import TOO_DEEP, Refused, describe, key_step
 from .structs import is_struct
 from .typed import compiled, title_of
 

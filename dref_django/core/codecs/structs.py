@@ -7,9 +7,9 @@ import sys
 from collections.abc import Mapping
 from typing import Any, Final
 
-from .plan import Keep, Plan, Unsupported, plan_of
+from .converter import Keep, Plan, Unsupported, plan_of
+from .errors import Refused
 from .records import keep_fields
-from .refusal import Refused
 
 _PATH: Final = re.compile(r" - at `(?:key in )?\$([^`]*)`$")
 

@@ -18,9 +18,9 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final, Literal, Union, get_args, get_origin
 
 from .containers import array_plan, dict_plan, fixed_tuple_plan
-from .plan import ANY, SEVERAL_KINDS, Conversion, Convert, Plan, Unsupported, mismatch, plan_of, unchanged
+from .converter import ANY, SEVERAL_KINDS, Conversion, Convert, Plan, Unsupported, mismatch, plan_of, unchanged
+from .errors import Refused, short
 from .records import Record, is_record
-from .refusal import Refused, short
 from .scalars import TEXT, zone_objection
 from .structs import is_struct, keep_struct_fields, stored_fields, struct_plan
 

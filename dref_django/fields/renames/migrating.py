@@ -19,13 +19,14 @@ from django.db.migrations.recorder import MigrationRecorder
 
 from dref_django import backends
 from dref_django.exceptions import DRefError
-from dref_django.fields import aliases, names, ownership
+from dref_django.fields import names
+from dref_django.fields.databases import aliases, ownership
+from dref_django.fields.databases.records import Record
 from dref_django.fields.definitions import DRefField
-from dref_django.fields.planned_columns import Plan, Planned, Step
-from dref_django.fields.records import Record
+from dref_django.fields.migration_guard import Plan, Planned, Step
 from dref_django.refs.catalog import label
 
-from . import strays
+from . import unclaimed
 from .by_hand import all_fields, field_move
 from .history import Key, Rename
 from .moves import Move, Mover
@@ -147,7 +148,7 @@ def after(plan: Plan, alias: str, report: Report, warn: Report) -> None:
     must_succeed = any(isinstance(each, Step) for migration, _ in plan for each in migration.operations)
     try:
         for journal in journals(alias):
-            if strays.would_found(journal.backend):
+            if unclaimed.would_found(journal.backend):
                 continue
             owner = journal.ownership.other_owner(partial(ownership.has_rows, alias))
             if owner is not None:
@@ -156,7 +157,7 @@ def after(plan: Plan, alias: str, report: Report, warn: Report) -> None:
             must_succeed = must_succeed or bool(journal.due())
             journal.finish(report)
         if not any(backwards for _, backwards in plan):  # else the running code is not the one that will serve
-            for stray in strays.find(sample=True):
+            for stray in unclaimed.find(sample=True):
                 warn(f"dref: {stray.text} {stray.hint}")
     except (DRefError, ImproperlyConfigured) as error:
         if must_succeed:

@@ -10,7 +10,7 @@ from typing import Any
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.db import close_old_connections, connections
 
-from dref_django.core.jobs import await_job
+from dref_django.core.concurrency.jobs import await_job
 
 
 def close_broken() -> None:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypedDict, Type
 from asgiref.sync import iscoroutinefunction
 
 from dref_django.core.clock import Duration, seconds
-from dref_django.core.user_functions import refuse_generator
+from dref_django.core.concurrency.user_functions import refuse_generator
 from dref_django.exceptions import InvalidName
 from dref_django.locks.election import Election
 from dref_django.logs.bounds import whole_number

@@ -16,9 +16,9 @@ from dref_django.exceptions import InvalidValue
 from dref_django.logs.events import Position, origin, position_in
 from dref_django.logs.log import Log
 
-from . import aside, register
-from .aside import SetAside
+from . import dead_letters, register
 from .checkpoints import Checkpoint, Failure, Stored, now_of, stored_names, undeclared_names
+from .dead_letters import SetAside
 from .declared import Start, consumers_of, election_of
 from .reports import report
 from .states import counted
@@ -38,7 +38,7 @@ def skip(log: Log[Any], name: str, position: Position | str | None = None, *, ac
     event = next(iter(log.read(after=checkpoint.position, limit=1)), None)
     if event is None or event.gap:
         raise ValueError(f"the log no longer has event {failure.position.number}; accept the gap instead")
-    is_changed = aside.put(stored, checkpoint, event, failure)
+    is_changed = dead_letters.put(stored, checkpoint, event, failure)
     return is_changed and _report(stored, f"has event {failure.position.number} set aside", actor)
 
 
@@ -56,7 +56,7 @@ def seek(log: Log[Any], name: str, to: Start | Position | str, *, actor: str = "
     def moved(now: Checkpoint) -> Checkpoint | None:
         return None if now.position == position else now.moved(position, accepts_gap=to == "oldest")
 
-    is_new = old is None and stored.write(Checkpoint(position, aside.aside_name(log, name), to == "oldest"))
+    is_new = old is None and stored.write(Checkpoint(position, dead_letters.aside_name(log, name), to == "oldest"))
     is_changed = is_new or stored.change(moved) is not None
     return is_changed and _report(stored, f"was moved from {old.position if old else 'nowhere'} to {to}", actor)
 
@@ -81,7 +81,7 @@ def accept_gap(log: Log[Any], name: str, *, actor: str = "") -> bool:
 def set_aside(log: Log[Any], name: str) -> list[SetAside]:
     """The events that were set aside and still wait, in that order."""
     checkpoint = _stored(log, name).read()
-    return [] if checkpoint is None else aside.read(log, checkpoint, checkpoint.aside)
+    return [] if checkpoint is None else dead_letters.read(log, checkpoint, checkpoint.aside)
 
 
 def retry(log: Log[Any], name: str, positions: Iterable[Position | str] | None = None, *, actor: str = "") -> bool:
@@ -120,7 +120,7 @@ def forget(log: Log[Any], name: str, *, actor: str = "") -> bool:
     if not stored.delete():
         return False
     if own is not None:
-        aside.delete(log, own)
+        dead_letters.delete(log, own)
     if not stored_names(log):
         register.remove(log)
     return _report(stored, "was forgotten", actor)
@@ -160,7 +160,7 @@ def _places(stored: Stored, positions: Iterable[Position | str] | None) -> set[P
     if positions is None:
         return set(checkpoint.aside)
     wanted = {position_in(stored.log.name, each) for each in positions}
-    waiting = aside.read(stored.log, checkpoint, checkpoint.aside)
+    waiting = dead_letters.read(stored.log, checkpoint, checkpoint.aside)
     return {each.place for each in waiting if each.event.position in wanted}
 
 

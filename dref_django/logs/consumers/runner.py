@@ -19,14 +19,14 @@ from typing import Any, Final, NamedTuple
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
 from dref_django.backends import settings as conf
-from dref_django.core.arguments import bare
-from dref_django.core.jobs import text_of
-from dref_django.core.user_functions import checked_result
+from dref_django.core.concurrency.jobs import text_of
+from dref_django.core.concurrency.user_functions import checked_result
+from dref_django.core.parsing import bare
 from dref_django.locks.inspection import this_holder
 from dref_django.logs.events import Event, Position, origin
 from dref_django.logs.pages import key_of_start
 
-from . import aside, register, reports
+from . import dead_letters, register, reports
 from .checkpoints import Checkpoint, Failure, Rule, Running, Stored, now_of
 from .declared import Consumer
 from .states import counted, why_at_gap, why_undecided
@@ -163,7 +163,7 @@ class Runner:
         return None
 
     def _first_checkpoint(self) -> Checkpoint:
-        second = aside.aside_name(self._log, self.consumer.name)
+        second = dead_letters.aside_name(self._log, self.consumer.name)
         if self.consumer.start == "newest":
             return Checkpoint(self._log.info().last, second)
         return Checkpoint(origin(self._log.name), second, accepts_gap=True)
@@ -212,7 +212,7 @@ class Runner:
         is_due = not 0 <= passed < pause  # negative: the clock of the host that has tried it was ahead
         if self.consumer.tries is not None and failure.tries >= self.consumer.tries:
             try:
-                if aside.put(self._stored, checkpoint, event, failure):
+                if dead_letters.put(self._stored, checkpoint, event, failure):
                     text = f"has set event {event.position.number} aside after try {failure.tries}: {failure.error}"
                     self._report(logging.ERROR, "set_aside", text, event.position)
                 return Step(Outcome.MOVED)
@@ -224,7 +224,7 @@ class Runner:
 
     def _retry(self, checkpoint: Checkpoint) -> Step:
         place = checkpoint.asked[0]
-        for found in aside.read(self._log, checkpoint, [place]):
+        for found in dead_letters.read(self._log, checkpoint, [place]):
             return self._try(checkpoint, found.event, place)
         if self._stored.write(checkpoint.without([place])):
             text = f"cannot try entry {place.number} of {checkpoint.aside_log!r} again: that log no longer has it"

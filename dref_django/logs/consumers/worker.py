@@ -14,10 +14,10 @@ from django.core.exceptions import ImproperlyConfigured
 
 from dref_django.backends.recipes import drive
 from dref_django.core.clock import clock
-from dref_django.core.jobs import place_of, text_of
-from dref_django.core.supervisor import Supervisor
-from dref_django.core.threads import start_thread
-from dref_django.core.waker import Waker
+from dref_django.core.concurrency.jobs import place_of, text_of
+from dref_django.core.concurrency.supervisor import Supervisor
+from dref_django.core.concurrency.threads import start_thread
+from dref_django.core.concurrency.waker import Waker
 from dref_django.exceptions import DRefError, LockTimeout
 from dref_django.logs import writing
 from dref_django.logs.events import Event

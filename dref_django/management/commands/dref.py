@@ -26,7 +26,6 @@ from dref_django.management.dref import (
     consume,
     consumers,
     copy,
-    exits,
     fields,
     health,
     import_,
@@ -36,12 +35,13 @@ from dref_django.management.dref import (
     refs,
     renames,
     rollouts,
-    run,
     schedules,
     series,
     upgrade,
 )
-from dref_django.management.dref.terminal import Output, printable, printable_style, reporting_silence
+from dref_django.management.dref.console import exits
+from dref_django.management.dref.console.terminal import Output, printable, printable_style, reporting_silence
+from dref_django.management.dref.run import command
 
 SUBCOMMANDS: Final[dict[str, type[BaseCommand]]] = {
     "list": refs.List,
@@ -75,7 +75,7 @@ SUBCOMMANDS: Final[dict[str, type[BaseCommand]]] = {
     "consumers": consumers.Consumers,
     "node": cluster.Node,
     "cluster": cluster.Cluster,
-    "run": run.Run,
+    "run": command.Run,
 }
 """In the order of the help text."""
 _USERS_MISTAKES: Final = (CounterOverflow, InvalidName, InvalidValue, ValueTooLarge, WrongKind)

@@ -1,1 +1,1 @@
-"""The subcommands of `manage.py dref`, written as Django commands; `commands/dref.py` lists them."""
+"""The subcommands of `manage.py dref`, one file per subject. Begin with `commands/dref.py`, which lists them."""

@@ -9,10 +9,10 @@ from django.core.management.base import BaseCommand, CommandParser
 
 from dref_django import backends
 from dref_django.backends.identity.comparison import accept
-from dref_django.backends.identity.marks import label
-from dref_django.fields import ownership
+from dref_django.backends.identity.store_id import label
+from dref_django.fields.databases import ownership
 
-from .arguments import add_using, user_name
+from .console.arguments import add_using, user_name
 
 logger = logging.getLogger("dref_django")
 

@@ -18,10 +18,10 @@ from dref_django.backups.backup import back_up
 from dref_django.backups.entries import Refused
 from dref_django.backups.file import Header, Reader
 from dref_django.exceptions import DRefError
-from dref_django.fields import ownership
+from dref_django.fields.databases import ownership
 
-from .arguments import add_using, duration_from
-from .transfer import Transfer
+from .console.arguments import add_using, duration_from
+from .console.transfer import Transfer
 
 
 class Backup(Transfer):

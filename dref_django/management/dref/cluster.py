@@ -19,13 +19,13 @@ from dref_django.backends.raft.cluster.inspection import visiting
 from dref_django.backends.raft.cluster.recovery import NotRecovered, recover
 from dref_django.backends.raft.disk.storage import StorageError
 from dref_django.backends.raft.requests import Answer, Ask, Question
-from dref_django.core.waker import Waker
+from dref_django.core.concurrency.waker import Waker
 from dref_django.exceptions import Unavailable
 
-from . import exits
-from .arguments import add_json, add_using
-from .printing import write_json, write_table
-from .terminal import Printable
+from .console import exits
+from .console.arguments import add_json, add_using
+from .console.printing import write_json, write_table
+from .console.terminal import Printable
 
 WARNING: Final = """\
 This gives up everything that only the other members have. Do it when a majority of the voters is lost for good, with

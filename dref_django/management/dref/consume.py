@@ -16,10 +16,10 @@ from dref_django.logs import discovery
 from dref_django.logs.consumers.declared import Consumer, consumers
 from dref_django.logs.consumers.worker import STOP_WITHIN, Workers
 
-from . import exits
-from .arguments import duration_from
-from .signals import run_until_ended
-from .terminal import show_log
+from .console import exits
+from .console.arguments import duration_from
+from .console.signals import run_until_ended
+from .console.terminal import show_log
 
 EXIT_WITHIN: Final = 10.0
 """Seconds that Python has to exit while a handler still runs."""

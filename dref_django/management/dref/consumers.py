@@ -14,11 +14,11 @@ from dref_django.logs.consumers.checkpoints import Failure, stored_names
 from dref_django.logs.consumers.states import ConsumerState, counted, states
 from dref_django.logs.log import Log
 
-from . import exits
-from .arguments import add_json, add_prefix, add_using, prefix_of, user_name
+from .console import exits
+from .console.arguments import add_json, add_prefix, add_using, prefix_of, user_name
+from .console.printing import duration, write_json, write_table
+from .console.terminal import one_line
 from .logs import add_yes, confirm, doubt_about_log, event_line, event_record
-from .printing import duration, write_json, write_table
-from .terminal import one_line
 
 HEADS: Final = ("NAME", "AT", "LAG", "BEHIND", "ASIDE", "HOLDER", "STATE")
 NOTHING_TO_DO: Final = {

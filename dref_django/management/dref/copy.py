@@ -18,14 +18,14 @@ from dref_django.backups import clocks, receipts
 from dref_django.backups.copy import Copier, no_progress
 from dref_django.backups.entries import EmptySource, Progress, Refused, is_empty
 from dref_django.backups.source import Source
-from dref_django.core.arguments import bare
-from dref_django.core.waker import Waker
+from dref_django.core.concurrency.waker import Waker
+from dref_django.core.parsing import bare
 from dref_django.exceptions import DRefError, OutcomeUnknown, Unavailable
 
-from . import exits
-from .arguments import duration_from
-from .signals import SIGNAL_CHECK_INTERVAL
-from .transfer import Transfer, ending_with
+from .console import exits
+from .console.arguments import duration_from
+from .console.signals import SIGNAL_CHECK_INTERVAL
+from .console.transfer import Transfer, ending_with
 
 
 class Copy(Transfer):

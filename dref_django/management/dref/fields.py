@@ -10,17 +10,18 @@ from django.db import connections
 
 from dref_django import backends
 from dref_django.backends.identity.comparison import find_loss
-from dref_django.fields import orphans, ownership
-from dref_django.fields.mirror_flusher import LAG, LOCK, Flusher, mirrored_columns
-from dref_django.fields.mirror_report import Report, read_reports
+from dref_django.fields.databases import ownership
+from dref_django.fields.lifecycle import orphans
+from dref_django.fields.mirror.flusher import LAG, LOCK, Flusher, mirrored_columns
+from dref_django.fields.mirror.report import Report, read_reports
 from dref_django.locks.inspection import LockInfo, lock_info
 from dref_django.refs.catalog import label
 
-from . import exits
-from .arguments import add_json, duration_from
-from .printing import lock_record, name_record, write_json, write_table
-from .signals import run_until_ended
-from .terminal import one_line, show_count
+from .console import exits
+from .console.arguments import add_json, duration_from
+from .console.printing import lock_record, name_record, write_json, write_table
+from .console.signals import run_until_ended
+from .console.terminal import one_line, show_count
 
 HEADS: Final = ("FIELD", "BACK END", "FLUSHER", "SINCE (UTC)")
 OLDER_THAN: Final = 3600.0

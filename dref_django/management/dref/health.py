@@ -22,10 +22,10 @@ from dref_django.monitoring import health, probes
 from dref_django.refs import catalog
 from dref_django.refs.declared import declared_names
 
-from . import exits
-from .arguments import add_json
-from .printing import write_json
-from .probes import FAILED, examine
+from .console import exits
+from .console.arguments import add_json
+from .console.printing import write_json
+from .self_test import FAILED, examine
 
 MISFIT: Final = "dref.W075"
 IN_JSON: Final = ("alias", "backend", "state", "reasons", "latency", "warnings")

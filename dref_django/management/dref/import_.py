@@ -24,10 +24,10 @@ from dref_django.refs.ref import DRef
 from dref_django.rollouts.flag import Flag, flag_for
 from dref_django.rollouts.rollout import Rules, changed
 
-from . import exits
-from .arguments import add_using, user_name
-from .printing import to_json_or_repr
-from .terminal import one_line
+from .console import exits
+from .console.arguments import add_using, user_name
+from .console.printing import to_json_or_repr
+from .console.terminal import one_line
 
 
 class Found(NamedTuple):

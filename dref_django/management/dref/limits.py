@@ -12,9 +12,9 @@ from dref_django.core.commands import check_name
 from dref_django.limits import catalog
 from dref_django.limits.limit import Limit, resetting
 
-from . import exits
-from .arguments import add_json, add_using
-from .printing import duration, write_json, write_table
+from .console import exits
+from .console.arguments import add_json, add_using
+from .console.printing import duration, write_json, write_table
 
 
 class Limits(BaseCommand):

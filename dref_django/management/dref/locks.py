@@ -15,10 +15,10 @@ from dref_django.locks import inspection
 from dref_django.locks.election import Election
 from dref_django.refs.catalog import label
 
-from . import exits
-from .arguments import add_json, add_prefix, add_using, prefix_of, user_name
-from .printing import duration, lock_record, write_json, write_table
-from .terminal import one_line
+from .console import exits
+from .console.arguments import add_json, add_prefix, add_using, prefix_of, user_name
+from .console.printing import duration, lock_record, write_json, write_table
+from .console.terminal import one_line
 
 logger = logging.getLogger("dref_django")
 

@@ -15,7 +15,7 @@ from typing import Any, Final
 from django.core.management.base import BaseCommand, CommandError, CommandParser, OutputWrapper
 from django.core.management.color import Style
 
-from dref_django.core.arguments import bare
+from dref_django.core.parsing import bare
 from dref_django.exceptions import InvalidValue
 from dref_django.inputs.reader import read_text
 from dref_django.logs import catalog
@@ -23,10 +23,10 @@ from dref_django.logs.bounds import SECOND
 from dref_django.logs.events import Event, position_in
 from dref_django.logs.log import Log, known_log
 
-from . import exits
-from .arguments import add_json, add_prefix, add_using, duration_from, prefix_of
-from .printing import to_json_or_repr, value_record, write_json, write_table
-from .terminal import Printable, one_line
+from .console import exits
+from .console.arguments import add_json, add_prefix, add_using, duration_from, prefix_of
+from .console.printing import to_json_or_repr, value_record, write_json, write_table
+from .console.terminal import Printable, one_line
 
 LAST: Final = 20
 """Events that are printed unless the arguments say where to begin."""

@@ -20,8 +20,8 @@ from dref_django.refs.ref import watch
 from dref_django.rollouts.flag import running_rollout
 from dref_django.streams.change import Change
 
-from . import exits
-from .arguments import (
+from .console import exits
+from .console.arguments import (
     add_json,
     add_new,
     add_prefix,
@@ -33,7 +33,7 @@ from .arguments import (
     ref_name,
     user_name,
 )
-from .printing import (
+from .console.printing import (
     duration,
     name_record,
     ref_record,
@@ -43,7 +43,7 @@ from .printing import (
     write_json,
     write_table,
 )
-from .terminal import Printable, one_line
+from .console.terminal import Printable, one_line
 
 PAGE: Final = 500
 SEPARATORS: Final = (".", ":", "/", "-", "_")

@@ -14,13 +14,13 @@ from dref_django.backends import settings as conf
 from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core.commands import Delete
 from dref_django.core.names import GROUP_SEPARATOR, HISTORY_SUFFIX
-from dref_django.fields import aliases, ownership
-from dref_django.fields.renames import by_hand, migrating, strays
+from dref_django.fields.databases import aliases, ownership
+from dref_django.fields.renames import by_hand, migrating, unclaimed
 from dref_django.fields.renames.moves import Mover
 from dref_django.rollouts.flag import ROLLOUTS
 
-from . import exits
-from .terminal import show_count
+from .console import exits
+from .console.terminal import show_count
 
 
 class Rename(BaseCommand):
@@ -48,7 +48,7 @@ class Rename(BaseCommand):
             self._discard(old)
         elif old or options["keep"] or options["discard"]:
             raise CommandError("Give OLD and NEW, or OLD and --discard, or no argument.", returncode=exits.USAGE)
-        elif found := strays.find():
+        elif found := unclaimed.find():
             for stray in found:
                 self.stdout.write(f"{stray.text}\n    {stray.hint}")
             sys.exit(exits.NO)
@@ -85,7 +85,7 @@ class Rename(BaseCommand):
         for using in conf.aliases():
             for each in ownership.of_all_fields(using):  # the owner's code may still have that name
                 each.require()
-            for name, stray in strays.Search(using).names():
+            for name, stray in unclaimed.Search(using).names():
                 if stray.group is None and stray.old in (old, by_hand.stored_label(old)):
                     deletions = [Delete(each, op=new_idempotency_key()) for each in (name, name + HISTORY_SUFFIX)]
                     backends.get_backend(using).execute(deletions)

@@ -11,7 +11,7 @@ from django.contrib.auth import get_user_model
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.db import DatabaseError
 
-from dref_django.core.arguments import as_list
+from dref_django.core.parsing import as_list
 from dref_django.refs import catalog
 from dref_django.refs.history import acting
 from dref_django.rollouts import rollout
@@ -19,10 +19,10 @@ from dref_django.rollouts.audience import GROUP_RULES, may_be_user_key, unknown_
 from dref_django.rollouts.flag import Flag, flag_for
 from dref_django.rollouts.texts import read_conditions
 
-from . import exits
-from .arguments import add_new, add_ref, doubt_about_name, known_name, ref_name, user_name
-from .printing import write_json
-from .terminal import one_line
+from .console import exits
+from .console.arguments import add_new, add_ref, doubt_about_name, known_name, ref_name, user_name
+from .console.printing import write_json
+from .console.terminal import one_line
 
 USERS: Final = ("users", "exclude_users")
 CONDITIONS: Final = ("where", "exclude_where")

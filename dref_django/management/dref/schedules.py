@@ -15,18 +15,18 @@ from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.exceptions import Unavailable
 from dref_django.monitoring.probes import why_late
-from dref_django.schedules import leftovers, records
+from dref_django.schedules import records, undeclared
 from dref_django.schedules.declared import schedules
+from dref_django.schedules.overrides import Times, read_times
 from dref_django.schedules.rules import Run
 from dref_django.schedules.scheduler import STOP_WITHIN, THREADS, Scheduler
-from dref_django.schedules.times import Times, read_times
 from dref_django.schedules.timetable import Cron
 
-from . import exits
-from .arguments import add_json, duration_from, user_name
-from .printing import duration, write_json, write_table
-from .signals import run_until_ended
-from .terminal import show_log
+from .console import exits
+from .console.arguments import add_json, duration_from, user_name
+from .console.printing import duration, write_json, write_table
+from .console.signals import run_until_ended
+from .console.terminal import show_log
 
 HEADS = ("NAME", "WHEN", "NEXT (UTC)", "LAST (UTC)", "TOOK", "OUTCOME", "HOST")
 ACTIONS: Final[dict[str, Callable[[str, str], bool]]] = {
@@ -138,16 +138,16 @@ class Schedules(BaseCommand):
         if not stored:
             raise CommandError(f"{name!r} is still declared, or nothing is stored of it.", returncode=exits.USAGE)
         for each in stored:
-            leftovers.forget(name, user_name(), each.using)
+            undeclared.forget(name, user_name(), each.using)
 
 
-def _leftovers() -> list[leftovers.Leftover]:
+def _leftovers() -> list[undeclared.Leftover]:
     """On the back ends that have schedules, and the default one: another may be down, or belong to another site."""
     used = {conf.DEFAULT_ALIAS, *(schedule.using for schedule in schedules())}
     found = []
     for alias in sorted(used.intersection(conf.aliases())):
         with suppress(Unavailable):  # `statuses` has raised it, if the back end has schedules
-            found += leftovers.find(alias)
+            found += undeclared.find(alias)
     return found
 
 

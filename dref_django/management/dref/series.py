@@ -13,9 +13,9 @@ from dref_django.series.buckets import STATISTICS
 from dref_django.series.reading import Query
 from dref_django.series.spans import span, spelt
 
-from . import exits
-from .arguments import add_json, add_using
-from .printing import write_json, write_table
+from .console import exits
+from .console.arguments import add_json, add_using
+from .console.printing import write_json, write_table
 
 POINTS: Final = 48
 """At most, if no step is given."""

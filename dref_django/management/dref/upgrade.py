@@ -18,7 +18,7 @@ from dref_django.refs.catalog import label
 from dref_django.refs.counter import counter_for
 from dref_django.refs.declared import declared_names, known_ref
 
-from . import exits
+from .console import exits
 
 
 class Upgrade(BaseCommand):

@@ -5,7 +5,7 @@
  * which :first-child does not count. The first one holds all the state, so a block may come and go with any library:
  *   id        finds the block in a new rendering
  *   url       of the view that renders it; "" for this page's, null if it cannot be asked again
- *   refs      what is watched (live/changed.py), each with the version `seen` that the block shows; null if unknown
+ *   refs      what is watched (live/sources/changed.py), each with the version `seen` that the block shows; null if unknown
  *   refresh   the token of the request that rendered it
  *   problem   why it is stale
  */

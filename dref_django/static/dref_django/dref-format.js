@@ -1,6 +1,6 @@
 /* dref-format.js: values as text, as Django prints them. dref.js loads it. Apache-2.0.
  *
- * The template tag writes Django's formats into the attribute `data-formats` (live/formats.py). Nothing here depends on
+ * The template tag writes Django's formats into the attribute `data-formats` (live/rendering/formats.py). Nothing here depends on
  * the browser's language or time zone.
  */
 

@@ -11,7 +11,7 @@ import pytest
 import redis
 
 from dref_django import backends
-from dref_django.backends.identity import marks
+from dref_django.backends.identity import store_id
 from tests.settings import INSTALLED_APPS, postgres_alias
 from tests.support.kinds import make
 from tests.support.servers import RedisServer
@@ -251,15 +251,15 @@ def test_emptied_tables_on_postgres(site, postgres_server):
 def test_the_loss_of_any_shard_changes_the_id(request, redis_cluster):
     with closing(make("cluster", request)) as backend:
         for node in redis_cluster.nodes:
-            marks.inherit(backend, [7])
-            before = marks.identify(backend).id
-            assert marks.lineage(backend) == [before, 7]
+            store_id.inherit(backend, [7])
+            before = store_id.identify(backend).id
+            assert store_id.lineage(backend) == [before, 7]
             with redis.Redis.from_url(node.url) as client:
                 for key in client.keys(f"*{backend.params.key_prefix}*"):
                     client.delete(key)
-            after = marks.identify(backend).id
+            after = store_id.identify(backend).id
             assert after != before
-            assert marks.lineage(backend) == [after]
+            assert store_id.lineage(backend) == [after]
 
 
 def test_test_runs_are_not_guarded(settings, server):

@@ -11,10 +11,10 @@ import psycopg
 import pytest
 from django.db import connections
 
-from dref_django.backends.postgres import listener, refusals
+from dref_django.backends.postgres import connect_backoff, listener
 from dref_django.backends.postgres.connections import SHARE_IN_USE
-from dref_django.core.backoff import Backoff
 from dref_django.core.commands import Add, Read
+from dref_django.core.concurrency.backoff import Backoff
 from dref_django.exceptions import DRefError, Unavailable
 from tests.backends.deadlines import two_attempts
 from tests.backends.postgres.conftest import OP
@@ -99,19 +99,19 @@ class TestBlockedRows:
 class TestRefusals:
     @pytest.mark.parametrize("refusal", ["ALTER ROLE {} NOLOGIN", "ALTER ROLE {} SET search_path = nowhere"])
     def test_pool_pauses_between_connections(self, make_backend, database, role, through, monkeypatch, refusal):
-        monkeypatch.setattr(refusals, "Backoff", lambda *_: Backoff(FOR_EVER, FOR_EVER))
+        monkeypatch.setattr(connect_backoff, "Backoff", lambda *_: Backoff(FOR_EVER, FOR_EVER))
         database.sql(refusal.format(role))
         backend = make_backend()
         for _ in range(20):
             with two_attempts(), pytest.raises(DRefError, match=r"not permitted to log in|lacks the tables"):
                 backend.execute([Read("n")])
-        assert through.accepted == refusals.FREE_ATTEMPTS + 1
+        assert through.accepted == connect_backoff.FREE_ATTEMPTS + 1
 
     @pytest.mark.parametrize(
         "refusal", ["REVOKE INSERT ON dref_entry FROM {}", "ALTER ROLE {} SET default_transaction_read_only = on"]
     )
     def test_refused_statement_costs_no_connection(self, make_backend, database, role, through, monkeypatch, refusal):
-        monkeypatch.setattr(refusals, "YOUNG", FOR_EVER)
+        monkeypatch.setattr(connect_backoff, "YOUNG", FOR_EVER)
         database.sql(refusal.format(role))
         backend = make_backend(POOL_SIZE=1)
         for _ in range(10):

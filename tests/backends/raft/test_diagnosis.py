@@ -16,7 +16,7 @@ from dref_django.backends.raft.cluster import diagnosis, inspection
 from dref_django.backends.raft.cluster.membership import Situation
 from dref_django.backends.raft.node.node import Node
 from dref_django.core.commands import Add
-from dref_django.management.dref import probes
+from dref_django.management.dref import self_test
 from dref_django.monitoring import health
 from tests.backends.raft.one_process import Nodes
 from tests.management.conftest import dref
@@ -32,8 +32,8 @@ SHORT = 0.3
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
     monkeypatch.setattr(diagnosis, "TIMEOUT", PATIENCE)
-    monkeypatch.setattr(probes, "SLOW_AFTER", FOR_EVER)
-    monkeypatch.setattr(probes, "PATIENCE", PATIENCE)
+    monkeypatch.setattr(self_test, "SLOW_AFTER", FOR_EVER)
+    monkeypatch.setattr(self_test, "PATIENCE", PATIENCE)
 
 
 @pytest.fixture

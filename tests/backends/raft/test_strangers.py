@@ -12,7 +12,7 @@ import msgpack
 import pytest
 
 from dref_django.backends import Params
-from dref_django.backends.identity import marks
+from dref_django.backends.identity import store_id
 from dref_django.backends.raft.backend import RaftBackend
 from dref_django.backends.raft.client.attachment import Attachment
 from dref_django.backends.raft.cluster import network
@@ -24,7 +24,7 @@ from dref_django.backends.raft.node.host import DATABASE
 from dref_django.backends.raft.node.waiting import why_waiting
 from dref_django.backends.raft.requests import Answer, Ask, Question
 from dref_django.core.commands import Read, Write
-from dref_django.core.supervisor import failures
+from dref_django.core.concurrency.supervisor import failures
 from dref_django.exceptions import Unavailable
 from tests.backends.raft.clusters import Cluster
 from tests.support.forked import module, run
@@ -174,7 +174,7 @@ def test_a_stray_node_that_started_first_gives_way_to_a_majority(hosts):
 def test_one_host_with_values_displaces_an_empty_majority(hosts, listed):
     hosts.run_alone(3, 7)
     hosts.start(0, 1, 2, nodes=listed, BOOTSTRAP_EXPECT=3)
-    hosts.running[0].execute([Write(marks.ID, 1)])  # as every site does
+    hosts.running[0].execute([Write(store_id.ID, 1)])  # as every site does
     assert [hosts.read(number) for number in range(3)] == [None] * 3
     hosts.start(3, nodes=(0, 1, 2, 3))
     assert hosts.read(3) == 7

@@ -4,11 +4,11 @@ import pytest
 from redis.crc import key_slot
 
 from dref_django import BufferedCounter, backends
-from dref_django.backends.identity import marks
+from dref_django.backends.identity import store_id
 from dref_django.backends.recipes import pages
 from dref_django.core.commands import Acquire, Add, Read, Scan, Status, Write
 from dref_django.exceptions import DRefError
-from dref_django.fields import saving
+from dref_django.fields.lifecycle import saving
 from dref_django.refs.write_behind import write_behind
 from tests.backends.redis.conftest import command
 from tests.backends.redis.moving import Migration, ask
@@ -47,8 +47,8 @@ def test_first_step_over_several_slots_is_refused_with_the_way_out(make_backend,
 
 
 def test_store_has_the_same_id_with_and_without_the_option(make_backend, redis_cluster):
-    told = marks.identify(make_backend(URL=redis_cluster.url, CLUSTER=True))
-    assert marks.identify(make_backend(URL=redis_cluster.url)) == told
+    told = store_id.identify(make_backend(URL=redis_cluster.url, CLUSTER=True))
+    assert store_id.identify(make_backend(URL=redis_cluster.url)) == told
 
 
 def test_first_flush_of_a_process_loses_nothing(make_backend, redis_cluster):

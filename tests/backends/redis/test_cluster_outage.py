@@ -10,7 +10,7 @@ from redis.crc import key_slot
 
 from dref_django import Counter, LockTimeout, ReadWriteLock, Unavailable, lock
 from dref_django.backends.base import Params
-from dref_django.backends.identity import marks
+from dref_django.backends.identity import store_id
 from dref_django.backends.memory import MemoryBackend
 from dref_django.backends.redis import RedisBackend
 from dref_django.backups.copy import Copier
@@ -79,13 +79,13 @@ def test_new_process_counts_and_locks_without_the_shard_of_the_layout_key(cluste
 
 @pytest.mark.trial
 def test_what_needs_every_shard_fails_and_proves_nothing(shard, backend):
-    before = marks.identify(backend)
+    before = store_id.identify(backend)
     shard.pause()
-    for read_all in (lambda: backend.execute([Scan()]), lambda: marks.identify(backend)):
+    for read_all in (lambda: backend.execute([Scan()]), lambda: store_id.identify(backend)):
         with time_limit(backend, 0.3), pytest.raises(Unavailable):
             read_all()
     shard.resume()
-    assert marks.identify(backend) == before
+    assert store_id.identify(backend) == before
 
 
 def test_watchers_of_other_shards_are_served(cluster, shard, backend):

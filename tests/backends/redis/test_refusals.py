@@ -6,8 +6,8 @@ import pytest
 
 from dref_django import Counter, watch
 from dref_django.backends.redis import listener
-from dref_django.core.backoff import Backoff
 from dref_django.core.commands import Add
+from dref_django.core.concurrency.backoff import Backoff
 from tests.backends.redis.conftest import command
 from tests.support.listening import Listening, until
 from tests.support.patience import PATIENCE

@@ -4,7 +4,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from dref_django import Log
-from dref_django.core import supervisor
+from dref_django.core.concurrency import supervisor
 from dref_django.logs.consumers import operations, register
 from dref_django.logs.consumers.testing import consume
 from dref_django.logs.log import undeclared

@@ -6,7 +6,7 @@ import pytest
 
 from dref_django import InvalidValue, Log, Unavailable, backends
 from dref_django.core.commands import Delete, Write
-from dref_django.logs.consumers import aside, operations
+from dref_django.logs.consumers import dead_letters, operations
 from dref_django.logs.consumers.checkpoints import Stored, checkpoint_name
 from dref_django.logs.consumers.declared import consumers
 from dref_django.logs.consumers.runner import Outcome, Runner
@@ -168,7 +168,7 @@ class TestFailures:
         assert (run(runner, token=2), bill.tried, state(orders).failures) == (Outcome.IDLE, [1, 2], 0)
 
     def test_a_full_second_log_holds_the_consumer_up_and_loses_nothing(self, orders, monkeypatch, clock, caplog):
-        monkeypatch.setattr(aside, "KEEP", 3)
+        monkeypatch.setattr(dead_letters, "KEEP", 3)
         billing(filled(orders, range(6)), bad=range(6), tries=1)
         assert (run(), waiting(orders)) == (Outcome.WAITING, [0, 1, 2])
         clock.advance(1)
@@ -367,7 +367,7 @@ class TestOperators:
         seen = operator.read()
         bill.bad.clear()
         consume(bill)
-        assert not aside.put(operator, seen, orders.read()[0], seen.failure)
+        assert not dead_letters.put(operator, seen, orders.read()[0], seen.failure)
         assert (waiting(orders), operations.retry(orders, "billing")) == ([], False)
 
     def test_a_seek_is_not_undone_by_the_handler_that_is_running(self, orders):

@@ -29,10 +29,10 @@ from dref_django.backends.raft.node.host import Host
 from dref_django.backends.raft.node.host_lock import HostLock, socket_path
 from dref_django.backends.raft.node.state_machine import CannotApply
 from dref_django.backends.raft.options import Options, Role
-from dref_django.core import lifecycle
-from dref_django.core.backoff import Backoff
-from dref_django.core.supervisor import Supervisor
-from dref_django.core.threads import native_selector, start_native_thread
+from dref_django.core.concurrency.backoff import Backoff
+from dref_django.core.concurrency.supervisor import Supervisor
+from dref_django.core.concurrency.threads import native_selector, start_native_thread
+from dref_django.core.process import lifecycle
 
 from .caller import Caller
 from .host_connection import HostConnection, NoHost

@@ -22,7 +22,7 @@ from dref_django.backends.raft.node.state_machine import only_reads
 from dref_django.backends.raft.requests import Answer, Ask, Question, Request, Responder
 from dref_django.backends.retry import NotSent, ReplyLost
 from dref_django.core.commands import Command
-from dref_django.core.futures import Future
+from dref_django.core.concurrency.futures import Future
 from dref_django.core.store import needed_version
 from dref_django.exceptions import DRefError, Unsupported
 

@@ -23,7 +23,7 @@ from dref_django.backends.raft.node.waiting import why_waiting
 from dref_django.backends.raft.options import Options, Role
 from dref_django.backends.raft.requests import Answer, Answered, Ask, Question, ignore, pack_question
 from dref_django.backends.raft.transport import Channel, TransportError, dial
-from dref_django.core.chance import chance
+from dref_django.core.concurrency.jitter import chance
 
 PATIENCE: Final = 1.5
 """Seconds within which a node must send something while a question is open."""

@@ -19,8 +19,8 @@ from dref_django.backends.raft.node.host_lock import HostLock
 from dref_django.backends.raft.options import Options, Role
 from dref_django.backends.raft.requests import Answer, Ask, Question, pack_question
 from dref_django.backends.raft.transport import TransportError, dial
-from dref_django.core.futures import Future
-from dref_django.core.threads import native_selector, start_native_thread
+from dref_django.core.concurrency.futures import Future
+from dref_django.core.concurrency.threads import native_selector, start_native_thread
 from dref_django.exceptions import Unavailable
 
 from .discovery import find_places

@@ -18,7 +18,7 @@ import msgpack
 
 from dref_django.backends.raft.options import Options
 from dref_django.backends.raft.transport import Channel, Hello, TransportError, dial
-from dref_django.core.backoff import Backoff
+from dref_django.core.concurrency.backoff import Backoff
 
 from .discovery import MAX_ADDRESSES, look_up_places
 from .identity import Identity, Kinship, Peer

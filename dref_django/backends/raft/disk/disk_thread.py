@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
-from dref_django.core.threads import job_queue, start_native_thread
+from dref_django.core.concurrency.threads import job_queue, start_native_thread
 
 T = TypeVar("T")
 

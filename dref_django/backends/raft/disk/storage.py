@@ -26,7 +26,7 @@ from typing import Final
 from urllib.parse import quote
 
 from dref_django.backends.raft.core.messages import Entry, HardState, Snapshot
-from dref_django.core import lifecycle
+from dref_django.core.process import lifecycle
 from dref_django.exceptions import DRefError
 
 from . import conversion, rows

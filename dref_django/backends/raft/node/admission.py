@@ -22,7 +22,7 @@ from dref_django.backends.raft.disk.storage import Storage
 from dref_django.backends.raft.encoding import decode_commands
 from dref_django.backends.raft.options import Options
 from dref_django.backends.raft.requests import Request
-from dref_django.core.supervisor import Supervisor
+from dref_django.core.concurrency.supervisor import Supervisor
 from dref_django.exceptions import DRefError
 
 from .driver import Driver

@@ -24,7 +24,7 @@ from dref_django.backends.raft.options import Options
 from dref_django.backends.raft.requests import Answer, Answered, Ask, Question, Responder
 from dref_django.backends.raft.transport import Acceptor, Channel
 from dref_django.backends.raft.transport.peer_process import PeerProcess
-from dref_django.core.supervisor import Supervisor
+from dref_django.core.concurrency.supervisor import Supervisor
 
 from .admission import Admission
 from .driver import Driver

@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from dref_django.core.supervisor import Supervisor
+from dref_django.core.concurrency.supervisor import Supervisor
 
 from .channel import Channel
 from .frames import FrameError, TransportError

@@ -9,8 +9,8 @@ from collections.abc import Callable, Collection
 from functools import partial
 from typing import Final, TypeAlias
 
-from dref_django.core.backoff import Backoff
-from dref_django.core.supervisor import Supervisor
+from dref_django.core.concurrency.backoff import Backoff
+from dref_django.core.concurrency.supervisor import Supervisor
 
 from .channel import Channel
 from .dialer import dial

@@ -13,7 +13,7 @@ import socket
 import threading
 from typing import Final
 
-from dref_django.core.threads import start_thread
+from dref_django.core.concurrency.threads import start_thread
 
 MAX_LOOKUPS: Final = 16
 """Lookups under way; more fail at once."""

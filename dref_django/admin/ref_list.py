@@ -1,0 +1,94 @@
+"""The admin's list of refs."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from django.forms.utils import flatatt
+from django.http import HttpRequest, HttpResponse
+from django.utils.translation import gettext as _
+
+from dref_django.exceptions import DRefError, NotFound
+from dref_django.live.rendering import render
+from dref_django.live.rendering.parts import classes_at
+from dref_django.refs import catalog
+from dref_django.refs.declared import known_ref
+from dref_django.refs.ref import ref_for
+from dref_django.rollouts.flag import ROLLOUTS, running_rollout
+from dref_django.tags.elements import carried
+
+from . import rights
+from .layout import Frame
+
+PAGE: Final = 50
+SHOWN: Final = 2048
+"""The list shows values of up to this many bytes."""
+FOUND: Final = 50
+"""Declared refs that a search lists besides those with the prefix."""
+
+
+def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
+    """Shows one page of refs, sorted by name. Reads only the values that it shows."""
+    rights.demand(rights.may_see_refs(request))
+    prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
+    found, following = catalog.page(prefix, after, PAGE, using=frame.using)
+    found = catalog.with_values(found, largest=SHOWN)
+    branches, complete = ([], True) if after else catalog.branches(prefix, using=frame.using)
+    others = [] if after or not prefix else catalog.containing(prefix, using=frame.using)
+    others = [name for name in others if not name.startswith(prefix)]
+    context = {
+        "title": _("Refs"),
+        "others": [(catalog.label(name), frame.url("change", object_id=name)) for name in others[:FOUND]],
+        "more_others": len(others) > FOUND,
+        "prefix": prefix,
+        "crumbs": _crumbs(frame, prefix),
+        "branches": [(catalog.label(branch[len(prefix) :]), frame.url("changelist", q=branch)) for branch in branches],
+        "more_branches": not complete,
+        "rows": [_row(frame, ref) for ref in found],
+        "first": frame.url("changelist", q=prefix) if after else "",
+        "following": frame.url("changelist", q=prefix, after=following) if following else "",
+    }
+    return frame.render("refs.html", context)
+
+
+def _row(frame: Frame, ref: catalog.StoredRef) -> dict[str, Any]:
+    is_large = ref.size > SHOWN
+    shown, attributes = ("", {}) if is_large else _shown(frame, ref)
+    is_live = not is_large and not ref.group
+    changed = ref.changed
+    if not ref.version and (state := running_rollout(ref.name, frame.using, _)):
+        shown, is_live = state, False
+        changed = catalog.find_all([ROLLOUTS + ref.name], using=frame.using)[0].changed
+    if is_live:
+        attributes |= carried(ref_for(ref.name, frame.using), "")
+        del attributes["name"]  # the template writes it
+    return {
+        "ref": ref,
+        "url": frame.url("change", object_id=ref.name),
+        "changed": changed,
+        "is_large": is_large,
+        "shown": shown,
+        "attributes": flatatt(attributes),
+        "live": is_live,
+    }
+
+
+def _shown(frame: Frame, ref: catalog.StoredRef) -> tuple[str, dict[str, str]]:
+    declared = known_ref(ref.name, frame.using)
+    classes = {object} if declared is None else classes_at(declared, "")
+    try:
+        return render.formatted(ref.value(), classes, {})
+    except NotFound:  # declared without a default, and never set
+        return render.formatted(None, classes, {})
+    except DRefError as error:
+        return str(error), {}
+
+
+def _crumbs(frame: Frame, prefix: str) -> list[tuple[str, str]]:
+    """The shorter prefixes, longest last, each with its address."""
+    crumbs, start = [(_("all"), frame.url("changelist"))], 0
+    for place, character in enumerate(prefix, 1):
+        if character in catalog.SEPARATORS or place == len(prefix):
+            crumbs.append((catalog.label(prefix[start:place]), frame.url("changelist", q=prefix[:place])))
+            start = place
+    return crumbs

@@ -1,0 +1,118 @@
+"""The frame of the admin's pages: their addresses, who may see them, and what they have in common."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from django.contrib import admin
+from django.core.exceptions import ImproperlyConfigured
+from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
+from django.urls import URLPattern, path, reverse
+from django.utils.module_loading import import_string
+
+from dref_django.exceptions import DRefError
+from dref_django.models import Ref, RefFlag, RefSettings
+
+from . import rights
+
+View = Callable[..., HttpResponse]
+
+
+class EntryAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
+    """An entry of the admin's index. Its pages are among those of `RefAdmin`."""
+
+    def get_urls(self) -> list[URLPattern]:
+        return []
+
+    def has_module_permission(self, request: HttpRequest) -> bool:
+        """A project that unregisters `Ref` has none of the pages."""
+        return self.admin_site.is_registered(Ref) and super().has_module_permission(request)
+
+    def has_add_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        return False
+
+    def has_delete_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        return False
+
+    def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        return rights.may_change(request, self.model)
+
+    def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        return rights.may_see(request, self.model)
+
+
+class RefAdmin(EntryAdmin):
+    """Pages over what the back ends hold. The model has no table; none of its own pages are used."""
+
+    def get_urls(self) -> list[URLPattern]:
+        def page(route: str, view: str, name: str, entry: type[Ref] = Ref) -> URLPattern:
+            framed = self.admin_site.admin_view(self._framed(view, entry))
+            return path(route, framed, name=f"dref_django_{entry._meta.model_name}_{name}")
+
+        def also_named(pattern: URLPattern, name: str) -> list[URLPattern]:
+            """Projects may reverse the name that the page has among those of refs."""
+            return [pattern, path(str(pattern.pattern), pattern.callback, name=f"dref_django_ref_{name}")]
+
+        return [
+            page("", "ref_list.listing", "changelist"),
+            *also_named(page("settings/", "settings.listing", "changelist", RefSettings), "settings"),
+            *also_named(page("settings/<str:object_id>/form/", "settings.form", "form", RefSettings), "settings_form"),
+            page("settings/<str:object_id>/change/", "ref_detail.one", "change", RefSettings),
+            page("settings/<str:object_id>/reset/", "ref_detail.remove", "remove", RefSettings),
+            *also_named(page("flags/", "flags.listing", "changelist", RefFlag), "flags"),
+            page("flags/<str:object_id>/change/", "flags.one", "change", RefFlag),
+            page("locks/", "locks.listing", "locks"),
+            page("locks/break/", "locks.breaking", "break"),
+            page("elections/", "locks.elections", "elections"),
+            page("presence/", "presence.presence", "presence"),
+            page("schedules/", "schedules.listing", "schedules"),
+            page("schedules/times/", "schedule_times.form", "schedule_times"),
+            page("series/", "series.listing", "series"),
+            page("series/chart/", "series.one", "one_series"),
+            page("logs/", "logs.listing", "logs"),
+            page("logs/events/", "logs.one", "log"),
+            page("logs/consumer/", "consumers.one", "consumer"),
+            page("limits/", "limits.listing", "limits"),
+            page("health/", "health.health", "health"),
+            page("health/accept/", "health.accept_store", "accept"),
+            page("<path:object_id>/change/", "ref_detail.one", "change"),
+            page("<path:object_id>/delete/", "ref_detail.remove", "remove"),
+        ]
+
+    def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        """Whether the user may see at least one page. Each page also checks its own permission."""
+        return rights.may_see_locks(request)
+
+    def _framed(self, dotted: str, entry: type[Ref]) -> View:
+        """Imports the page with the URLconf. Not earlier: every process of a project with the admin loads this module.
+
+        Not at its first request either: threads that import one package at the same time may get it half loaded.
+        """
+        from .layout import Frame
+
+        view: View = import_string(f"{__package__}.{dotted}")
+
+        def framed(request: HttpRequest, **kwargs: Any) -> HttpResponse:
+            if dotted == "ref_list.listing" and rights.may_see_locks(request) and not rights.may_see_refs(request):
+                return HttpResponseRedirect(reverse("admin:dref_django_ref_locks", current_app=self.admin_site.name))
+            frame = Frame(self, request, _alias(request), entry)
+            try:
+                return view(frame, request, **kwargs)
+            except DRefError as error:
+                return frame.error_page(error)
+
+        return framed
+
+
+def _alias(request: HttpRequest) -> str:
+    from dref_django.backends import settings as conf
+
+    try:
+        aliases = conf.aliases()
+    except ImproperlyConfigured as error:
+        raise Http404(str(error)) from error
+    alias = request.GET.get("using", conf.DEFAULT_ALIAS)
+    if alias not in aliases:
+        raise Http404(f"DREF_BACKENDS has no alias {alias!r}")
+    return alias

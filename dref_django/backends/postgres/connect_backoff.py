@@ -1,0 +1,59 @@
+"""Keeps a pool from connecting again and again to a server that refuses, however many callers it has."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+import psycopg
+
+from dref_django.core.concurrency.backoff import Backoff
+
+from .connections import Unusable
+from .deadlines import Late
+
+FREE_ATTEMPTS: Final = 3
+"""Failed connections in a row before the pauses begin."""
+FIRST_PAUSE, LONGEST_PAUSE = 0.02, 0.5
+YOUNG: Final = 1.0
+"""Seconds for which a connection is kept though its statements are refused. Later a new one may fare better: it may
+have newer credentials, or reach a new primary."""
+WAITED: Final = ("55P03", "57014")
+STALE: Final = ("26000", "0A000")
+"""SQLSTATEs for a prepared statement or a plan that no longer exists."""
+
+
+def is_still_good(error: BaseException, age: float) -> bool:
+    """Whether the connection stays in the pool after this error."""
+    if not isinstance(error, psycopg.Error) or error.diag.severity_nonlocalized != "ERROR":
+        return False
+    return error.sqlstate in WAITED or (age < YOUNG and error.sqlstate not in STALE)
+
+
+class Refusals:
+    def __init__(self) -> None:
+        self._backoff = Backoff(FIRST_PAUSE, LONGEST_PAUSE)
+        self._count = 0
+        self._until = 0.0
+        self._latest: tuple[type[Exception], str] = (psycopg.OperationalError, "")
+
+    @contextmanager
+    def connecting(self) -> Iterator[None]:
+        """Wraps an attempt to connect. During a pause, raises the latest error again instead."""
+        if time.monotonic() < self._until:
+            kind, message = self._latest
+            raise kind(message)
+        try:
+            yield
+        except Late:
+            raise  # it has taken its time
+        except (psycopg.Error, Unusable) as error:
+            self._latest = Unusable if isinstance(error, Unusable) else psycopg.OperationalError, str(error)
+            self._count += 1
+            if self._count > FREE_ATTEMPTS:
+                self._until = time.monotonic() + self._backoff.next()
+            raise
+        self._count = 0
+        self._backoff.reset()

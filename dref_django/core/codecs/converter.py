@@ -1,0 +1,97 @@
+"""How the values of one type turn into the plain data that a codec stores, and back."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field, is_dataclass
+from typing import Any, Final, TypeAlias
+
+from .errors import Refused, describe
+
+Convert: TypeAlias = Callable[[Any], Any]
+Keep: TypeAlias = Callable[[Any, Any], Any]
+
+SEVERAL_KINDS: Final = "; for several kinds of records, use a union of msgspec Structs, each with a tag="
+
+
+class Unsupported(Exception):
+    """An annotation that no plan can be made for, with the reason."""
+
+
+def mismatch(title: str, value: object) -> Refused:
+    return Refused(f"expected {title}, got {describe(value)}")
+
+
+def unchanged(value: Any) -> Any:
+    return value
+
+
+class Conversion:
+    """One direction of a plan: a function for each exact type that it takes. Anything else is refused."""
+
+    __slots__ = ("by_type", "same", "title")
+
+    def __init__(self, title: str, by_type: Mapping[type, Convert]) -> None:
+        self.title = title
+        self.by_type = by_type
+        self.same = frozenset(kind for kind, convert in by_type.items() if convert is unchanged)
+
+    def __call__(self, value: Any) -> Any:
+        convert = self.by_type.get(type(value))
+        if convert is None:
+            refused = mismatch(self.title, value)
+            if any(is_dataclass(kind) and isinstance(value, kind) for kind in self.by_type):
+                raise Refused(f"{refused.reason}, whose class would not be stored{SEVERAL_KINDS}")
+            raise refused
+        return convert(value)
+
+    def changes_none(self, values: Collection[Any]) -> bool:
+        """Whether none of `values` needs conversion. This check is much faster than converting each value."""
+        return self.same.issuperset(map(type, values))
+
+    def each(self, values: Collection[Any]) -> list[Any]:
+        """Converts all values; a refusal carries the index."""
+        if self.changes_none(values):
+            return list(values)
+        result: list[Any] = []
+        for value in values:
+            try:
+                result.append(self(value))
+            except Refused as refused:
+                raise refused.under(f"[{len(result)}]") from None
+        return result
+
+
+class _Anything(Conversion):
+    def __call__(self, value: Any) -> Any:
+        return value
+
+    def changes_none(self, values: Collection[Any]) -> bool:
+        return True
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    title: str
+    """The type as messages name it."""
+    lower: Conversion
+    """From a value to its plain data."""
+    lift: Conversion
+    """From plain data to a new value."""
+    keeps: Mapping[type, Keep] = field(default_factory=dict)
+    """By the type of plain data: adds to new data those fields of the stored data that this process does not know."""
+
+    def keep(self, new: Any, stored: Any) -> Any:
+        if type(new) is tuple and type(stored) in (list, tuple) and list in self.keeps:  # inside a msgspec Struct
+            return tuple(self.keep(list(new), list(stored)))
+        keep = self.keeps.get(type(new))
+        return new if keep is None or type(stored) is not type(new) else keep(new, stored)
+
+
+def plan_of(
+    title: str, lowers: Mapping[Any, Convert], lifts: Mapping[Any, Convert], keeps: Mapping[Any, Keep] | None = None
+) -> Plan:
+    return Plan(title, Conversion(title, lowers), Conversion(title, lifts), keeps or {})
+
+
+ANY: Final = Plan("Any", _Anything("Any", {}), _Anything("Any", {}))

@@ -1,0 +1,130 @@
+"""Keeps long-lived threads and tasks running: logs a failure, pauses, and starts the work again.
+
+    supervisor = Supervisor("renewing leases", alias)
+    start_thread(supervisor.run, "dref-renewal", renew_for_ever)      # or: create_task(supervisor.arun(listen))
+
+The health check shows `failures()`. Work handles what is normal for it, such as a lost connection, by itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Awaitable, Callable
+from typing import Final, NamedTuple
+
+from dref_django.core.clock import clock
+from dref_django.core.process import lifecycle
+from dref_django.exceptions import Unavailable
+
+from .backoff import Backoff
+from .threads import leave_sigint_to_uwsgi
+from .waker import Waker
+
+logger = logging.getLogger("dref_django")
+
+STABLE: Final = 60.0
+"""Seconds without a failure after which work counts as recovered, unless it says so earlier."""
+LOG_EVERY: Final = 60.0
+"""Seconds between two log lines about the same error."""
+
+
+class _Failure(NamedTuple):
+    error: str
+    """Text, not the exception: its traceback would keep the handles of locks alive."""
+    times: int
+    at: float
+
+
+class Supervisor:
+    """Supervises one thread or task.
+
+    `what`: the work, to be followed by "failed". `alias`: the back end whose health shows it; None for all.
+    `expected`: errors that are no defect, and are logged as a warning without a traceback. `backoff`: the pauses.
+    """
+
+    def __init__(
+        self,
+        what: str,
+        alias: str | None = None,
+        *,
+        expected: tuple[type[Exception], ...] = (),
+        backoff: Backoff | None = None,
+    ) -> None:
+        self.what = what
+        self.alias = alias
+        self._expected = expected
+        self._backoff = backoff or Backoff()
+        self._logged_at = -math.inf
+
+    def run(self, work: Callable[[], object], stopping: Waker | None = None) -> None:
+        """Calls `work` until it returns. After `stopping` is set, failed work is not started again."""
+        leave_sigint_to_uwsgi()
+        stopping = stopping or Waker()
+        try:
+            while True:
+                try:
+                    work()
+                    return
+                except (Exception, SystemExit, asyncio.CancelledError) as error:
+                    if isinstance(error, Unavailable) and lifecycle.is_exiting():  # the exit has ended its wait
+                        return
+                    pause = self.failed(error)
+                if stopping.wait(pause):
+                    return
+        finally:
+            self.recovered()
+
+    async def arun(self, work: Callable[[], Awaitable[object]]) -> None:
+        """Awaits `work()` until it returns, or this task is cancelled."""
+        task = asyncio.current_task()
+        try:
+            while True:
+                try:
+                    await work()
+                    return
+                except (Exception, asyncio.CancelledError) as error:  # also raised by a future that somebody cancelled
+                    if task is None or task.cancelling():
+                        raise
+                    pause = self.failed(error)
+                await asyncio.sleep(pause)
+        finally:
+            self.recovered()
+
+    def failed(self, error: BaseException) -> float:
+        """Records a failure and returns the seconds to pause. Running work may call it for an error that it handles."""
+        now, text = clock(), f"{type(error).__name__}: {error}".removesuffix(": ")
+        before = _failures.get(self)
+        if before is None or now - before.at > STABLE:
+            before = _Failure("", 0, now)
+            self._backoff.reset()
+        _failures[self] = _Failure(text, before.times + 1, now)
+        if text != before.error or now - self._logged_at >= LOG_EVERY:
+            self._logged_at = now
+            level, trace = (logging.WARNING, None) if isinstance(error, self._expected) else (logging.ERROR, error)
+            extra = {"dref_event": "background_failed", "dref_alias": self.alias}
+            logger.log(level, "dref: %s failed and is started again: %s", self.what, text, exc_info=trace, extra=extra)
+        return self._backoff.next()
+
+    def recovered(self) -> None:
+        """Work calls this after a round that succeeded, so that the health check stops showing its failure."""
+        _failures.pop(self, None)
+
+
+_failures: Final[dict[Supervisor, _Failure]] = {}
+lifecycle.register(lifecycle.Stage.PROCESS, after_fork=_failures.clear)
+
+
+def failures(alias: str) -> tuple[str, ...]:
+    """Describes the work of this process for a back end that has failed and not recovered yet."""
+    now = clock()
+    current = {  # many pages may run the same work; one of them is shown
+        supervisor.what: failure
+        for supervisor, failure in _failures.copy().items()
+        if supervisor.alias in (None, alias) and now - failure.at <= STABLE
+    }
+    return tuple(
+        f"{what} failed {'once' if times == 1 else f'{times} times'} and is started again: {error}"
+        for what, (error, times, _) in current.items()
+    )

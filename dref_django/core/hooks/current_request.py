@@ -1,0 +1,72 @@
+"""What is known of the HTTP request that the caller serves, without a middleware: blocks on pages need it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+from asgiref.sync import SyncToAsync
+
+from dref_django.core.clock import clock
+
+_TOKEN: Final = re.compile(r"[a-z0-9]{1,32}")
+
+
+@dataclass
+class Served:
+    started: float
+    """When the request began, by `clock`."""
+    is_get: bool
+    refresh: str
+    """The header DRef-Refresh, with which a page asks for its blocks again. Empty for any other request."""
+
+
+# Under ASGI a receiver of `request_started` runs in a task of its own, so the view would not see a context variable
+# that it sets. Both share asgiref's context of the request.
+_under_asgi: Final[WeakKeyDictionary[object, Served]] = WeakKeyDictionary()
+_under_wsgi: Final[ContextVar[Served | None]] = ContextVar("dref_django.request", default=None)
+
+
+def served() -> Served | None:
+    context = SyncToAsync.thread_sensitive_context.get(None)
+    return (None if context is None else _under_asgi.get(context)) or _under_wsgi.get()
+
+
+def is_refresh() -> bool:
+    """Whether the current request is made by an open page that renders its blocks again, not by a visit::
+
+        def article(request):
+            if not is_refresh():
+                Counter("article-views").increment()
+            return HttpResponse("The article")
+
+    Any client can send the header that says so: use it for statistics, never for permissions or limits.
+    """
+    request = served()
+    return request is not None and bool(request.refresh)
+
+
+def begin(*, environ: Mapping[str, Any] | None = None, scope: Mapping[str, Any] | None = None, **_: object) -> None:
+    """The receiver of `request_started`."""
+    if scope is None:
+        given = environ or {}
+        _under_wsgi.set(_served(given.get("REQUEST_METHOD"), given.get("HTTP_DREF_REFRESH", "")))
+    elif (context := SyncToAsync.thread_sensitive_context.get(None)) is not None:
+        header = next((value for name, value in scope.get("headers", ()) if name == b"dref-refresh"), b"")
+        _under_asgi[context] = _served(scope.get("method"), header.decode("latin-1"))
+
+
+def end(**_: object) -> None:
+    """The receiver of `request_finished`."""
+    if (request := served()) is not None:
+        request.refresh = ""  # tasks that the request has started keep its context
+    _under_wsgi.set(None)
+
+
+def _served(method: str | None, header: str) -> Served:
+    is_get = method == "GET"
+    return Served(clock(), is_get, header if header and is_get and _TOKEN.fullmatch(header) else "")

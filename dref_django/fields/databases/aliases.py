@@ -1,0 +1,111 @@
+"""Decides which aliases of DATABASES are one database, so that a row has the same refs through each of them.
+
+Only the settings decide, never a query: all processes must come to the same names, also while a replica is down.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping
+from functools import cache
+from typing import Any, Final
+
+from django.conf import settings
+from django.core.signals import setting_changed
+from django.db import DEFAULT_DB_ALIAS, connections, models, router
+
+SETTING: Final = "DREF_SAME_DATABASE"
+_OF_THE_CONNECTION: Final = frozenset({
+    "ATOMIC_REQUESTS", "AUTOCOMMIT", "CONN_HEALTH_CHECKS", "CONN_MAX_AGE", "DISABLE_SERVER_SIDE_CURSORS", "PASSWORD",
+    "TEST", "TIME_ZONE", "application_name", "connect_timeout", "isolation_level", "pool", "prepare_threshold",
+    "server_side_binding", "sslmode", "timeout", "transaction_mode",
+})  # fmt: skip
+"""Settings and OPTIONS that cannot lead to other tables. USER can: it selects a schema on PostgreSQL and Oracle."""
+
+
+def declared() -> Mapping[str, str]:
+    return getattr(settings, SETTING, {})
+
+
+def naming_alias(model: type[models.Model], alias: str) -> str:
+    """The alias that the refs of this model's rows in `alias` are named after."""
+    first = primary(alias)
+    if router.routers and len(others := same_database(first)) > 1:
+        # Where a router writes the model through a second alias, its values have always been stored under that one.
+        written = router.db_for_write(model)
+        if written in others and written not in declared():
+            return written
+    return first
+
+
+@cache
+def primary(alias: str) -> str:
+    """The alias that stands for all aliases of the same database."""
+    seen = set()
+    while alias not in seen:
+        seen.add(alias)
+        alias = _follows(alias)
+    return alias
+
+
+@cache
+def same_database(alias: str) -> tuple[str, ...]:
+    return tuple(other for other in connections if primary(other) == primary(alias))
+
+
+def _follows(alias: str) -> str:
+    if alias == DEFAULT_DB_ALIAS or alias not in connections.settings:
+        return alias
+    if named := declared().get(alias) or connections.settings[alias].get("TEST", {}).get("MIRROR"):
+        return named if named in connections.settings else alias
+    if not _name(alias):
+        return alias
+    return next(other for other in in_order() if _way_to_tables(other) == _way_to_tables(alias))
+
+
+def in_order() -> list[str]:
+    """All aliases, `default` first."""
+    return sorted(connections, key=lambda alias: alias != DEFAULT_DB_ALIAS)
+
+
+def lookalikes() -> Iterator[tuple[str, str]]:
+    """Pairs of aliases that count as two databases, though they have one NAME and nobody has said that they differ."""
+    first: dict[str, str] = {}
+    for alias in in_order():
+        name = _name(alias)
+        if name and primary(alias) == alias and first.setdefault(name, alias) != alias and alias not in declared():
+            yield alias, first[name]
+
+
+def address(alias: str) -> str:
+    """Where the database is, without credentials."""
+    given = connections.settings[primary(alias)]
+    if connections[primary(alias)].vendor == "sqlite":
+        return _name(primary(alias)) or str(given["NAME"])
+    options = given["OPTIONS"]
+    schemas = [word for word in str(options.get("options", "")).split() if "search_path" in word]
+    return " ".join([f"{given['HOST']}:{given['PORT']}/{given['NAME'] or options.get('service', '')}", *schemas])
+
+
+def _name(alias: str) -> str:
+    """Empty for a database in memory, of which each alias has its own."""
+    given = connections.settings[alias]
+    name = str(given.get("NAME") or "")
+    if name == ":memory:" or "mode=memory" in name:
+        return ""
+    return os.path.realpath(name) if name and given["ENGINE"].endswith(("sqlite3", "spatialite")) else name
+
+
+def _way_to_tables(alias: str) -> dict[str, str]:
+    given: dict[str, Any] = {**connections.settings[alias], "NAME": _name(alias)}
+    given |= given.pop("OPTIONS", {})
+    return {key: str(value) for key, value in given.items() if key not in _OF_THE_CONNECTION}
+
+
+def _forget(*, setting: str, **_: object) -> None:
+    if setting in (SETTING, "DATABASES"):
+        primary.cache_clear()
+        same_database.cache_clear()
+
+
+setting_changed.connect(_forget, dispatch_uid="dref_django.fields.databases.aliases")

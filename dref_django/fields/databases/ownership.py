@@ -1,0 +1,216 @@
+"""Remembers in the back end which database the refs of rows belong to.
+
+A scratch or test database may share the back end with the live one. Its new row 7 must not clear the values of the live
+row 7, nor must its deletions, migrations or commands change them. Only the owner changes values on behalf of its rows.
+
+The first database that is seen becomes the owner, unless it has no rows while the back end has values. Then it is
+recorded as a guest, and stays one when it has been filled. The database of a test run gives way to any other.
+
+A store may lose this record with its values. While the loss is reported, being seen first proves nothing: the owner is
+the database with which the operator restores or accepts the store (`settle`).
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from django.apps import apps
+from django.core.management import CommandError
+from django.db import connections, models, router
+
+from dref_django import backends
+from dref_django.backends import settings as conf
+from dref_django.backends.base import Backend
+from dref_django.backends.identity import comparison, store_id
+from dref_django.backends.memory import MemoryBackend
+from dref_django.backends.recipes import pages
+from dref_django.core.commands import Scan
+from dref_django.core.names import is_reserved
+from dref_django.fields import definitions, names
+from dref_django.fields.lifecycle import early_writes
+
+from . import aliases
+from .records import Record
+
+GUESTS: Final = 100
+"""How many guests are remembered; the oldest are dropped first."""
+ADVICE: Final = (
+    "If this is the project's database at a new address, run `manage.py dref adopt`; if it is another one, give it a "
+    "KEY_PREFIX of its own."
+)
+FORGOTTEN: Final = "a database that the store has forgotten in a loss (`manage.py dref accept` records it again)"
+
+_owning: weakref.WeakKeyDictionary[Backend, set[tuple[str, str]]] = weakref.WeakKeyDictionary()
+"""The aliases and namespaces that this process has found to be owners, so that a deletion need not ask again."""
+
+
+def alias_of(backend: Backend) -> str | None:
+    """The alias in DATABASES of the database that holds the back end's own tables."""
+    return getattr(getattr(backend, "address", None), "alias", None) if backend.supports_join else None
+
+
+class Ownership:
+    """Of the namespace and back end in which a field keeps the values of the rows in the database `alias`."""
+
+    def __init__(self, field: definitions.DRefField[Any], alias: str, timeout: float | None = None) -> None:
+        self._alias = alias
+        self._timeout = timeout
+        self._using = field.ref_using
+        self._backend = backends.get_backend(field.ref_using)
+        self._model = field.owner
+        self._space = names.namespace(field.owner, alias)
+        self._record = Record(self._backend, f"owner/{self._space}", dict)
+        self.key = self._using, alias, self._space
+
+    def other_owner(self, has_rows: Callable[[], bool]) -> str | None:
+        """None if this database is the owner, else a description of the one that is. Records a first sight."""
+        if self._is_private():
+            return None
+        address = aliases.address(self._alias)
+
+        def is_open(record: dict[str, Any]) -> bool:
+            return _is_vacant(record) and address not in (*record.get("owner", []), *record.get("guests", []))
+
+        def seen(record: dict[str, Any]) -> dict[str, Any]:
+            if not is_open(record):
+                return record
+            if not self._has_values() or has_rows():
+                return self._owned(record, [])
+            return {**record, "guests": [*record.get("guests", []), address][-GUESTS:]}
+
+        record = self._record.get()
+        if is_open(record):
+            if self._is_lost():
+                return self._forgotten_owner()
+            record = self._record.update(seen)
+        return self._unless_owned(record, {address})
+
+    def foreign_owner(self) -> str | None:
+        """Like `other_owner`, but records nothing, and accepts each database of the namespace."""
+        owner = self.recorded_foreign_owner()
+        if owner is None and not self._is_known_owner() and self._is_lost():
+            return self._forgotten_owner()
+        return owner
+
+    def recorded_foreign_owner(self) -> str | None:
+        """Like `foreign_owner`, but goes by the record alone, and so needs no query."""
+        if self._is_known_owner():
+            return None
+        record = self._record.get(self._timeout)
+        if _is_vacant(record) and aliases.address(self._alias) not in record.get("guests", []):
+            return None
+        sharing = [alias for alias in connections if names.namespace(self._model, alias) == self._space]
+        return self._unless_owned(record, {aliases.address(alias) for alias in (self._alias, *sharing)})
+
+    def require(self) -> None:
+        """Raises `CommandError` if the values belong to another database."""
+        if (owner := self.foreign_owner()) is not None:
+            raise CommandError(f"The values of ref fields were not changed: they belong to {owner}. {ADVICE}")
+
+    def is_foreign(self, *, has_rows: bool) -> bool:
+        """Whether `require` would raise, after a first sight is recorded."""
+        return self.other_owner(lambda: has_rows) is not None and self.foreign_owner() is not None
+
+    def main_address(self) -> str:
+        """The same for all addresses by which the owner is reached, as with and without a pooler."""
+        if self._is_private():
+            return ""
+        address, owner = aliases.address(self._alias), self._record.get(self._timeout).get("owner", [])
+        return str(owner[0]) if address in owner else address
+
+    def _unless_owned(self, record: dict[str, Any], addresses: set[str]) -> str | None:
+        if addresses.intersection(record.get("owner", [])):
+            _owning.setdefault(self._backend, set()).add((self._alias, self._space))
+            return None
+        return f"the database {record['owner'][-1]}" if "owner" in record else "another database"
+
+    def adopt(self, *, only: bool) -> None:
+        """Adds this address to those of the owner, which may be reached with and without a pooler."""
+        if not self._is_private():
+            self._record.update(lambda record: self._owned(record, [] if only else record.get("owner", [])))
+
+    def settle(self) -> None:
+        """Makes this database the owner of a store that has none."""
+        address = aliases.address(self._alias)
+
+        def settled(record: dict[str, Any]) -> dict[str, Any]:
+            if _is_vacant(record) and address not in record.get("guests", []):
+                return self._owned(record, [])
+            return record
+
+        if not self._is_private() and _is_vacant(self._record.get()):
+            self._record.update(settled)
+
+    def _is_known_owner(self) -> bool:
+        return (self._alias, self._space) in _owning.get(self._backend, ()) or self._is_private()
+
+    def _is_lost(self) -> bool:
+        """A process that has seen this database as the owner need not doubt it after a loss."""
+        if self._backend.guard is None or self._is_known_owner():
+            return False
+        return comparison.find_loss(self._backend) is not None
+
+    def _forgotten_owner(self) -> str | None:
+        """An empty store has nothing to protect, as when a copy of the database is migrated with a store of its own."""
+        return FORGOTTEN if store_id.holds_values(self._backend) else None
+
+    def _owned(self, record: dict[str, Any], others: list[str]) -> dict[str, Any]:
+        addresses = list(dict.fromkeys([*others, aliases.address(self._alias)]))
+        return {**record, "owner": addresses, "test": conf.is_test_run()}
+
+    def _is_private(self) -> bool:
+        """Whether no other database can share the back end."""
+        return isinstance(self._backend, MemoryBackend) or alias_of(self._backend) in aliases.same_database(self._alias)
+
+    def _has_values(self) -> bool:
+        fields = definitions.declared_fields(tuple(apps.get_models()))
+        prefixes = {field.pattern.prefix(self._alias) for field in fields if field.ref_using == self._using}
+        rows = (row for prefix in prefixes for page in pages(self._backend, Scan(prefix)) for row in page)
+        return any(not is_reserved(row.name) and not early_writes.is_own(self._backend, row.name) for row in rows)
+
+
+def of_all_fields(using: str, timeout: float | None = None) -> list[Ownership]:
+    """One for each database and namespace whose rows have refs in the back end `using`."""
+    found = (
+        Ownership(field, aliases.naming_alias(field.owner, alias), timeout)
+        for field in definitions.declared_fields(tuple(apps.get_models()))
+        for alias in connections
+        if field.ref_using == using and router.allow_migrate_model(alias, field.owner)
+    )
+    return list({each.key: each for each in found}.values())
+
+
+def _in_reach(using: str, timeout: float | None = None) -> list[Ownership]:
+    try:
+        return of_all_fields(using, timeout)
+    except Exception:  # DREF_FIELD_NAMESPACE may need a tenant, which a health check or a command does not have
+        return []
+
+
+def settle(using: str) -> None:
+    """Call it when an operator has restored or accepted the store of the back end `using`."""
+    for each in _in_reach(using):
+        each.settle()
+
+
+def why_not_owner(backend: Backend, timeout: float | None = None) -> Iterator[str]:
+    """The probe of the health check."""
+    for each in _in_reach(backend.params.alias, timeout):
+        if (owner := each.recorded_foreign_owner()) is not None:
+            yield f"the database {each.key[1]!r} is not the owner of its ref fields' values: they belong to {owner}"
+
+
+def _is_vacant(record: dict[str, Any]) -> bool:
+    return "owner" not in record or (record["test"] and not conf.is_test_run())
+
+
+def has_rows(alias: str, but: type[models.Model] | None = None, new: int = 0) -> bool:
+    """Whether the database has a row with ref fields, not counting `new` rows of the model `but` and of its parents."""
+    tables = connections[alias].introspection.table_names()
+    return any(
+        model._base_manager.using(alias).values("pk")[new if but and issubclass(but, model) else 0 :].exists()
+        for model in {field.owner for field in definitions.declared_fields(tuple(apps.get_models()))}
+        if model._meta.db_table in tables
+    )

@@ -1,0 +1,45 @@
+"""Keeps a version of django-reversion from setting the refs of an existing row back.
+
+It loads and saves a version exactly as `loaddata` does a fixture, and has no hook that tells the two apart.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from functools import cache, wraps
+from typing import Any, Final
+
+from django.apps import apps
+from django.db import models
+
+from dref_django.fields import row_state
+
+_is_reverting: Final = ContextVar("dref_is_reverting", default=False)
+
+
+@cache
+def install() -> None:
+    if apps.is_installed("reversion"):
+        apps.lazy_model_operation(_wrap, ("reversion", "version"))
+
+
+def _wrap(version_model: Any) -> None:
+    original = version_model.revert
+
+    @wraps(original)
+    def revert(*args: Any, **kwargs: Any) -> Any:
+        token = _is_reverting.set(True)
+        try:
+            return original(*args, **kwargs)
+        finally:
+            _is_reverting.reset(token)
+
+    version_model.revert = revert
+
+
+def drop_old_values(row: models.Model, using: str) -> None:
+    """Call it before a raw save. A deleted row that is recovered keeps its values, since its refs are gone."""
+    staged = row_state.notes(row, row_state.Staged)
+    if staged and _is_reverting.get() and type(row)._base_manager.using(using).filter(pk=row.pk).exists():
+        for name, _ in staged:
+            row_state.drop(row, name)

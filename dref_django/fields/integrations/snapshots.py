@@ -1,0 +1,99 @@
+"""Keeps a stored snapshot of a row, such as a revision in Wagtail, from setting the row's refs back.
+
+django-modelcluster takes a snapshot by `pre_save()` and `value_to_string()` of each field. It loads one by
+`to_python()` and the constructor, and then marks the instance as an existing row. Values that came this way are ignored
+(`Restored`). An edit that is not saved yet has to pass through the snapshot: as a `Draft`, which applies at most once.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from django.db import models
+
+from dref_django.core.commands import Read
+from dref_django.fields import row_state
+from dref_django.fields.lifecycle import saving
+from dref_django.fields.row_state import Drafted, Edited, Restored, Saved, Staged
+from dref_django.refs.ref import expected_version
+
+if TYPE_CHECKING:
+    from dref_django.fields.definitions import DRefField
+
+logger = logging.getLogger("dref_django")
+
+DRAFT: Final = "dref.draft"
+"""The only key of the JSON object that holds a `Draft`."""
+TAKING: Final = "_dref_snapshot"
+"""An attribute of the instance, from `pre_save()` until `value_to_string()`."""
+
+_converted: Final[ContextVar[dict[str, Any]]] = ContextVar("dref_converted")
+"""By the field's name: what `to_python()` has returned last, until it is assigned. An int cannot carry a mark."""
+
+
+class Draft(NamedTuple):
+    """An edit of the ref `name`, which is valid while the ref has that version."""
+
+    name: str
+    version: int
+    value: Any
+
+
+def dumped(field: DRefField[Any], row: models.Model, plain: Any) -> Any:
+    """What a snapshot holds for the field. `plain` is the value that the row shows."""
+    note = row_state.note_of(row, field.name)
+    if not isinstance(note, Staged | Edited) or isinstance(note, Saved) or row.pk is None:
+        return plain
+    name, version, current = _stored(field, row)
+    if current == note.value:
+        return plain
+    if isinstance(note, Edited) and current != note.shown:
+        raise saving.conflict(name)
+    return {DRAFT: [name, version, plain]}
+
+
+def loaded(field: DRefField[Any], given: Any) -> Any:
+    """The inverse of `dumped`."""
+    if isinstance(given, dict) and given.keys() == {DRAFT}:
+        name, version, plain = given[DRAFT]
+        return Draft(name, version, field.plain_values.read(plain))
+    value = field.plain_values.read(given)
+    _converted.set({**_converted.get({}), field.name: value})
+    return value
+
+
+def assign(field: DRefField[Any], row: models.Model, value: Any) -> None:
+    """Notes the value on the row. Raises `InvalidValue` for one that the field cannot hold."""
+    if isinstance(value, Draft):
+        return _assign_draft(field, row, value)
+    field.check_value(value)
+    converted = _converted.get({})
+    is_converted = field.name in converted and converted.pop(field.name) is value
+    kind = Restored if is_converted and row._state.adding else Staged
+    row_state.put(row, field.name, kind(value))
+
+
+def _assign_draft(field: DRefField[Any], row: models.Model, draft: Draft) -> None:
+    if row.pk is None:
+        return
+    name, version, current = _stored(field, row)
+    if name != draft.name or current == draft.value:
+        return
+    if version != draft.version:
+        logger.warning("dref: a snapshot's edit of %r is left out, as the ref has changed since the edit", name)
+        return
+    note = Drafted(current, draft.value)
+    note.pk = str(row.pk)
+    row_state.put(row, field.name, note)
+
+
+def _stored(field: DRefField[Any], row: models.Model) -> tuple[str, int, Any]:
+    """The name, version and value of the row's ref, with what the open transaction has assigned to it."""
+    alias = field.database_of(row)
+    name = field.pattern.name(row.pk, alias)
+    (reply,) = field.ref_class(field, alias, row.pk)._bind().backend.execute([Read(name)])
+    task = saving.waiting(field.ref_using, name)
+    data = reply.data if task is None else task.data
+    return name, expected_version(reply), field.decode(data)

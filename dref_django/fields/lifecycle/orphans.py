@@ -1,0 +1,102 @@
+"""Finds refs whose row is gone, after raw SQL, TRUNCATE, or a crash between the commit and the deletion of the refs."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, NamedTuple
+
+from django.apps import apps
+from django.db import connections, models, router
+
+from dref_django import backends
+from dref_django.backends.recipes import pages
+from dref_django.core.commands import Delete, Scan, Status
+from dref_django.fields.databases import aliases
+from dref_django.fields.definitions import DRefField, declared_fields
+from dref_django.fields.names import pk_text
+
+PAGE: Final = 500
+"""Refs whose rows are looked up in one query."""
+_TABLE: Final = (
+    "SELECT pg_postmaster_start_time(), current_database(), to_regclass(%s)::oid WHERE NOT pg_is_in_recovery()"
+)
+
+
+class Orphan(NamedTuple):
+    field: DRefField[Any]
+    name: str
+    pk: Any
+    version: int
+
+    def delete(self) -> bool:
+        """Deletes the ref unless it has changed since it was found. Returns whether it was deleted."""
+        (reply,) = backends.get_backend(self.field.ref_using).execute([Delete(self.name, self.version)])
+        return reply.status is Status.APPLIED
+
+
+def fields_with_tables(labels: list[str] | None = None) -> list[DRefField[Any]]:
+    """Every ref field that names refs; `labels` as `["shop", "blog.Article"]`. Raises LookupError for unknown ones."""
+    chosen: list[type[models.Model]] = []
+    for label in labels or []:
+        chosen += [apps.get_model(label)] if "." in label else apps.get_app_config(label).get_models()
+    return [field for field in declared_fields(tuple(chosen or apps.get_models())) if field.owner._meta.managed]
+
+
+def databases_of(field: DRefField[Any], chosen: list[str] | None = None) -> list[list[str]]:
+    """Returns the databases that have the field's table, grouped by the namespace of their refs.
+
+    Each database counts once, and a replica never: it cannot be written, and may lack the newest rows.
+    """
+    found: dict[str, list[str]] = {}
+    tables: set[object] = {None}
+    named = dict.fromkeys(aliases.naming_alias(field.owner, alias) for alias in chosen or aliases.in_order())
+    written = router.db_for_write(field.owner)
+    for alias in sorted(named, key=lambda alias: alias != written):
+        allowed = any(router.allow_migrate_model(each, field.owner) for each in aliases.same_database(alias))
+        if allowed and (table := _writable_table(field.owner, alias)) not in tables:
+            tables.add(table)
+            found.setdefault(field.pattern.prefix(alias), []).append(alias)
+    return list(found.values())
+
+
+def _writable_table(model: type[models.Model], alias: str) -> object:
+    """What identifies the model's table; None without one. PostgreSQL reveals second aliases that the settings hide."""
+    connection = connections[alias]
+    if model._meta.db_table not in connection.introspection.table_names():
+        return None
+    if connection.vendor != "postgresql":
+        return alias
+    with connection.cursor() as cursor:
+        cursor.execute(_TABLE, [connection.ops.quote_name(model._meta.db_table)])
+        return cursor.fetchone()
+
+
+def orphans(field: DRefField[Any], databases: list[str], older_than: float) -> Iterator[Orphan]:
+    """Yields, sorted by name, the refs whose row is in none of `databases`. These must share one namespace.
+
+    Those that changed less than `older_than` seconds ago are left out: their row may be in a transaction that has not
+    committed yet. (A version is the time of the change, by the back end's clock.)
+    """
+    backend = backends.get_backend(field.ref_using)
+    newest = (backend.clock.now() or time.time_ns() // 1000) - older_than * 1e6
+    for page in pages(backend, Scan(field.pattern.prefix(databases[0]), limit=PAGE)):
+        rows = [row for row in page if row.version <= newest]
+        keys = {row: field.pattern.pk(row.name, databases[0]) for row in rows}
+        sought = field.owner._base_manager.filter(pk__in=[pk for pk in keys.values() if pk is not None])
+        existing = {pk for alias in databases for pk in sought.using(alias).values_list("pk", flat=True)}
+        for row, pk in keys.items():
+            if pk is not None and pk not in existing:
+                yield Orphan(field, row.name, pk, row.version)
+
+
+def existing(rows: models.QuerySet[Any], keys: Iterable[Any]) -> set[Any]:
+    """Those of the primary keys that one of `rows` has, each written as it was given."""
+    given = {pk_text(rows.model, pk): pk for pk in keys}
+    listed = list(given.values())
+    found = (
+        pk_text(rows.model, pk)
+        for start in range(0, len(listed), PAGE)
+        for pk in rows.filter(pk__in=listed[start : start + PAGE]).values_list("pk", flat=True)
+    )
+    return {given[text] for text in found if text in given}

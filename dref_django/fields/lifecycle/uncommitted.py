@@ -1,0 +1,50 @@
+"""Runs the operations on a row's ref while the caller's open transaction has a write or a deletion of it waiting."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from dref_django.backends.recipes import Executor
+from dref_django.core.commands import MUTATIONS, Command, Read, Reply
+from dref_django.fields.row_state import UnsavedRow
+
+from . import saving
+
+
+class Uncommitted:
+    """Stands in for the back end. Refuses changes that the commit would replace.
+
+    With `shown`, reads return the value that the ref has after the commit, as a query of a column would.
+    """
+
+    def __init__(self, executor: Executor, task: saving.Task, title: str, *, shown: bool) -> None:
+        self.params = executor.params
+        self._executor = executor
+        self._task: saving.Task | None = task
+        self._title = title
+        self._shown = shown
+
+    def execute(self, commands: Sequence[Command]) -> list[Reply]:
+        self._before(commands)
+        return list(map(self._as_committed, commands, self._executor.execute(commands)))
+
+    async def aexecute(self, commands: Sequence[Command]) -> list[Reply]:
+        self._before(commands)
+        return list(map(self._as_committed, commands, await self._executor.aexecute(commands)))
+
+    def _before(self, commands: Sequence[Command]) -> None:
+        if self._task is None or not any(isinstance(command, MUTATIONS) for command in commands):
+            return
+        if not self._task.leftover:
+            why = "was assigned a value" if self._task.staged else "belongs to a row that was deleted and made again"
+            raise UnsavedRow(
+                f"{self._title} {why} in this transaction, whose commit would replace this change. Assign the value "
+                "and save() the row, or change it with on_commit()."
+            )
+        saving.run_early(self._task)
+        self._task = None
+
+    def _as_committed(self, command: Command, reply: Reply) -> Reply:
+        if self._task is not None and self._shown and isinstance(command, Read):
+            return reply._replace(data=self._task.data, left=None)
+        return reply

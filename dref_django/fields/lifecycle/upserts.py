@@ -1,0 +1,128 @@
+"""Gives ref fields the meaning of columns in `bulk_create(update_conflicts=True)` and `ignore_conflicts=True`.
+
+An inserted row gets all its staged values. A row that was there gets those that `update_fields` names. Django does not
+say which is which, so the keys are looked up before and after the statement.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from functools import reduce
+from operator import or_
+from typing import Any, Final
+
+from django.db import connections, models
+from django.db.models.expressions import RawSQL
+
+from dref_django.fields import row_state
+from dref_django.fields.row_state import Staged
+from dref_django.refs.base import UNSET
+
+from .orphans import existing
+from .reused_keys import NewRows, own_fields
+
+ROWS: Final = 100
+"""Rows that are looked up by their unique fields in one query."""
+_OWN_INSERT: Final = "xmax = 0 AND xmin IN (SELECT transactionid FROM pg_locks WHERE pid = pg_backend_pid())"
+"""On PostgreSQL: the row was written by this transaction, and not by the UPDATE of an upsert, which locks it."""
+
+
+def has_key(row: Any) -> bool:
+    return bool(row._is_pk_set()) and not hasattr(row.pk, "resolve_expression")
+
+
+class Upsert:
+    """One call. `options` are the arguments for Django's `bulk_create`, which knows columns only."""
+
+    def __init__(self, model: type[models.Model], alias: str, rows: list[Any], options: dict[str, Any]) -> None:
+        self.options = options
+        self._rows = rows
+        self._table = models.QuerySet[Any](model, using=alias).order_by()
+        self._vendor = connections[alias].vendor
+        self._meta: Any = model._meta
+        self._unique: list[Any] = []
+        self._updated: set[str] = set()
+        self._keyless: list[Any] = []
+        self._absent: set[Any] = set()
+        """Given keys that no row had before."""
+        self._above: models.Q | None = None
+        """Selects the keys that the database has handed out since."""
+        if options.get("update_conflicts"):
+            self._take_out_refs()
+        self._staged = [row for row in rows if row_state.notes(row, Staged)]
+        if self._staged and options.get("ignore_conflicts"):
+            raise ValueError("bulk_create(ignore_conflicts=...) does not return the rows it made; assign no ref values")
+
+    def _take_out_refs(self) -> None:
+        named, unique = (list(self.options.get(option) or ()) for option in ("update_fields", "unique_fields"))
+        for name in unique:
+            self._unique += self._meta.pk_fields if name == "pk" else [self._meta.get_field(name)]
+        fields = [field for field in own_fields(self._table.model) if field.name in named]
+        self._updated = {field.name for field in fields}
+        columns = [name for name in named if name not in self._updated]
+        if fields and not columns:  # the statement needs a column to set, and these keep their values
+            columns = [field.name for field in self._unique if field not in self._meta.pk_fields]
+            if not columns:
+                raise ValueError(f"bulk_create(): update_fields must name a column besides {fields[0].name!r}")
+        self.options = {**self.options, "update_fields": columns, "unique_fields": unique}
+        for field in fields:
+            for row in self._rows:
+                if not (ref := getattr(row, field.name)).is_assigned:
+                    continue  # a loaded row that was not changed
+                if field.ref_default is UNSET and row_state.note_of(row, field.name) is None:
+                    raise ValueError(f"bulk_create(): {field} is in update_fields and has no default; assign a value")
+                setattr(row, field.name, ref.loaded)
+
+    def begin(self) -> None:
+        key = self._meta.pk
+        if self._vendor == "sqlite":  # a transaction that reads first fails, without waiting, if another one writes
+            column = self._meta.pk_fields[0].attname
+            self._table.filter(RawSQL("0", (), models.BooleanField())).update(**{column: models.F(column)})
+        for row in self._rows:
+            if row.pk is None and key.has_default():
+                row.pk = key.get_default()
+        given = {row.pk for row in self._rows if has_key(row)}
+        self._absent = given - existing(self._table, given)
+        self._keyless = [row for row in self._rows if not has_key(row)]
+        if self._keyless and isinstance(key, models.AutoField):
+            self._above = models.Q(pk__gt=self._table.aggregate(last=models.Max("pk", default=0))["last"])
+        elif self._keyless and self._staged and self._vendor != "postgresql":
+            raise ValueError("bulk_create(): this database does not say which rows are new; give them primary keys")
+
+    def finish(self, may_roll_back: bool) -> None:
+        """Clears what former rows have left to the inserted ones, and drops staged values that are not to be set."""
+        new = existing(self._table, self._absent)
+        if self._vendor == "postgresql" and self._unique:
+            new |= self._surely_inserted([row.pk for row in self._keyless])
+        elif self._above is not None:
+            new |= set(self._table.filter(self._above).values_list("pk", flat=True))
+        if self._vendor in ("postgresql", "sqlite"):  # elsewhere another process may have inserted them meanwhile
+            rows = dict.fromkeys(new, self._rows[0])
+            NewRows(self._table.model, self._table.db, rows, may_roll_back, self._surely_inserted, self._absent).clear()
+        inserted = self._surely_inserted(new & {row.pk for row in self._staged})
+        returned = set(map(id, self._keyless))
+        self._find_keys([row for row in self._staged if row.pk not in inserted and id(row) not in returned])
+        keyed = [row for row in self._staged if has_key(row)]
+        if len({row.pk for row in keyed}) < len(keyed):
+            raise ValueError("bulk_create(): two objects with ref values are the same row; pass each row once")
+        for row in keyed:
+            for name, _ in row_state.notes(row, Staged):
+                if row.pk not in inserted and name not in self._updated:
+                    row_state.drop(row, name)
+
+    def _surely_inserted(self, keys: Collection[Any]) -> set[Any]:
+        if self._vendor != "postgresql":
+            return set(keys)
+        return existing(self._table.filter(RawSQL(_OWN_INSERT, (), models.BooleanField())), keys)  # noqa: S611
+
+    def _find_keys(self, rows: list[Any]) -> None:
+        """Gives objects the keys of the rows that they have updated. Django leaves them the keys that they brought."""
+        columns = [field.attname for field in self._unique or self._meta.pk_fields]
+        for start in range(0, len(rows), ROWS):
+            part = [(row, {name: getattr(row, name) for name in columns}) for row in rows[start : start + ROWS]]
+            sought = self._table.filter(reduce(or_, (models.Q(**values) for _, values in part)))
+            keys = {repr(values): pk for pk, *values in sought.values_list("pk", *columns)}
+            for row, values in part:
+                row.pk = keys.get(repr(list(values.values())))
+                if not has_key(row):  # the database writes or compares the values in another way
+                    row.pk = self._table.filter(**values).values_list("pk", flat=True).first()

@@ -1,0 +1,254 @@
+"""Looks at the columns that `migrate` is about to copy or drop, and stops it before values are lost.
+
+`makemigrations` cannot see a ref field. So for a changed field class it writes a bare `RemoveField`, where it would
+keep the values of any other field.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from functools import cached_property, partial
+from typing import Any, TypeAlias
+
+from django.apps import apps
+from django.apps.registry import Apps
+from django.core.exceptions import FieldDoesNotExist, FieldError
+from django.core.management import CommandError
+from django.db import connections, migrations, models, router
+from django.db.migrations.loader import MigrationLoader
+from django.db.migrations.operations.base import Operation
+from django.db.migrations.recorder import MigrationRecorder
+from django.db.migrations.state import ProjectState
+from django.db.models.expressions import RawSQL
+
+from dref_django import backends
+from dref_django.backends.identity.comparison import find_loss
+
+from .definitions import DRefField, ref_field
+from .mirror.columns import pages
+from .mirror.comparison import falls_short
+from .names import Label
+from .operations import COPIED, CopyToRefs, Destination, FinishCopyToRefs, column_names, late_changes
+from .renames.history import History, Rename, all_operations
+
+Plan: TypeAlias = Sequence[tuple[migrations.Migration, bool]]
+
+
+class Step(Operation):
+    """Calls a function with the state. Not `RunPython`, which a router may skip, and which renders all models."""
+
+    def __init__(self, function: Callable[[ProjectState], None]) -> None:
+        self._function = function
+
+    def state_forwards(self, *args: Any, **kwargs: Any) -> None:
+        pass
+
+    def database_forwards(self, app_label: str, schema_editor: Any, from_state: ProjectState, to_state: Any) -> None:
+        self._function(from_state)
+
+    database_backwards = database_forwards
+
+
+class Planned:
+    """A plan of `migrate`, and the database before it. `state` has the models of that moment."""
+
+    def __init__(self, plan: Plan, state: Apps, alias: str) -> None:
+        self.plan = plan
+        self.keys = {(migration.app_label, migration.name) for migration, _ in plan}
+        self.backwards = any(backwards for _, backwards in plan)
+        self.alias = alias
+        self._state = state
+
+    @cached_property
+    def history(self) -> History:
+        return History(MigrationLoader(connections[self.alias]))
+
+    @cached_property
+    def _migrated_apps(self) -> set[str]:
+        return {app for app, _ in MigrationRecorder(connections[self.alias]).applied_migrations()}
+
+    def is_empty(self, called: Label) -> bool:
+        """Whether the model has no rows here. In the midst of a move to another app, the state lacks the model."""
+        try:
+            model = self._state.get_model(called.app, called.model)
+        except LookupError:
+            return called.app not in self._migrated_apps
+        if not router.allow_migrate_model(self.alias, model):
+            return True
+        has_table = model._meta.db_table in connections[self.alias].introspection.table_names()
+        return has_table and not model._base_manager.using(self.alias).exists()
+
+    def check_columns(self, moved: Collection[Rename]) -> None:
+        """Raises `CommandError` if values would be lost. `moved`: the renames whose values this run will move."""
+        earlier: list[tuple[str, Any]] = []
+        for migration, _ in self.plan:
+            for operation in list(all_operations(migration.operations)):
+                if isinstance(operation, CopyToRefs | FinishCopyToRefs):
+                    self._check_copy(migration, operation, earlier, moved)
+                elif isinstance(operation, migrations.RemoveField) and self._migrated_apps and not self.backwards:
+                    self._check_drop(migration, operation, earlier)
+                earlier.append((migration.app_label, operation))
+
+    def _check_copy(
+        self, migration: migrations.Migration, operation: Any, earlier: list[tuple[str, Any]], moved: Collection[Rename]
+    ) -> None:
+        """Also tells the operation where the values of its field are while it runs."""
+        label = Label(migration.app_label, operation.model_name.lower(), operation.ref)
+        later = self.history.later_renames(label, operation)
+        labels = [label, *(rename.new for rename in later)]
+        field = _ref_field(labels)
+        operation.destination = None
+        if field is None:  # the operation says so if it has rows to copy
+            return
+        present = self._present(label, operation, later)
+        for rename in later:
+            # Backwards, the values move only after the rename's whole migration is unapplied.
+            is_own = self.backwards and rename.migration == (migration.app_label, migration.name)
+            if rename.migration not in self.keys or (rename in moved and not is_own):
+                break
+            label = rename.new
+        if field.pattern.label not in labels:  # a parent model declares it
+            label = field.pattern.label
+        operation.destination = Destination(field, label, was_empty=self.is_empty(present))
+        if operation.destination.was_empty:
+            return
+        if not self.backwards:
+            operation.destination.may_write(self.alias)
+        if isinstance(operation, CopyToRefs) and not self.backwards:
+            if (stored := self._stored(present, operation.column, earlier)) is not None:
+                operation.refuse_overwriting(*stored)
+            return
+        # The column is about to be dropped or overwritten, on the word of the store.
+        column = labels[0]._replace(field=operation.column)
+        if not self.backwards and any(_copies(column, *each) for each in earlier):
+            return
+        if (loss := find_loss(backends.get_backend(field.ref_using))) is not None:
+            raise CommandError(f"{migration} was not begun: the column {column} may be the last copy. {loss}")
+        if (stored := self._stored(present, operation.column, earlier)) is not None:
+            _refuse_vanished_refs(
+                migration, column, [operation.destination, Destination(field, present, False)], *stored
+            )
+
+    def _check_drop(self, migration: migrations.Migration, operation: Any, earlier: list[tuple[str, Any]]) -> None:
+        label = Label(migration.app_label, operation.model_name_lower, operation.name)
+        if any(_copies(label, *each) for each in earlier):
+            return
+        was_copied = any(_copies(label, *each) for each in self.history.operations_before(operation))
+        field = _ref_field([label, *(rename.new for rename in self.history.later_renames(label, operation))])
+        if field is None and not was_copied:
+            return
+        present = self._present(label, operation, [])
+        if self.is_empty(present):
+            return
+        check = partial(_refuse_late_changes, migration, label)
+        if field is not None and not was_copied:
+            check = partial(_refuse_only_copy, field, migration, label)
+        stored = self._stored(present, label.field, earlier)
+        if stored is not None and not any(app == label.app and _may_copy(each) for app, each in earlier):
+            check(*stored)
+        elif operation in migration.operations:  # only then is it known what the column has, and what was copied
+
+            def check_late(state: ProjectState) -> None:
+                model = state.apps.get_model(label.app, label.model)
+                if router.allow_migrate_model(self.alias, model):
+                    check(model._base_manager.using(self.alias), label.field)
+
+            at = migration.operations.index(operation)
+            migration.operations = [*migration.operations[:at], Step(check_late), *migration.operations[at:]]
+
+    def _present(self, label: Label, operation: Operation, later: list[Rename]) -> Label:
+        """What the operation's model is called before the plan."""
+        if self.backwards:
+            return next((rename.new for rename in reversed(later) if rename.migration in self.keys), label)
+        renames = self.history.renames(label, before=operation)
+        return next((rename.old for rename in renames if rename.migration in self.keys), label)
+
+    def _stored(
+        self, present: Label, column: str, earlier: list[tuple[str, Any]]
+    ) -> tuple[models.QuerySet[Any], str] | None:
+        """The rows, and the column's name before the plan. None if the plan makes the column."""
+        for app, each in reversed(earlier):
+            if isinstance(each, migrations.RenameField) and (app, each.model_name_lower) == present[:2]:
+                column = each.old_name if each.new_name == column else column
+        with suppress(LookupError, FieldDoesNotExist):
+            model = self._state.get_model(present.app, present.model)
+            rows = model._base_manager.using(self.alias)
+            if model._meta.get_field(column).column in column_names(rows):
+                return rows, column
+        return None
+
+
+def _ref_field(labels: list[Label]) -> DRefField[Any] | None:
+    """The running code has one of these labels: the last one, unless the models were taken back before `migrate`."""
+    for label in reversed(labels):
+        with suppress(LookupError, FieldError):
+            return ref_field(apps.get_model(label.app, label.model), label.field)
+    return None
+
+
+def _copies(column: Label, app: str, operation: Any) -> bool:
+    is_copy = isinstance(operation, CopyToRefs | FinishCopyToRefs)
+    return is_copy and (app, operation.model_name.lower(), operation.column) == column
+
+
+def _may_copy(operation: Operation) -> bool:
+    """Whether it runs the project's own code."""
+    is_known = type(operation).__module__.startswith(("django.", "dref_django."))
+    return isinstance(operation, migrations.RunPython) or not is_known
+
+
+def _refuse_only_copy(
+    field: DRefField[Any], migration: migrations.Migration, label: Label, rows: models.QuerySet[Any], column: str
+) -> None:
+    default, destination = field.decode(None), Destination(field, field.pattern.label, was_empty=False)
+    for page in pages(rows, column):
+        values = {pk: value for pk, value in page if value not in (None, default)}
+        for pk, reply in destination.read(values, rows.db).items():
+            if falls_short(field.decode(reply.data), values[pk], default):
+                arguments = f'("{label.model}", "{label.field}", "{label.field}")'
+                raise CommandError(
+                    f"{migration} would drop the column {label.model}.{label.field}, whose values the ref field of "
+                    f"that name does not have, as in the row {pk!r}. To keep them, set atomic = False in the "
+                    f"migration, and put CopyToRefs{arguments} and FinishCopyToRefs{arguments} from "
+                    "dref_django.fields.operations before its RemoveField. To drop them, rename the column first."
+                )
+
+
+def _copied_values(label: Label, rows: models.QuerySet[Any], column: str) -> RawSQL | None:
+    """The column that `CopyToRefs` has added; None once `FinishCopyToRefs` has removed it."""
+    if label.field + COPIED not in column_names(rows):
+        return None
+    name = connections[rows.db].ops.quote_name(label.field + COPIED)
+    return RawSQL(name, [], output_field=rows.model._meta.get_field(column))  # noqa: S611 -- a quoted name
+
+
+def _refuse_vanished_refs(
+    migration: migrations.Migration, label: Label, places: list[Destination], rows: models.QuerySet[Any], column: str
+) -> None:
+    """A deleted row that came back from a dump has its column, but no ref."""
+    if (copied := _copied_values(label, rows, column)) is None:
+        return
+    default = places[0].field.decode(None)
+    for page in pages(rows.annotate(dref_copied=copied), "dref_copied"):
+        keys = [pk for pk, value in page if value not in (None, default)]
+        for place in places:
+            found = place.existing(keys, rows.db)
+            keys = [pk for pk in keys if pk not in found]
+        if keys:
+            raise CommandError(
+                f"{migration} was not begun: the column {label} has the last copy of a value whose ref is gone, as in "
+                f"the row {keys[0]!r}. Was the database restored? set() such refs to their column, or to the default."
+            )
+
+
+def _refuse_late_changes(
+    migration: migrations.Migration, label: Label, rows: models.QuerySet[Any], column: str
+) -> None:
+    if (copied := _copied_values(label, rows, column)) is None:
+        return
+    for pk, _, _ in late_changes(rows, column, copied):
+        raise CommandError(
+            f"{migration} would drop the column {label.model}.{label.field}, which was changed after CopyToRefs, as "
+            f"in the row {pk!r}. Set atomic = False in the migration, and put FinishCopyToRefs before its RemoveField."
+        )

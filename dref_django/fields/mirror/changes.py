@@ -1,0 +1,81 @@
+"""Collects the names of mirrored refs that have changed. It has its own feed: the hub would copy every value."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from dref_django.backends.base import Backend
+from dref_django.core import event_loop
+from dref_django.core.commands import Notice, Wake
+from dref_django.core.concurrency.supervisor import Supervisor
+from dref_django.core.concurrency.waker import Waker
+
+from .comparison import Source
+
+MOST_NAMES: Final = 100_000
+"""Changed names that wait, and expiry times that are kept. The next comparison of all rows finds the others."""
+HORIZON: Final = 3600.0
+"""Seconds. A later expiry time is not kept: another comparison comes first."""
+
+
+class ChangedNames:
+    """Listens until `close`. The methods of `Sink` run on the background loop, the others on the flusher's thread."""
+
+    def __init__(self, backend: Backend, sources: Sequence[Source]) -> None:
+        self.missed = Waker()
+        """Set when changes may have been missed, so that all rows must be compared."""
+        self._backend = backend
+        self._prefixes = {source.prefix for source in sources}
+        self._patterns = [source.columns.field.pattern for source in sources]
+        self._mutex = threading.Lock()
+        self._names: set[str] = set()
+        self._expiring: dict[str, float] = {}
+        supervisor = Supervisor("listening for changes of mirrored refs", backend.params.alias)
+        self._listening = event_loop.submit(supervisor.arun(self._listen))
+
+    def close(self) -> None:
+        self._listening.cancel()
+
+    def add(self, names: Iterable[str]) -> None:
+        with self._mutex:
+            for name in names:
+                if len(self._names) < MOST_NAMES:
+                    self._names.add(name)
+                elif name not in self._names:
+                    self.missed.set()
+
+    def expect_expiry(self, name: str, left: int) -> None:
+        """Counts the name as changed after `left` microseconds: expiry sends no notification."""
+        if left / 1e6 < HORIZON and (len(self._expiring) < MOST_NAMES or name in self._expiring):
+            self._expiring[name] = self._backend.clock.monotonic() + left / 1e6
+
+    def take(self) -> list[str]:
+        """Returns the names that have changed since the last call."""
+        now = self._backend.clock.monotonic()
+        expired = {name for name, moment in self._expiring.items() if moment <= now}
+        for name in expired:
+            del self._expiring[name]
+        with self._mutex:
+            names, self._names = self._names, set()
+        return sorted(names | expired)
+
+    # --- on the background loop -------------------------------------------------------------------------------------
+
+    async def _listen(self) -> None:
+        feed = self._backend.feed(self)
+        await feed.subscribe((), self._prefixes)
+        await feed.run()
+
+    def up(self, epoch: str) -> None:
+        self.missed.set()
+
+    def down(self, reason: str) -> None:
+        """Until the next `up`, the regular comparisons find what changes."""
+
+    def notice(self, notices: Sequence[Notice]) -> None:
+        self.add([each.name for each in notices if any(pattern.may_name(each.name) for pattern in self._patterns)])
+
+    def wake(self, wake: Wake) -> None:
+        """The hub wakes those who wait for a lock."""

@@ -1,0 +1,163 @@
+"""Compares a table's mirrored columns with their refs, and decides which of them may be written.
+
+A column that is ahead of the store may be the last copy of its value. It is kept and reported until the ref has
+reached that value again, or an operator decides. It is ahead if the store has an older version or none. It is also
+ahead if the ref falls short of it, and either the store is reported lost or a note says so; see `notes.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from dref_django.backends.base import Backend
+from dref_django.backends.identity.comparison import Loss, find_loss
+from dref_django.backends.memory import MemoryBackend
+from dref_django.core.commands import Read, Reply, Write
+from dref_django.exceptions import InvalidName, InvalidValue
+
+from . import notes as mirror_notes
+from .columns import Columns, Target
+
+
+class Source(NamedTuple):
+    """One field in one database (or several that share their names)."""
+
+    columns: Columns
+    databases: list[str]
+
+    @property
+    def prefix(self) -> str:
+        return self.columns.field.pattern.prefix(self.databases[0])
+
+    @property
+    def table(self) -> tuple[Columns, str]:
+        return self.columns, self.databases[0]
+
+
+class Pair(NamedTuple):
+    """A row's columns, and its ref."""
+
+    name: str
+    pk: Any
+    value: Any
+    version: int
+    ref: Reply
+    ref_value: Any
+
+
+@dataclass
+class Differences:
+    """What some rows need."""
+
+    targets: list[Target] = field(default_factory=list)
+    ahead: list[Pair] = field(default_factory=list)
+    notes: list[Write] = field(default_factory=list)
+    has_news: bool = False
+    """A column is ahead that has no fresh note yet."""
+    expiring: list[tuple[str, int]] = field(default_factory=list)
+    """Name and remaining microseconds of each ref with a time to live."""
+    loss: Loss | None = None
+    """It was looked for after the refs were read. So without one, they are not of a lost store."""
+
+
+class Comparison:
+    """One pass over one table; it writes nothing. `reset_missing`: no column is kept."""
+
+    def __init__(self, backend: Backend, source: Source, database: str, *, reset_missing: bool = False) -> None:
+        self.source = source
+        self.database = database
+        self._backend = backend
+        self._field = source.columns.field
+        self._default = self._field.decode(None)
+        self._pages = source.columns.pages(database)
+        self._page: Sequence[tuple[Any, Any, int]] | None = None
+        self._keeps = not reset_missing and not isinstance(backend, MemoryBackend)  # which is meant to lose its values
+        self._ahead = 0
+        self._invalid = ""
+
+    def next_page(self) -> Differences | None:
+        """None at the end. If the back end fails, the next call reads the same page."""
+        self._page = self._page or next(self._pages, None)
+        if self._page is None:
+            return None
+        found, self._page = self.differences(self._page), None
+        return found
+
+    def differences(self, rows: Sequence[tuple[Any, Any, int]]) -> Differences:
+        """The rows were read before their refs, so a ref is older only if the store has lost a change."""
+        found, pairs = Differences(), self._pairs(rows)
+        found.expiring = [(pair.name, pair.ref.left) for pair in pairs if pair.ref.left is not None]
+        # Equal versions do not prove that a column is right: it may have been set while another server was configured.
+        pairs = [pair for pair in pairs if (pair.value, pair.version) != (pair.ref_value, pair.ref.version)]
+        if not pairs:
+            return found
+        found.loss = find_loss(self._backend)
+        notes = self._notes_of_kept([pair for pair in pairs if self._may_be_ahead(pair)], found.loss)
+        for pair in pairs:
+            if pair.name not in notes:
+                replaces = None if pair.ref.version > pair.version else pair.version
+                found.targets.append(Target(pair.pk, pair.ref.data, pair.ref.version, replaces))
+                if pair.ref.left is not None and self._keeps:
+                    found.notes.append(mirror_notes.expires(pair.name, pair.ref.version, pair.ref.left))
+        for pair in self._unchanged([pair for pair in pairs if pair.name in notes]):
+            found.ahead.append(pair)
+            if not mirror_notes.is_fresh(notes[pair.name], pair.version):
+                found.notes.append(mirror_notes.ahead(pair.name, pair.version))
+                found.has_news = True
+        self._ahead += len(found.ahead)
+        return found
+
+    def _notes_of_kept(self, doubtful: list[Pair], loss: Loss | None) -> dict[str, Reply]:
+        notes = self._backend.execute([mirror_notes.read(pair.name) for pair in doubtful]) if doubtful else []
+        return {pair.name: note for pair, note in zip(doubtful, notes, strict=True) if _is_ahead(pair, note, loss)}
+
+    def _unchanged(self, pairs: list[Pair]) -> list[Pair]:
+        """A row that was deleted after it had been read must not be reported."""
+        rows = set(self.source.columns.read(self.database, [pair.pk for pair in pairs]))
+        return [pair for pair in pairs if (pair.pk, pair.value, pair.version) in rows]
+
+    def _pairs(self, rows: Sequence[tuple[Any, Any, int]]) -> list[Pair]:
+        named, name_of = {}, self._field.pattern.namer(self.database)
+        for row in rows:
+            with suppress(InvalidName):  # a row with too long a key has no ref
+                named[name_of(row[0])] = row
+        replies = self._backend.execute([Read(name) for name in named]) if named else []
+        pairs = []
+        for (name, row), reply in zip(named.items(), replies, strict=True):
+            try:
+                pairs.append(Pair(name, *row, reply, self._field.decode(reply.data)))
+            except InvalidValue as error:  # it must not stop the other rows
+                self._invalid = f"{self._field} of the row {row[0]!r} is not mirrored: {error}"
+        return pairs
+
+    def _may_be_ahead(self, pair: Pair) -> bool:
+        if not self._keeps or pair.version == 0 or pair.value == pair.ref_value:
+            return False
+        return pair.ref.version < pair.version or falls_short(pair.ref_value, pair.value, self._default)
+
+    def finding(self) -> str:
+        """Call it after the last page. Returns what needs an operator, or ""."""
+        if not self._ahead:
+            return self._invalid
+        return (
+            f"{self._field}: in {self._ahead} of its rows in the database {self.database!r}, the mirrored column is "
+            "ahead of the store, as after a loss, a restored dump or a rename. These columns are kept. `manage.py dref "
+            "mirror --once --missing restore` copies them into the refs; `--missing reset` sets them to the refs' "
+            "values."
+        )
+
+
+def falls_short(value: Any, goal: Any, default: Any) -> bool:
+    """Whether `value` has not reached `goal`. A counter has when it is at least as far from the default."""
+    if not all(isinstance(each, int) for each in (value, goal, default)):
+        return bool(goal not in (value, default))
+    return bool((value - goal) * (goal - default) < 0)
+
+
+def _is_ahead(pair: Pair, note: Reply, loss: Loss | None) -> bool:
+    if pair.ref.data is None and mirror_notes.says_expired(note, pair.version):
+        return False
+    return pair.ref.version < pair.version or loss is not None or mirror_notes.says_ahead(note, pair.version)

@@ -1,0 +1,418 @@
+"""The flusher: brings the columns of mirrored fields up to date with their refs, in batches.
+
+Of the processes that would write the same columns, the one that holds their lock does it for all. Twice per `LAG` it
+compares the rows whose refs it was notified of. In between it compares all rows, page by page: at first, after missed
+notifications, and from time to time. Each write carries the version of its value, so a flusher that was killed, or one
+that was suspended while another took over, never sets a column back. A change whose row is locked, or not committed
+yet, is tried again. No column is written while the store is reported lost.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+import weakref
+from collections.abc import Iterable, Iterator
+from contextlib import closing, suppress
+from typing import Final
+
+from django.db import DatabaseError, close_old_connections, connections, reset_queries
+
+from dref_django import backends
+from dref_django.backends.base import Backend
+from dref_django.backends.identity.comparison import Loss, find_loss
+from dref_django.backends.recipes import new_idempotency_key
+from dref_django.core.commands import KEEP, Read, Write
+from dref_django.core.concurrency.background import BackgroundServices
+from dref_django.core.concurrency.backoff import RETRY, Backoff
+from dref_django.core.concurrency.supervisor import Supervisor
+from dref_django.core.concurrency.waker import Waker
+from dref_django.core.process import lifecycle
+from dref_django.exceptions import DRefError, LockLost, LockTimeout, Unavailable
+from dref_django.fields.databases import aliases
+from dref_django.fields.databases.ownership import Ownership
+from dref_django.fields.lifecycle.orphans import databases_of, fields_with_tables
+from dref_django.locks.handle import LockHandle
+from dref_django.locks.lock import Lock
+from dref_django.streams.hub import get_hub
+
+from . import notes
+from .changes import ChangedNames
+from .columns import PAGE, Columns, Target
+from .comparison import Comparison, Differences, Source
+from .report import Reporter, Table, read_reports, record_finding
+
+logger = logging.getLogger("dref_django")
+
+LOCK: Final = "dref.fields.mirror"
+"""What the names of the flushers' locks begin with. Up to 0.2.0 it was the name of their only lock."""
+LAG: Final = 1.0
+"""Seconds within which a column follows its ref, while the flusher and the database keep up."""
+TTL: Final = 5.0
+"""Seconds of the lock's lease. After a flusher is killed, no process flushes for up to this time."""
+ROWLESS_TIME: Final = 600.0
+"""Seconds to keep a change whose row does not exist."""
+ROWLESS_COUNT: Final = 1000
+"""Maximum number of such changes; the oldest are dropped first."""
+LATE: Final = 2.0
+"""A warning is logged when the lag exceeds the configured lag by this factor."""
+REST: Final = 20
+"""The pause after a comparison of all rows is this many times as long as it took, and at least a heartbeat."""
+LOCKED_WAIT: Final = 600.0
+"""Seconds that `compare()` waits for the locked rows of a page."""
+
+
+def mirrored_columns() -> list[Columns]:
+    """Returns the mirrored columns of all models of the project."""
+    return [field.columns for field in fields_with_tables() if field.columns is not None]
+
+
+def mirrored_tables(using: str, databases: list[str] | None = None) -> list[Table]:
+    """The tables that the settings may give the fields of the back end `using`. No database is asked."""
+    found = (
+        (columns, aliases.naming_alias(columns.model, alias))
+        for columns in mirrored_columns()
+        for alias in databases or connections
+        if columns.field.ref_using == using
+    )
+    return list(dict.fromkeys(found))
+
+
+def reported_trouble(backend: Backend, timeout: float | None = None) -> tuple[str, ...]:
+    """What flushers of this project's columns, in whichever process, have reported that needs an operator."""
+    reports = read_reports(backend, mirrored_tables(backend.params.alias), timeout)
+    troubles = dict.fromkeys(trouble for report in reports.values() for trouble in report.troubles)
+    return tuple(f"the flusher of mirrored columns: {trouble}" for trouble in troubles)
+
+
+class Flusher:
+    """Flushes the mirrored fields whose refs are on the back end `using`.
+
+    - `run()` waits for the lock and flushes until `stop()`; `compare()` brings all rows up to date once.
+    - The argument `lag`: seconds within which it flushes; `databases`: only rows of these aliases; `ttl`: of its lock.
+    - `flusher.lag`: seconds for which the oldest known change has waited, 0 when nothing waits.
+    """
+
+    def __init__(self, using: str, *, lag: float = LAG, databases: list[str] | None = None, ttl: float = TTL) -> None:
+        self.using = using
+        self.leads = False
+        self.flushed = 0
+        """Changes that were written so far."""
+        self._period = lag / 2
+        self._databases = databases
+        self._ttl = ttl
+        self._waiting_since: float | None = None
+        self._rowless: dict[str, float] = {}
+        """Since when each change has waited whose row is not there: its transaction may not have ended."""
+        self._locked: dict[str, float] = {}
+        """Since when each change has waited whose row is locked."""
+        self._findings: dict[Table, str] = {}
+        self._loss: Loss | None = None
+        self._reporter = Reporter()
+        self._supervisor = Supervisor(
+            "updating mirrored columns", using, expected=(DRefError, DatabaseError), backoff=Backoff(RETRY, TTL)
+        )
+        self._stopping = Waker()
+        _flushers.add(self)
+
+    @property
+    def lag(self) -> float:
+        since = self._waiting_since
+        return 0.0 if since is None else time.monotonic() - since
+
+    @property
+    def lock_name(self) -> str:
+        """It says which columns the holder writes. So a copy of the database, or another release, has its own lock."""
+        tables = mirrored_tables(self.using, self._databases)
+        written = {f"{aliases.address(db)} {each.field.pattern.prefix(db)} {each.field}" for each, db in tables}
+        return f"{LOCK}.{notes.digest(str(sorted(written)))}"
+
+    @property
+    def findings(self) -> list[str]:
+        """What the last comparison has found that needs an operator."""
+        return [finding for finding in self._findings.values() if finding]
+
+    @staticmethod
+    def lags() -> dict[str, float]:
+        """Returns, by back-end alias, the lag of each flusher in this process that leads or cannot write."""
+        return {flusher.using: flusher.lag for flusher in list(_flushers) if flusher.leads or flusher.lag}
+
+    # --- the loop -------------------------------------------------------------------------------------------------
+
+    def stop(self) -> None:
+        self._stopping.set()
+
+    def run(self) -> None:
+        self._supervisor.run(self._compete, self._stopping)
+
+    def _compete(self) -> None:
+        lock = Lock(self.lock_name, ttl=self._ttl, using=self.using)
+        while not self._stopping.is_set():
+            try:
+                held = lock.acquire(timeout=RETRY)
+            except LockTimeout:  # another process flushes
+                self._waiting_since = None
+                self._supervisor.recovered()
+                continue
+            try:
+                self._lead(held)
+            except LockLost:
+                logger.warning("dref: the flusher lost the lock of the mirrored columns, and tries to take it again")
+            except Exception as error:
+                self._publish(f"{type(error).__name__}: {error}")
+                raise
+            finally:
+                self.leads = False
+                with suppress(DRefError):  # then the lease expires
+                    lock.release(held)
+                close_old_connections()
+
+    def _lead(self, held: LockHandle) -> None:
+        """Returns when the flusher is stopped, or a migration has changed which tables there are."""
+        backend, sources = backends.get_backend(self.using), self.sources()
+        if self._loss is not None:  # one comparison has noted what is ahead; there is no more to do until it ends
+            self._loss = find_loss(backend)
+            self._raise_if_lost()
+        with closing(ChangedNames(backend, sources)) as changed:
+            changed.missed.wait(RETRY)  # set when the feed is up; an earlier comparison would have to be repeated
+            while not self._stopping.is_set() and self.sources() == sources:
+                changed.missed.clear()
+                began = flushed_at = time.monotonic()
+                for _ in self._compare_in_steps(sources, changed):
+                    if self._stopping.is_set():
+                        return
+                    held.check()
+                    if time.monotonic() - flushed_at >= self._period:
+                        self._flush_changed(sources, changed)
+                        flushed_at = time.monotonic()
+                self._raise_if_lost()
+                self.leads = True
+                rest_until = time.monotonic() + max(backend.params.heartbeat, REST * (time.monotonic() - began))
+                while True:
+                    held.check()
+                    self._flush_changed(sources, changed)
+                    close_old_connections()
+                    if self._stopping.wait(self._period) or changed.missed.is_set() or time.monotonic() > rest_until:
+                        break
+
+    def _compare_in_steps(self, sources: list[Source], changed: ChangedNames) -> Iterator[None]:
+        """Yields before each page. A page that the back end fails to read is tried again, without starting over."""
+        for comparison in self._comparisons(sources):
+            while True:
+                yield
+                try:
+                    found = comparison.next_page()
+                except Unavailable as error:
+                    self._stopping.wait(self._supervisor.failed(error))
+                    continue
+                if found is None:
+                    break
+                changed.add(self._settle(comparison, found, changed))
+                reset_queries()  # with DEBUG, Django keeps thousands of statements
+            if news := self._finish(comparison):
+                logger.error("dref: %s", news)
+
+    def _flush_changed(self, sources: list[Source], changed: ChangedNames) -> None:
+        names, began = changed.take(), time.monotonic()
+        if names:
+            self._waiting_since = self._waiting_since or began
+        self._count_waiting(sources, names)
+        left: list[str] = []
+        for start in range(0, len(names) or 1, PAGE):  # without names, those that had no row are tried again
+            try:
+                left += self.flush(sources, names[start : start + PAGE], changed)
+            except Unavailable as error:
+                changed.add(left + names[start:])
+                self._stopping.wait(self._supervisor.failed(error))
+                return
+        changed.add(left)
+        self._locked = {name: self._locked.get(name, began) for name in left}
+        if (lag := time.monotonic() - began + self._period) > 2 * LATE * self._period:
+            logger.warning("dref: mirrored columns are %.1f s behind their refs", lag)
+        if self.leads:  # otherwise, what waited before a failure waits until the comparison has ended
+            self._waiting_since = min(self._locked.values(), default=None)
+            self._supervisor.recovered()
+        self._count_waiting(sources, left)
+        self._publish()
+        reset_queries()
+
+    def _publish(self, failure: str = "") -> None:
+        tables = mirrored_tables(self.using, self._databases)
+        self._reporter.publish(backends.get_backend(self.using), tables, self.lock_name, failure)
+
+    def _count_waiting(self, sources: list[Source], names: list[str]) -> None:
+        for source in sources:
+            progress, prefix = self._reporter.progress[source.table], source.prefix
+            pattern = source.columns.field.pattern
+            progress.waiting = sum(name.startswith(prefix) and pattern.may_name(name) for name in names)
+            progress.waiting_since = self._waiting_since if progress.waiting else None
+
+    # --- its work ---------------------------------------------------------------------------------------------------
+
+    def sources(self) -> list[Source]:
+        return [
+            Source(columns, databases)
+            for columns in mirrored_columns()
+            if columns.field.ref_using == self.using
+            for databases in databases_of(columns.field, self._databases)
+        ]
+
+    def flush(self, sources: list[Source], names: list[str], changed: ChangedNames) -> list[str]:
+        """Compares the rows of these refs, and writes those that differ. Returns the names whose rows are locked."""
+        waiting = {*names, *self._rowless}
+        rowless, locked = set[str](), list[str]()
+        for source in sources:
+            keys = {source.columns.field.pattern.pk(name, source.databases[0]): name for name in waiting}
+            keys.pop(None, None)
+            absent = dict(keys)
+            for comparison in self._comparisons([source]) if keys else ():
+                rows = source.columns.read(comparison.database, list(keys))
+                for row in rows:
+                    absent.pop(row[0], None)
+                found = comparison.differences(rows)
+                locked += self._settle(comparison, found, changed)
+                if found.has_news or found.loss is not None:  # only a comparison of all rows reports
+                    changed.missed.set()
+            rowless.update(absent.values())
+        self._remember_rowless(rowless, [name for name in names if name in rowless])
+        return locked
+
+    def _remember_rowless(self, rowless: set[str], new: list[str]) -> None:
+        """Leaves out deleted refs, which most are."""
+        replies = backends.get_backend(self.using).execute([Read(name) for name in new]) if new else []
+        now, former = time.monotonic(), rowless.difference(new)
+        kept = [(name, since) for name, since in self._rowless.items() if name in former and now - since < ROWLESS_TIME]
+        kept += [(name, now) for name, reply in zip(new, replies, strict=True) if reply.data is not None]
+        self._rowless = dict(kept[-ROWLESS_COUNT:])
+
+    def compare(
+        self, sources: Iterable[Source] | None = None, *, reset_missing: bool = False, allow_loss: bool = False
+    ) -> None:
+        """Reads all refs, page by page, and writes the rows that differ. Waits for locked rows, but holds none then.
+
+        While the store is reported lost, it writes no row, and raises `DRefError` unless `allow_loss` is set.
+        """
+        self._loss = None
+        for comparison in self._comparisons(sources, reset_missing=reset_missing):
+            for found in iter(comparison.next_page, None):
+                targets, deadline, backoff = self._write(comparison, found), time.monotonic() + LOCKED_WAIT, Backoff()
+                while targets:
+                    if time.monotonic() > deadline:
+                        field = comparison.source.columns.field
+                        raise Unavailable(f"{field}: the row {targets[0].pk!r} has been locked for {LOCKED_WAIT:g} s.")
+                    time.sleep(backoff.next())
+                    targets = self._update(comparison, targets)
+            self._finish(comparison)
+        if not allow_loss:
+            self._raise_if_lost(in_full=True)
+
+    def restore_missing(self) -> int:
+        """Copies the columns that are ahead of the store into their refs. Returns how many there were."""
+        restored = 0
+        for comparison in self._comparisons():
+            field = comparison.source.columns.field
+            for found in iter(comparison.next_page, None):
+                if found.ahead:
+                    ownership = Ownership(field, comparison.database)
+                    ownership.settle()
+                    ownership.require()
+                for pair in found.ahead:
+                    write = Write(pair.name, field.check_value(pair.value), ttl=KEEP, op=new_idempotency_key())
+                    backends.get_backend(self.using).execute([write])
+                    restored += 1
+        return restored
+
+    def count_behind(self, source: Source) -> int:
+        """How many rows do not show their ref's value now; reads all of them, and writes nothing."""
+        comparisons = self._comparisons([source], reset_missing=True)
+        return sum(len(found.targets) for each in comparisons for found in iter(each.next_page, None))
+
+    def _comparisons(
+        self, sources: Iterable[Source] | None = None, *, reset_missing: bool = False
+    ) -> Iterator[Comparison]:
+        for source in self.sources() if sources is None else sources:
+            for database in source.databases:
+                yield Comparison(backends.get_backend(self.using), source, database, reset_missing=reset_missing)
+
+    def _finish(self, comparison: Comparison) -> str:
+        """Records the comparison's finding, and returns it if it is new."""
+        table, finding = (comparison.source.columns, comparison.database), comparison.finding()
+        record_finding(backends.get_backend(self.using), table, finding)
+        before, self._findings[table] = self._findings.get(table), finding
+        return "" if before == finding else finding
+
+    def _settle(self, comparison: Comparison, found: Differences, changed: ChangedNames) -> list[str]:
+        """Writes, and watches for expiry. Returns the names whose rows are locked."""
+        for name, left in found.expiring:
+            changed.expect_expiry(name, left)
+        pattern = comparison.source.columns.field.pattern
+        return [pattern.name(target.pk, comparison.database) for target in self._write(comparison, found)]
+
+    def _write(self, comparison: Comparison, found: Differences) -> list[Target]:
+        """Returns the targets whose rows are locked."""
+        if found.notes:
+            backends.get_backend(self.using).execute(found.notes)
+        if found.loss is not None:
+            self._loss = found.loss
+            return []
+        return self._update(comparison, found.targets)
+
+    def _update(self, comparison: Comparison, targets: list[Target]) -> list[Target]:
+        left = comparison.source.columns.update(comparison.database, targets)
+        if written := len(targets) - len(left.absent) - len(left.locked):
+            self.flushed += written
+            progress = self._reporter.progress[comparison.source.table]
+            progress.flushed, progress.last_flush = progress.flushed + written, time.monotonic()
+        return left.locked
+
+    def _raise_if_lost(self, *, in_full: bool = False) -> None:
+        """A running flusher is brief, since log and health describe the loss already."""
+        if self._loss is not None:
+            why = self._loss if in_full else "That ends when the loss of the store is mended or accepted."
+            raise DRefError(f"Mirrored columns are not written, since they may be the last copies. {why}")
+
+
+_flushers: weakref.WeakSet[Flusher] = weakref.WeakSet()
+lifecycle.register(lifecycle.Stage.FIELDS, after_fork=_flushers.clear)
+
+
+# --- in the background of a process -------------------------------------------------------------------------------
+
+_services = BackgroundServices()
+
+
+def start_mirrors(*, lag: float = LAG) -> None:
+    """Lets this process keep mirrored columns up to date, in a thread per back end, while it holds their lock::
+
+        # in wsgi.py
+        application = get_wsgi_application()
+        start_mirrors()
+
+    Call it in `asgi.py` or `wsgi.py`, or run `manage.py dref mirror` instead. A process that is forked afterwards
+    starts threads of its own with its first request. Calling it again does nothing.
+
+    `lag` is the time in seconds within which a column should follow its ref.
+    """
+
+    def make() -> dict[str, Flusher]:
+        used = sorted({columns.field.ref_using for columns in mirrored_columns()})
+        # What the threads need is imported before they start: a fork in the midst of an import would leave the import's
+        # lock held in the child, for ever.
+        for using in used:
+            get_hub(backends.get_backend(using))
+        connections.all()
+        return {f"dref-mirror-{using}": Flusher(using, lag=lag) for using in used}
+
+    _services.start(make)
+
+
+def stop_mirrors() -> None:
+    """Ends the threads of `start_mirrors` soon; another process takes over at once.
+
+    Example::
+
+        start_mirrors()
+        ...  # serve until the process shuts down
+        stop_mirrors()
+    """
+    _services.stop()

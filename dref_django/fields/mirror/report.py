@@ -1,0 +1,132 @@
+"""What flushers tell other processes, for `dref mirror --status` and the health check: two entries per field and table.
+
+One has the progress and the failure of the running flusher. The other has the finding of the last comparison, which
+holds until the next one, whether or not a flusher runs.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any, Final, TypeAlias
+
+from dref_django.backends.base import Backend
+from dref_django.backends.recipes import new_idempotency_key
+from dref_django.core.codecs import get_codec
+from dref_django.core.commands import Delete, Read, Reply, Write
+from dref_django.exceptions import DRefError
+from dref_django.fields.databases.ownership import Ownership
+
+from .columns import Columns
+from .notes import LIFE, entry
+
+SOONEST: Final = 0.5
+"""Seconds between two reports."""
+IDLE: Final = 5.0
+"""The same while nothing changes."""
+CURRENT: Final = 60.0
+"""Seconds for which the health check shows a flusher's failure."""
+
+Table: TypeAlias = tuple[Columns, str]
+"""The columns of one field, and the alias of their database."""
+
+
+@dataclass
+class Progress:
+    """Of one field. Moments are on the monotonic clock."""
+
+    flushed: int = 0
+    last_flush: float | None = None
+    waiting: int = 0
+    waiting_since: float | None = None
+
+    def record(self, now: float) -> list[Any]:
+        """Moments become seconds ago, since the clocks of hosts differ."""
+        last, since = (None if moment is None else now - moment for moment in (self.last_flush, self.waiting_since))
+        return [self.flushed, last, self.waiting, since]
+
+
+class Reporter:
+    def __init__(self) -> None:
+        self.progress: defaultdict[Table, Progress] = defaultdict(Progress)
+        self._sent: object = None
+        self._sent_at = -math.inf
+
+    def publish(self, backend: Backend, tables: Sequence[Table], lock: str, failure: str = "") -> None:
+        """Writes the reports if they are due; a failure always is."""
+        now, content = time.monotonic(), (failure, [self.progress[table].record(0) for table in tables])
+        if not failure and now - self._sent_at < (IDLE if content == self._sent else SOONEST):
+            return
+        self._sent, self._sent_at = content, now
+        with suppress(DRefError):  # the next report follows soon
+            writes = []
+            for table, subject in _subjects(tables).items():
+                record = {"lock": lock, "failure": failure, "progress": self.progress[table].record(now)}
+                writes.append(_write(backend, entry("flusher", subject), record))
+            backend.execute(writes)
+
+
+def record_finding(backend: Backend, table: Table, finding: str) -> None:
+    name = entry("finding", _subjects([table])[table])
+    backend.execute([_write(backend, name, finding) if finding else Delete(name, op=new_idempotency_key())])
+
+
+def read_reports(backend: Backend, tables: Sequence[Table], timeout: float | None = None) -> dict[Table, Report]:
+    subjects = _subjects(tables, timeout)
+    reads = [Read(entry(kind, subject)) for subject in subjects.values() for kind in ("flusher", "finding")]
+    replies = backend.execute(reads, timeout=timeout) if reads else []
+    return {table: Report(backend, *two) for table, *two in zip(subjects, replies[::2], replies[1::2], strict=True)}
+
+
+class Report:
+    """What was last reported of one table."""
+
+    def __init__(self, backend: Backend, flusher: Reply, finding: Reply) -> None:
+        decode = get_codec(backend.params.codec).decode
+        record = decode(flusher.data) if isinstance(flusher.data, bytes) else None
+        self._record: dict[str, Any] = record if isinstance(record, dict) else {}
+        self._at = flusher.version / 1e6
+        self._age = max(0.0, (backend.clock.now() or time.time() * 1e6) / 1e6 - self._at)
+        self.lock: str | None = self._record.get("lock")
+        self.troubles: list[str] = []
+        """What needs an operator."""
+        if self._record.get("failure") and self._age < CURRENT:
+            self.troubles.append(self._record["failure"])
+        if isinstance(finding.data, bytes):
+            self.troubles.append(str(decode(finding.data)))
+
+    def figures(self, *, is_running: bool) -> dict[str, Any]:
+        """None for what is not known."""
+        trouble = " ".join(self.troubles)
+        if not self._record:
+            return {**dict.fromkeys(("lag", "waiting", "flushed", "last_flush", "reported")), "trouble": trouble}
+        flushed, last, waiting, since = self._record["progress"]
+        lag = 0.0 if since is None else since + self._age
+        return {
+            "lag": lag if is_running else None,
+            "waiting": waiting if is_running else None,
+            "flushed": flushed,
+            "last_flush": None if last is None else datetime.fromtimestamp(self._at - last, UTC),
+            "reported": datetime.fromtimestamp(self._at, UTC),
+            "trouble": trouble,
+        }
+
+
+def _subjects(tables: Sequence[Table], timeout: float | None = None) -> dict[Table, str]:
+    """Each names the database, so that a staging site's reports do not show in production."""
+    subjects, addresses = {}, {}
+    for columns, alias in tables:
+        ownership = Ownership(columns.field, alias, timeout)
+        if ownership.key not in addresses:
+            addresses[ownership.key] = ownership.main_address()
+        subjects[columns, alias] = f"{addresses[ownership.key]} {columns.field.pattern.prefix(alias)} {columns.field}"
+    return subjects
+
+
+def _write(backend: Backend, name: str, value: Any) -> Write:
+    return Write(name, get_codec(backend.params.codec).encode(value), ttl=LIFE, op=new_idempotency_key())

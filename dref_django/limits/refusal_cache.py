@@ -1,0 +1,60 @@
+"""Remembers refusals for a moment, so that a client who keeps asking costs the back end one request a second."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from dref_django.backends.base import Backend
+from dref_django.core.commands import Take
+from dref_django.core.process.lifecycle import PerBackend, Stage
+
+LONGEST: Final = 1_000_000
+"""Microseconds. So long another process's `reset` may go unnoticed."""
+MOST: Final = 10_000
+"""Refusals of one process and back end. When there are more, all are forgotten, which only costs round trips."""
+
+
+class Refusal(NamedTuple):
+    take: Take
+    remaining: int
+    fits_at: int
+    forget_at: int
+
+
+class Refusals:
+    """Needs no mutex: each step is one operation of a dict. Times are microseconds of the back end's `clock`."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._by_name: dict[str, Refusal] = {}
+
+    def __len__(self) -> int:
+        return len(self._by_name)
+
+    def recall(self, take: Take) -> tuple[int, int] | None:
+        """What remains and the wait, if this very command was refused a moment ago."""
+        refusal = self._by_name.get(take.name)
+        if refusal is None or refusal.take != take:
+            return None
+        if (now := self._now()) >= refusal.forget_at:
+            self.forget(take.name)
+            return None
+        return refusal.remaining, refusal.fits_at - now
+
+    def remember(self, take: Take, remaining: int, wait: int) -> None:
+        if len(self._by_name) >= MOST:
+            self.clear()
+        now = self._now()
+        self._by_name[take.name] = Refusal(take, remaining, now + wait, now + min(wait, LONGEST))
+
+    def forget(self, name: str) -> None:
+        self._by_name.pop(name, None)
+
+    def clear(self) -> None:
+        self._by_name.clear()
+
+    def _now(self) -> int:
+        return round(self._backend.clock.monotonic() * 1e6)
+
+
+refusals_of: Final = PerBackend(Stage.REFS, Refusals, on_discard=Refusals.clear)

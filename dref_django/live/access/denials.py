@@ -1,0 +1,63 @@
+"""Logs why pages do not get values, without a line for each page of a crowd."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Sequence
+from typing import Any, Final
+
+from dref_django.live.policy import AsRendered
+from dref_django.live.protocol.wire import split_key
+
+logger = logging.getLogger("dref_django")
+
+PERIOD: Final = 60.0
+"""Seconds in which a line is not repeated."""
+LINES: Final = 20
+"""Different lines per period: a client chooses the names in them."""
+NAMED: Final = 3
+
+
+class RefusalLog:
+    def __init__(self) -> None:
+        self._logged: set[tuple[str, str]] = set()
+        self._until = 0.0
+
+    def add(self, keys: Sequence[str], why: str) -> None:
+        if (now := time.monotonic()) >= self._until:
+            self._logged, self._until = set(), now + PERIOD
+        what = ", ".join(repr(split_key(key)[0]) for key in keys[:NAMED])
+        if len(keys) > NAMED:
+            what += f" and {len(keys) - NAMED} more"
+        if (what, why) in self._logged or len(self._logged) >= LINES:
+            return
+        self._logged.add((what, why))
+        logger.warning("dref: a page does not get %s: %s", what, why, extra={"dref_event": "page_refused"})
+        if len(self._logged) == LINES:
+            logger.warning("dref: further refusals of pages are not logged for up to %g s", PERIOD)
+
+
+def denial(policy: object, user: Any) -> str:
+    """Says which policy has denied whom."""
+    who, kind = _who(user), type(policy)
+    if isinstance(policy, AsRendered):
+        return (
+            f"the policy {kind.__module__}.{kind.__qualname__} denies {who}. A tag gives a right only to the sign-in "
+            "that it was rendered for, and none inside {% cache %} or without a request"
+        )
+    if kind.__module__.startswith("dref_django."):
+        return (
+            f"the default policy denies {who}; it allows only staff with dref_django.view_ref. See DREF_POLICY: "
+            'with "dref_django.live.policy.AsRendered" visitors may watch what their pages show'
+        )
+    return f"the policy {kind.__module__}.{kind.__qualname__} denies {who}"
+
+
+def log_denial(policy: object, user: Any) -> str:
+    kind = type(policy)
+    return f"it is a log, and {kind.__module__}.{kind.__qualname__}.allows_log denies {_who(user)}. See DREF_POLICY"
+
+
+def _who(user: Any) -> str:
+    return f"the user {user.pk}" if getattr(user, "pk", None) is not None else "a visitor who is not signed in"

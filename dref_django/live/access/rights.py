@@ -1,0 +1,76 @@
+"""Signs and checks the rights that template tags give under the policy `AsRendered`.
+
+A right is a time and a signature. The signature covers one watched name, its back end, and the holder: the user and
+session for whom the page was rendered. None of these is in the right itself, so a page reveals no session key.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any, Final
+
+from django.contrib.sessions.backends import signed_cookies
+from django.core import signing
+
+from dref_django.live.policy import AsRendered, EitherPolicy
+from dref_django.live.protocol.wire import split_key
+
+ANYBODY: Final = ""
+"""The holder for a visitor with neither a sign-in nor a session: whoever has the page, which may be cached."""
+
+
+def holder_of(user: Any, session: Any) -> str:
+    """Identifies a visitor until they sign in or out. May load a lazy user."""
+    is_signed_in = getattr(user, "is_authenticated", False) and getattr(user, "is_active", True)
+    if isinstance(session, signed_cookies.SessionStore):  # its key changes with its content
+        sign_in = getattr(user, "last_login", None)
+    else:
+        sign_in = getattr(session, "session_key", None)
+    if is_signed_in:
+        return f"user {getattr(user, 'pk', user)} {sign_in}"
+    return f"guest {sign_in}" if sign_in else ANYBODY
+
+
+def issue(name: str, alias: str, holder: str) -> str:
+    return _signer(name, alias, holder).sign("")
+
+
+def _signer(name: str, alias: str, holder: str) -> signing.TimestampSigner:
+    return signing.TimestampSigner(salt=json.dumps([__name__, name, alias, holder]))
+
+
+class HeldRights:
+    """The rights that one page has presented, by key. Each question checks them again."""
+
+    def __init__(self, policy: EitherPolicy, alias: str, session: Any) -> None:
+        self._max_age = policy.max_age if isinstance(policy, AsRendered) else None
+        self._alias, self._session = alias, session
+        self._rights: dict[str, str] = {}
+
+    def add(self, rights: Mapping[str, str]) -> None:
+        if self._max_age is not None:
+            self._rights |= rights
+
+    def keep(self, keys: Collection[str]) -> None:
+        """Forgets the rights of all other keys."""
+        self._rights = {key: right for key, right in self._rights.items() if key in keys}
+
+    def valid(self, user: Any, keys: Iterable[str]) -> set[str]:
+        """The keys whose rights are this user's, and not expired."""
+        return {key for key in keys if self._holds(user, key, self._max_age)}
+
+    def has_expired(self, user: Any, key: str) -> bool:
+        return self._holds(user, key, None) and not self._holds(user, key, self._max_age)
+
+    def _holds(self, user: Any, key: str, max_age: int | None) -> bool:
+        if key not in self._rights:
+            return False
+        name, alias = split_key(key)
+        for holder in {holder_of(user, self._session), ANYBODY}:
+            try:
+                _signer(name, alias or self._alias, holder).unsign(self._rights[key], max_age)
+            except signing.BadSignature:
+                continue
+            return True
+        return False

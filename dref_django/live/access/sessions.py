@@ -1,0 +1,154 @@
+"""Keeps the users of live pages up to date: each session is read again once per RECHECK, for all of its pages.
+
+Logging out ends the rights of the session's pages at once in the process that served the logout.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from importlib import import_module
+from typing import Any, NamedTuple, TypeAlias
+
+from django.conf import settings
+from django.contrib.auth import SESSION_KEY, get_user
+from django.contrib.auth.models import AnonymousUser
+from django.contrib.auth.signals import user_logged_out
+from django.http import HttpRequest
+from django.utils.functional import LazyObject, empty
+
+from dref_django.live.page.connection import Connection
+
+from .sync_calls import in_thread
+
+logger = logging.getLogger("dref_django")
+
+
+class Login(NamedTuple):
+    key: str
+    """The session whose end takes the rights away; "" for none."""
+    user: Any
+    """The user whom a middleware has set in place of the session's, by a token for example; else None."""
+
+
+class Session:
+    """The pages of one session on one event loop, from `join` until `leave`."""
+
+    def __init__(self, login: Login, recheck: float) -> None:
+        self._login, self._place = login, _place_of(login)
+        self._loop = asyncio.get_running_loop()
+        self._pages: set[Connection] = set()
+        self._task = self._loop.create_task(self._recheck(recheck))
+
+    @classmethod
+    def join(cls, page: Connection, login: Login, recheck: float) -> Session:
+        """Adds the page to its session. A page without a session key gets a session of its own."""
+        session = _sessions.get(_place_of(login)) if login.key else None
+        if session is None:
+            session = cls(login, recheck)
+            if login.key:
+                _sessions[session._place] = session
+        session._pages.add(page)
+        return session
+
+    def leave(self, page: Connection) -> None:
+        self._pages.discard(page)
+        if self._pages:
+            return
+        self._task.cancel()
+        if self._login.key:
+            _sessions.pop(self._place, None)
+
+    def log_out(self) -> None:
+        """Makes the session's pages anonymous. May be called from any thread."""
+        with contextlib.suppress(RuntimeError):  # the loop is closed, and its pages with it
+            self._loop.call_soon_threadsafe(self._change_user, AnonymousUser(), True)
+
+    def _change_user(self, user: Any, is_logout: bool = False) -> None:
+        for page in self._pages:
+            page.spawn(page.change_user(user, is_logout=is_logout))
+
+    async def _recheck(self, seconds: float) -> None:
+        while True:
+            await asyncio.sleep(seconds)
+            try:
+                user = await user_of(self._login)
+            except Exception:
+                logger.exception("dref: the user of a session cannot be read again; its live pages are disconnected")
+                for page in self._pages:
+                    page.drop("your permission cannot be checked now")
+            else:
+                self._change_user(user)
+
+
+_Place: TypeAlias = tuple[str, object, asyncio.AbstractEventLoop]
+_sessions: dict[_Place, Session] = {}
+
+
+def _place_of(login: Login) -> _Place:
+    """Pages share a `Session` if they have the same session key, user and event loop."""
+    user = None if login.user is None else (login.user.__class__, getattr(login.user, "pk", id(login.user)))
+    return login.key, user, asyncio.get_running_loop()
+
+
+def session_key(session: Any) -> str:
+    return getattr(session, "session_key", None) or ""
+
+
+async def login_of(session: Any, user: Any) -> tuple[Login, Any]:
+    """Returns how a connection is authenticated, and its user. As in a view, a middleware's `user` comes first."""
+    key = session_key(session)
+    is_unloaded = issubclass(type(user), LazyObject) and user._wrapped is empty
+    if not key and not is_unloaded and getattr(user, "pk", None) is None:
+        return Login("", user), AnonymousUser() if user is None else user
+    return await in_thread(_read_login, session, user)
+
+
+def _read_login(session: Any, user: Any) -> tuple[Login, Any]:
+    if key := session_key(session):
+        of_session = _session_user(key)
+        # `session` has its data from the handshake. So a user who has logged out since is not taken for a token's.
+        if user is None or user == of_session or session.get(SESSION_KEY) == str(getattr(user, "pk", None)):
+            return Login(key, None), of_session
+        if not of_session.is_authenticated:
+            key = ""
+    return Login(key, user), _stored_user(user)
+
+
+async def user_of(login: Login) -> Any:
+    """Reads the user again."""
+    if not login.key and getattr(login.user, "pk", None) is None:
+        return AnonymousUser() if login.user is None else login.user
+    return await in_thread(_read_user, login)
+
+
+def _read_user(login: Login) -> Any:
+    if login.key:
+        of_session = _session_user(login.key)
+        if login.user is None or not of_session.is_authenticated:
+            return of_session
+    return _stored_user(login.user)
+
+
+def _session_user(key: str) -> Any:
+    request = HttpRequest()
+    request.session = import_module(settings.SESSION_ENGINE).SessionStore(key)
+    return get_user(request)
+
+
+def _stored_user(user: Any) -> Any:
+    """Reads a middleware's user from the database, if it is a row."""
+    if getattr(user, "pk", None) is None or not hasattr(user, "_meta"):
+        return user
+    return user._meta.default_manager.filter(pk=user.pk).first() or AnonymousUser()
+
+
+def _logged_out(*, request: Any, **_: object) -> None:
+    key = session_key(getattr(request, "session", None))
+    for (owner, _user, _loop), session in list(_sessions.items()):
+        if owner == key:
+            session.log_out()
+
+
+user_logged_out.connect(_logged_out, dispatch_uid="dref_django.live")

@@ -1,0 +1,143 @@
+"""Tickets: what a process must know about a ref, besides its name, to serve it to a page that another one rendered.
+
+A ticket is signed, so a page can name only the back end, codec and type that a tag has written for that very name. It
+gives no right: the policy is asked about the name, as for any other.
+"""
+
+from __future__ import annotations
+
+import enum
+import operator
+from collections.abc import Mapping
+from functools import reduce
+from pkgutil import resolve_name
+from types import NoneType, UnionType
+from typing import Any, Final, Union, get_args, get_origin
+
+from django.core import signing
+
+from dref_django.backends import settings as conf
+from dref_django.core.codecs import Schema, get_codec
+from dref_django.live.protocol import wire
+from dref_django.live.rendering.parts import Part
+from dref_django.live.sources.flags import flag_of
+from dref_django.logs import log as logs
+from dref_django.logs.pages import open_name
+from dref_django.refs.base import undeclared
+from dref_django.refs.declared import known_ref
+from dref_django.refs.ref import DRef
+
+_NAMES: Final[dict[Any, str]] = {NoneType: "types.NoneType", ...: "builtins.Ellipsis"}
+
+
+def issue(ref: DRef[Any], prefix: str = "") -> str:
+    """Returns the ticket for a ref, or for what is watched as `prefix` plus its name; "" if the name says it all."""
+    facts = {} if prefix or is_of_a_row(ref) else _facts(ref._codec, ref._bind().schema)
+    alias = "" if ref.using == conf.DEFAULT_ALIAS else ref.using
+    return _signer(prefix + ref.name, alias).sign_object(facts) if facts or alias else ""
+
+
+def issue_for_log(log: logs.Log[Any]) -> str:
+    """It has the back end in it, since a script passes nothing else on."""
+    facts = _facts(log._codec, log._bind().schema) | ({} if log.using == conf.DEFAULT_ALIAS else {"using": log.using})
+    return _signer(open_name(log.name), "").sign_object(facts)
+
+
+def _facts(codec: object, schema: Schema) -> dict[str, Any]:
+    facts: dict[str, Any] = {} if codec is None else {"codec": _codec_spelling(codec)}
+    # Other values look the same without their type. A record gains the fields that were not stored.
+    if (schema.has_records or _is_stored_by_name(schema.type_)) and (spelling := _spelling(schema.type_)):
+        facts["type"] = spelling
+    return facts
+
+
+def is_of_a_row(ref: DRef[Any]) -> bool:
+    """Every process finds the ref of a model field by its name, with its type and default."""
+    return hasattr(type(ref), "is_loaded")
+
+
+def redeem(tickets: Mapping[str, str], own_alias: str) -> tuple[dict[str, DRef[Any]], dict[str, str]]:
+    """Returns by key the ref that each ticket describes, and why the other tickets are of no use. May import."""
+    refs, problems = {}, {}
+    for key, ticket in tickets.items():
+        try:
+            refs[key] = _described(key, ticket, own_alias)
+        except Exception as error:  # an import may raise anything
+            problems[key] = problem_of(error)
+    return refs, problems
+
+
+def redeem_for_log(name: str, ticket: str, own_alias: str) -> logs.Log[Any]:
+    """Returns the log that a ticket describes. May import, and so raise anything."""
+    facts = _signer(open_name(name), "").unsign_object(ticket)
+    alias = _checked_alias(facts.get("using", own_alias))
+    if (log := logs.known_log(name, alias)) is None:
+        log = logs.undeclared(name, alias)
+        log._type, log._codec = _type_of(facts["type"]) if "type" in facts else None, facts.get("codec")
+        log._bind()  # imports the codec
+    return log
+
+
+def problem_of(error: Exception) -> str:
+    """Why a ticket is of no use, for the server's log."""
+    if isinstance(error, signing.BadSignature):
+        return "its ticket was not signed with SECRET_KEY or one of SECRET_KEY_FALLBACKS"
+    return f"this process cannot use its ticket: {error}"
+
+
+def _checked_alias(alias: str) -> str:
+    if alias not in conf.aliases():
+        raise LookupError(f"there is no back end {alias!r}")
+    return alias
+
+
+def _described(key: str, ticket: str, own_alias: str) -> DRef[Any]:
+    name, alias = wire.split_key(key)
+    name = Part.named(name).whole
+    facts = _signer(name, alias).unsign_object(ticket)
+    alias = _checked_alias(alias or own_alias)
+    if isinstance(known := known_ref(name, alias), DRef):
+        return known
+    if codec := facts.get("codec"):
+        get_codec(codec)
+    type_ = _type_of(facts["type"]) if "type" in facts else None
+    return undeclared(DRef(None, None, type=type_, using=alias, codec=codec), name)
+
+
+def _signer(name: str, alias: str) -> signing.Signer:
+    """A flag's value and its result for the visitor need the same right, and share a ticket."""
+    return signing.Signer(salt=f"dref_django.live.tickets:{flag_of(name) or name}{wire.ALIAS_SEPARATOR}{alias}")
+
+
+def _codec_spelling(codec: object) -> str:
+    if isinstance(codec, str):
+        return codec
+    kind = codec if isinstance(codec, type) else type(codec)
+    return f"{kind.__module__}.{kind.__qualname__}"
+
+
+def _is_stored_by_name(type_: Any) -> bool:
+    """Whether the type contains an enum that is stored by the names of its members."""
+    if isinstance(type_, type) and issubclass(type_, enum.Enum):
+        return not all(type(member.value) in (str, int) for member in type_)
+    return any(map(_is_stored_by_name, get_args(type_)))
+
+
+def _spelling(type_: Any) -> Any:
+    """A class as its dotted path, `list[A]` as ["builtins.list", A], a union as ["|", A, B]; None for other types."""
+    if (origin := get_origin(type_)) is not None:
+        parts = ["|" if origin in (Union, UnionType) else _spelling(origin), *map(_spelling, get_args(type_))]
+        return parts if all(parts) else None
+    if type_ is NoneType or type_ is ...:
+        return _NAMES[type_]
+    if isinstance(type_, type) and "<locals>" not in type_.__qualname__:
+        return f"{type_.__module__}.{type_.__qualname__}"
+    return None
+
+
+def _type_of(spelling: Any) -> Any:
+    if isinstance(spelling, str):
+        return resolve_name(spelling)
+    origin, *arguments = spelling
+    types = tuple(map(_type_of, arguments))
+    return reduce(operator.or_, types) if origin == "|" else _type_of(origin)[types]

@@ -1,0 +1,297 @@
+"""Fan-out: brings each change of a watched ref to every page that this process serves, encoded once.
+
+    background loop   Fanout.push           keeps the newest change of each name
+    encoder thread    Entry.take            decodes it and writes its JSON: one Frame per version
+    the pages' loop   Fanout._mark          marks the outboxes of the pages that watch it; they send at their own pace
+
+The hub has one subscription for each watched name and prefix. An outbox looks at the entry's frame when it sends, so
+the next change replaces one that a slow page has not been sent yet.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import logging
+import threading
+import time
+from collections.abc import Callable, Collection
+from typing import Any, Final, TypeAlias
+
+from dref_django.backends.base import Backend
+from dref_django.core.concurrency.job_thread import Worker
+from dref_django.core.names import RESERVED, prefixes_of
+from dref_django.core.process import lifecycle
+from dref_django.core.sorted_names import NameMap
+from dref_django.live.access.denials import RefusalLog
+from dref_django.live.page_counts import tallies
+from dref_django.live.protocol.frames import Entry
+from dref_django.live.rendering.parts import Part
+from dref_django.live.sources.changed import ChangeSource, changed_of
+from dref_django.live.sources.charts import Points, series_of
+from dref_django.live.sources.rooms import MemberList, room_of
+from dref_django.refs.ref import DRef
+from dref_django.streams.change import RawChange
+from dref_django.streams.hub import FeedStatus, Hub, get_hub
+
+from .outbox import Outbox
+
+logger = logging.getLogger("dref_django")
+
+LOOK: Final = 1.0
+"""Seconds between two looks at whether the back end is lost or back."""
+CATCHING_UP: Final = 5
+"""Looks for which a hub may start or catch up before pages are told, unless it reports a failure."""
+
+Source: TypeAlias = MemberList | ChangeSource | Points
+_SOURCES: Final[dict[Callable[[str], str | None], type[Source]]] = {
+    room_of: MemberList,
+    changed_of: ChangeSource,
+    series_of: Points,
+}
+
+
+class Subscription:
+    """The subscription to a name or prefix for all pages that watch it, open until `close`.
+
+    The name of a room subscribes to the room's members, that of a block to a `ChangeSource`, that of a chart to
+    `Points`, that of a part to its whole. `push` and `end` are called on the background loop.
+    """
+
+    every = False
+
+    def __init__(self, fanout: Fanout, hub: Hub, name: str | None, prefix: str) -> None:
+        self.push: Callable[[RawChange], None] = fanout.push
+        self.end = fanout.end
+        self.outboxes: set[Outbox] = set()
+        self._fanout, self._hub = fanout, hub
+        self._what = prefix + "*" if name is None else name
+        self._source: Source | None = None
+        if name is not None and (whole := Part.named(name).whole) != name:
+            self.push, name = self._push_as_part, whole
+        if name is not None and (kind := _source_of(name)) is not None:
+            self._source = kind(name, hub.backend)
+            self._source.open(self)
+        else:
+            hub.add(self, name=name, prefix=prefix).add_done_callback(self.opened)
+
+    def _push_as_part(self, raw: RawChange) -> None:
+        self._fanout.push(raw._replace(name=self._what))
+
+    def opened(self, future: concurrent.futures.Future[None]) -> None:
+        if not future.cancelled() and (error := future.exception()) is not None:
+            logger.error("dref: %r cannot be watched for pages; they connect again", self._what, exc_info=error)
+            self._fanout.call(self._disconnect)
+
+    def _disconnect(self) -> None:
+        for outbox in list(self.outboxes):
+            outbox.end()
+
+    def close(self) -> None:
+        if self._source is not None:
+            self._source.close()
+        else:
+            self._hub.remove(self)
+
+
+class Fanout:
+    """The fan-out of one back end to the pages of one event loop; a server process has one loop.
+
+    Pages whose connection serves another back end have a fan-out of their own, whose messages add `suffix` to names.
+    """
+
+    def __init__(self, backend: Backend, loop: asyncio.AbstractEventLoop, suffix: str = "") -> None:
+        self.suffix = suffix
+        self.refusals = RefusalLog()
+        self.entries: NameMap[Entry] = NameMap()
+        self.ended = False
+        self._hub = get_hub(backend)
+        self._loop = loop
+        self._alias = backend.params.alias
+        self._tally = tallies[self._alias]
+        self._mutex = threading.Lock()
+        self._names: dict[str, Subscription] = {}
+        self._prefixes: dict[str, Subscription] = {}
+        self._raws: dict[str, RawChange] = {}
+        """The newest change of each name that the encoder has not seen."""
+        self._changed: dict[str, Entry] = {}
+        """Entries with a new frame that are not yet marked in the outboxes."""
+        self._described: dict[str, DRef[Any]] = {}
+        """By name, the ref that the first page with a ticket has described."""
+        self._again: set[str] = set()
+        """Names whose value the encoder has to read again, with the ref that is now described."""
+        self._pages: set[Outbox] = set()
+        self._next_look: asyncio.TimerHandle | None = None
+        self._stale_looks = 0
+        self._is_lost = False
+
+    @property
+    def stale(self) -> bool:
+        return self._hub.status is FeedStatus.STALE
+
+    # --- on the loop of the pages -------------------------------------------------------------------------------
+
+    def join(self, outbox: Outbox) -> None:
+        """Until `leave`, the page learns without waiting for its heartbeat that the back end is lost, or back."""
+        if self.ended:
+            self._loop.call_soon(outbox.end)
+        self._pages.add(outbox)
+        if self._next_look is None:
+            self._next_look = self._loop.call_later(LOOK, self._look)
+        if self._is_lost:
+            outbox.tell_staleness()
+
+    def leave(self, outbox: Outbox) -> None:
+        self._pages.discard(outbox)
+        if not self._pages and self._next_look is not None:
+            self._next_look.cancel()
+            self._next_look = None
+
+    def _look(self) -> None:
+        self._next_look = self._loop.call_later(LOOK, self._look)
+        was_stale, was_lost = self._stale_looks > 0, self._is_lost
+        self._stale_looks = self._stale_looks + 1 if self.stale else 0
+        self._is_lost = self._stale_looks > (0 if self._hub.trouble else CATCHING_UP)
+        if (self._is_lost and not was_lost) or (was_stale and not self._stale_looks):
+            for outbox in self._pages:
+                outbox.tell_staleness()
+
+    def watch(
+        self, outbox: Outbox, *, name: str | None = None, prefix: str = "", described: DRef[Any] | None = None
+    ) -> None:
+        """Marks the known value of the name (or of all names with the prefix) in the outbox, then every change."""
+        watched, key = (self._prefixes, prefix) if name is None else (self._names, name)
+        with self._mutex:
+            if key not in watched:
+                watched[key] = Subscription(self, self._hub, name, prefix)
+            known = self._under(name, prefix)
+            if described is not None and key not in self._described:
+                self._described[key] = described
+                self._again.update(entry.name for entry in known)
+            is_read_again = name in self._again
+        watched[key].outboxes.add(outbox)
+        if is_read_again:
+            return _encoder.put(self)
+        for entry in known:
+            if entry.frame is not None and (name is not None or not entry.frame.deleted):
+                outbox.mark(entry)
+
+    def unwatch(self, outbox: Outbox, *, name: str | None = None, prefix: str = "") -> None:
+        """Removes the outbox, and drops the subscription and the entries that no page watches any more."""
+        watched, key = (self._prefixes, prefix) if name is None else (self._names, name)
+        subscription = watched[key]
+        subscription.outboxes.discard(outbox)
+        if subscription.outboxes:
+            return
+        subscription.close()
+        with self._mutex:
+            del watched[key]
+            for entry in self._under(name, prefix):
+                if not self._watching(entry.name):
+                    del self.entries[entry.name]
+            if name is not None:
+                self._described.pop(name, None)
+
+    def _under(self, name: str | None, prefix: str) -> list[Entry]:
+        if name is not None:
+            return [self.entries[name]] if name in self.entries else []
+        return [entry for entry in self.entries.under(prefix) if prefixes_including(entry.name, (prefix,))]
+
+    def _watching(self, name: str) -> list[Subscription]:
+        """Returns the subscriptions that include the name."""
+        found = [self._prefixes[prefix] for prefix in prefixes_including(name, self._prefixes)]
+        return [*found, self._names[name]] if name in self._names else found
+
+    def _mark(self) -> None:
+        with self._mutex:
+            changed, self._changed = self._changed, {}
+        for entry in changed.values():
+            for subscription in self._watching(entry.name):
+                for outbox in subscription.outboxes:
+                    outbox.mark(entry)
+
+    def _end(self) -> None:
+        subscriptions = [*self._names.values(), *self._prefixes.values()]
+        for outbox in {outbox for subscription in subscriptions for outbox in subscription.outboxes}:
+            outbox.end()
+
+    # --- on the background loop ---------------------------------------------------------------------------------
+
+    def push(self, raw: RawChange) -> None:
+        with self._mutex:
+            scheduled = bool(self._raws)
+            self._raws[raw.name] = raw
+        if not scheduled:
+            _encoder.put(self)
+        else:
+            _encoder.start()
+
+    def end(self) -> None:
+        if not self.ended:
+            self.ended = True
+            self.call(self._end)
+
+    # --- on the encoder thread ----------------------------------------------------------------------------------
+
+    def encode(self) -> None:
+        """Makes the frames for all changes pushed since the last call. Wakes the loop once for all pending frames."""
+        with self._mutex:
+            raws, self._raws = self._raws, {}
+            watched = [raw for raw in raws.values() if self._watching(raw.name)]
+            for raw in watched:
+                if raw.name not in self.entries:
+                    self.entries[raw.name] = Entry(raw.name, raw.name + self.suffix)
+            waiting = [(raw, self.entries[raw.name]) for raw in watched]
+            again, self._again = self._again, set()
+            known = [self.entries[name] for name in again - raws.keys() if name in self.entries]
+            waiting += [(entry.raw, entry) for entry in known if entry.raw is not None]
+        changed = {
+            entry.name: entry
+            for raw, entry in waiting
+            if entry.take(raw, self._alias, self._described.get(entry.name)) or entry.name in again
+        }
+        if (made := max((raw.version for raw in watched if _is_change(raw)), default=None)) is not None:
+            self._tally.lag = time.time() - made / 1e6
+        with self._mutex:
+            scheduled = bool(self._changed) and not self._loop.is_closed()
+            self._changed |= changed
+        if changed and not scheduled:
+            self.call(self._mark)
+
+    def call(self, function: Callable[[], None]) -> None:
+        """Calls `function` on the loop of the pages. If that loop is closed, closes all subscriptions instead."""
+        try:
+            self._loop.call_soon_threadsafe(function)
+        except RuntimeError:
+            with self._mutex:
+                subscriptions = [*self._names.values(), *self._prefixes.values()]
+                self._names, self._prefixes, self.entries = {}, {}, NameMap()
+            for subscription in subscriptions:
+                subscription.close()
+
+
+def prefixes_including(name: str, prefixes: Collection[str]) -> list[str]:
+    """Returns the prefixes through which a page may see the name. Rooms need a permission of their own."""
+    return prefixes_of(name, prefixes) if _is_ref(name) else []
+
+
+def _source_of(name: str) -> type[Source] | None:
+    """What makes the value of a name that is no ref."""
+    return next((kind for subject_of, kind in _SOURCES.items() if subject_of(name) is not None), None)
+
+
+def _is_ref(name: str) -> bool:
+    return not name.startswith(RESERVED) or (_source_of(name) is None and Part.named(name).whole == name)
+
+
+def _is_change(raw: RawChange) -> bool:
+    """Whether this is a fresh write, whose version is the back end's time of the write in microseconds."""
+    return not (raw.first or raw.gap or raw.data is None) and _is_ref(raw.name)
+
+
+_encoder: Worker[Fanout] = Worker("dref-fanout", Fanout.encode, "a change did not reach the pages")
+"""Decodes values and writes JSON, so that a 1 MiB value blocks neither the hub's loop nor the server's."""
+lifecycle.register(lifecycle.Stage.LIVE, after_fork=_encoder.forget)
+
+fanout_of: Final = lifecycle.PerBackend(lifecycle.Stage.LIVE, Fanout, on_discard=Fanout.end, weak=True)
+"""Returns the fan-out of a back end for an event loop. It lives as long as pages use it. Opens no connection."""

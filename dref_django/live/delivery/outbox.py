@@ -1,0 +1,222 @@
+"""The send queue of one page: at most one item per name, its newest value, however slow the page is.
+
+Events of logs are not queued: `followed_logs.py` hands over one piece of each log, and waits until it is taken.
+
+A page acknowledges what it received by answering pings, each of which carries the number of characters sent before it.
+So the window bounds what is on the way, however much the server or a proxy would buffer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from dref_django.live.protocol import wire
+from dref_django.live.protocol.frames import Entry, Frame
+from dref_django.live.settings import Limits
+
+REPLIES: Final = 256
+"""Answers that may wait; a page that goes on asking without reading them is disconnected."""
+PINGS_MISSED: Final = 2
+
+Send = Callable[[str], Awaitable[None]]
+
+
+class TooManyReplies(Exception):
+    """The page sends requests without reading the answers."""
+
+
+class Outbox:
+    """All methods are called on the page's event loop; `run` is its sending task."""
+
+    def __init__(
+        self,
+        send: Send,
+        limits: Limits,
+        is_stale: Callable[[], bool],
+        ended: Callable[[], None],
+        log_refusal: Callable[[list[str], str], None],
+    ) -> None:
+        self.end = ended
+        self._send = send
+        self._limits = limits
+        self._is_stale = is_stale
+        self._told_stale = False
+        self._log_refusal = log_refusal
+        self._work = asyncio.Event()
+        self._replies: deque[str] = deque()
+        self._pending: dict[str, Entry] = {}
+        self._own: dict[str, list[str]] = {}
+        """By name, the newest value that was made for this page alone, and the error that has followed it."""
+        self._pieces: dict[asyncio.Future[None], str] = {}
+        """Messages about logs, each under the future that its sender waits for."""
+        self._sent: dict[str, int] = {}
+        """The serial of the frame that the page holds, by name; negative if another process made its text."""
+        self._resume: dict[str, wire.Position] = {}
+        self._is_turn_of_logs = False
+        self._characters = 0
+        self._acknowledged = 0
+        self._pinged = 0
+        self._pings: deque[tuple[int, float]] = deque()
+        """Unanswered pings, each as (characters sent before the ping, time of sending)."""
+        self._ping_due: float | None = None
+
+    # --- filling the queue --------------------------------------------------------------------------------------
+
+    def mark(self, entry: Entry) -> None:
+        self._pending[entry.key] = entry
+        self._work.set()
+
+    def reply(self, message: str) -> None:
+        """Queues an answer, which is sent before any pending value. Raises `TooManyReplies`."""
+        if len(self._replies) >= REPLIES:
+            raise TooManyReplies
+        self._replies.append(message)
+        self._work.set()
+
+    def put(self, name: str, message: str, *, is_value: bool) -> None:
+        """Queues a whole value that is this page's own, such as a flag's result, or an error about it.
+
+        A value replaces all that waits for that name; an error is sent after the value.
+        """
+        self._own[name] = [message] if is_value else [*self._own.get(name, ())[:1], message]
+        self._work.set()
+
+    async def deliver(self, message: str) -> None:
+        """Returns when the message is on its way, which takes room in the window. If cancelled, it is not sent."""
+        taken = asyncio.get_running_loop().create_future()
+        self._pieces[taken] = message
+        self._work.set()
+        try:
+            await taken
+        finally:
+            self._pieces.pop(taken, None)
+
+    def resume(self, name: str, position: wire.Position) -> None:
+        """The page already holds this version: it need not be sent."""
+        self._resume[name] = position
+
+    def resync(self, entry: Entry) -> None:
+        """The page asks for the whole value."""
+        self._sent.pop(entry.key, None)
+        self.mark(entry)
+
+    def forget(self, name: str) -> None:
+        for kept in (self._pending, self._own, self._sent, self._resume):
+            kept.pop(name, None)
+
+    def holds(self, name: str) -> bool:
+        """Whether a value of that name was sent."""
+        return name in self._sent
+
+    @property
+    def names(self) -> list[str]:
+        """The names whose values the page holds or is about to receive."""
+        return [*{*self._sent, *self._pending, *self._resume}]
+
+    @property
+    def is_full(self) -> bool:
+        """A whole window is on the way: the page has to acknowledge some of it first."""
+        return self._characters - self._acknowledged >= self._limits.window
+
+    # --- heartbeats ---------------------------------------------------------------------------------------------
+
+    def send_ping(self) -> bool:
+        """Called once per heartbeat. Returns False when the page has left earlier pings unanswered for too long."""
+        now = time.monotonic()
+        since = self._pings[0][1] if self._pings else self._ping_due
+        if since is None:
+            self._ping_due = now
+            self._work.set()
+            return True
+        return now - since < (PINGS_MISSED - 0.5) * self._limits.heartbeat
+
+    def tell_staleness(self) -> None:
+        """Pings now if the last ping no longer says the truth about the back ends."""
+        if self._ping_due is None and self._is_stale() != self._told_stale:
+            self._ping_due = time.monotonic()
+            self._work.set()
+
+    def pong(self, ping: int) -> bool:
+        """Acknowledges everything sent before that ping. Returns False if no such ping was waiting for its answer."""
+        if all(number != ping for number, _ in self._pings):
+            return False
+        while self._pings.popleft()[0] != ping:
+            pass
+        self._acknowledged = ping
+        self._work.set()
+        return True
+
+    # --- sending ------------------------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Sends until cancelled, or until the transport raises."""
+        while True:
+            self._work.clear()
+            while (message := self._next()) is not None:
+                self._characters += len(message)
+                await self._send(message)
+            await self._work.wait()
+
+    async def flush(self) -> None:
+        """Sends only the queued answers. Called before the connection is closed."""
+        while self._replies:
+            await self._send(self._replies.popleft())
+
+    def _next(self) -> str | None:
+        if self._replies:
+            return self._replies.popleft()
+        if self._ping_due is not None or self._characters - self._pinged > self._limits.window // 4:
+            return self._ping()
+        if self._own and not self.is_full:
+            self._replies.extend(self._own.pop(next(iter(self._own))))
+            return self._replies.popleft()
+        if self.is_full:
+            return None
+        if not self._pieces:
+            return self._next_value()
+        self._is_turn_of_logs = not self._is_turn_of_logs  # neither a replay nor busy refs may keep the other waiting
+        return (None if self._is_turn_of_logs else self._next_value()) or self._next_piece() or self._next_value()
+
+    def _next_value(self) -> str | None:
+        while self._pending:
+            name = next(iter(self._pending))
+            if (message := self._message(self._pending.pop(name))) is not None:
+                return message
+        return None
+
+    def _next_piece(self) -> str | None:
+        while self._pieces:
+            message = self._pieces.pop(taken := next(iter(self._pieces)))
+            if not taken.cancelled():
+                taken.set_result(None)
+                return message
+        return None
+
+    def _ping(self) -> str:
+        self._ping_due = None
+        self._pinged = self._characters
+        self._pings.append((self._pinged, time.monotonic()))
+        self._told_stale = self._is_stale()
+        return wire.ping(self._pinged, stale=self._told_stale)
+
+    def _message(self, entry: Entry) -> str | None:
+        frame, held = entry.frame, self._sent.get(entry.key, 0)
+        if frame is None or abs(held) == frame.serial:
+            return None
+        if held == 0 and entry.key not in self._sent and len(self._sent) >= self._limits.max_names:
+            return self._too_many(frame)
+        position = self._resume.pop(entry.key, None)
+        if position == frame.position and frame.text is not None:
+            self._sent[entry.key] = -frame.serial
+            return wire.current(entry.key, position)
+        self._sent[entry.key] = frame.serial
+        return frame.splice if frame.follows and frame.follows == held else frame.whole
+
+    def _too_many(self, frame: Frame) -> str:
+        text = f"no more than {self._limits.max_names} names are sent to one client (MAX_NAMES)"
+        self._log_refusal([frame.key], text)
+        return wire.error("too-many-names", text, names=[frame.key])

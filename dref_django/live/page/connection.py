@@ -1,0 +1,420 @@
+"""One connected page: answers its requests and decides what it may watch, change and join.
+
+This module implements the protocol; the transports are in `consumers.py` and `sse.py`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping, Sequence
+from types import MappingProxyType
+from typing import Any, Final
+
+from dref_django.exceptions import DRefError
+from dref_django.live import policy as policies
+from dref_django.live.access import denials, tickets
+from dref_django.live.access.rights import HeldRights
+from dref_django.live.access.sync_calls import in_thread
+from dref_django.live.delivery.outbox import Outbox, Send, TooManyReplies
+from dref_django.live.page_counts import tallies
+from dref_django.live.policy import COMPARE_AND_SET, FOLLOW, INCREMENT, PRESENCE, SET, WATCH, EitherPolicy, Rendered
+from dref_django.live.protocol import wire
+from dref_django.live.rendering.parts import Part
+from dref_django.live.settings import Limits
+from dref_django.live.sources.changed import changed_log_of, changed_of
+from dref_django.live.sources.charts import series_of
+from dref_django.live.sources.flags import VisitorFlags, flag_of
+from dref_django.live.sources.rooms import Rooms, room_of
+from dref_django.refs.history import acting
+from dref_django.refs.ref import DRef
+
+from . import writes
+from .followed_logs import Follows
+from .watches import Watches
+
+logger = logging.getLogger("dref_django")
+
+CLOSE_TIMEOUT: Final = 5.0
+"""Seconds for the last answers and the closing handshake of a page that is disconnected."""
+NAMES_PER_MESSAGE: Final = 100
+"""Names that cost as much as one message of `RATE`. A prefix or a log costs one: each may be a long read."""
+
+Close = Callable[[int], Awaitable[None]]
+
+
+class Connection:
+    """The server's end of the protocol for one page, on one event loop.
+
+    `send` and `close` act on the transport; `scope` is the ASGI scope. The transport awaits `open`, then `receive` for
+    each message in turn, and `end` when the page has disconnected for any reason.
+    """
+
+    def __init__(
+        self,
+        alias: str,
+        limits: Limits,
+        policy: EitherPolicy,
+        user: Any,
+        send: Send,
+        close: Close,
+        scope: Mapping[str, Any] = MappingProxyType({}),
+        session: Any = None,
+    ) -> None:
+        self._alias = alias
+        self._tally = tallies[alias]
+        self._limits = limits
+        self._policy = policy
+        self._user, self._scope = user, scope
+        self._held = HeldRights(policy, alias, session)
+        self._send, self._close = send, close
+        self._outbox = Outbox(send, limits, lambda: self._watches.stale, self._restart, self._log_refusal)
+        self._watches: Watches = Watches(alias, self._outbox, limits.max_names, self._make_flags)
+        self._follows = Follows(alias, limits, policy, self._outbox, self._watches, self._reply, self.spawn)
+        self._rooms = Rooms(alias, limits.presence_lease, policy)
+        self._tokens = float(limits.burst)
+        self._refilled = time.monotonic()
+        self._closing = False
+        self._rights = asyncio.Lock()
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def _make_flags(self, alias: str, suffix: str) -> VisitorFlags:
+        def reply(message: str) -> None:
+            key, message, is_value = wire.with_suffix(message, suffix)
+            self._outbox.put(key, message, is_value=is_value)
+
+        return VisitorFlags(alias, self._scope, self._user, self.spawn, reply, self._restart)
+
+    async def open(self) -> None:
+        self._tally.pages.add(self)
+        self._outbox.reply(wire.hello(self._limits.heartbeat))
+        self._sender = self.spawn(self._run_outbox())
+        self.spawn(self._send_heartbeats())
+        self.spawn(self._join_own_rooms())
+
+    async def end(self) -> None:
+        """Ends all subscriptions and tasks. Safe to call twice."""
+        self._closing = True
+        self._tally.pages.discard(self)
+        self._follows.end()
+        self._watches.end()
+        self._rooms.leave_all()
+        tasks = [task for task in self._tasks if task is not asyncio.current_task()]
+        for task in tasks:
+            task.cancel()
+        if tasks:
+            await asyncio.wait(tasks)
+
+    @property
+    def subscriptions(self) -> int:
+        """Names and prefixes that the page watches, and logs that it follows."""
+        return len(self._watches) + len(self._follows)
+
+    @property
+    def rooms(self) -> int:
+        return len(self._rooms)
+
+    @property
+    def is_slow(self) -> bool:
+        return self._outbox.is_full
+
+    # --- requests -----------------------------------------------------------------------------------------------
+
+    async def receive(self, text: str) -> None:
+        if self._closing:
+            return
+        if len(text) > self._limits.max_message_size:
+            limit = self._limits.max_message_size
+            return self._fail(
+                wire.TOO_BIG, "too-large", f"a message may have at most {limit} characters, not {len(text)}"
+            )
+        request, is_counted = None, False
+        try:
+            request = wire.Request(text)
+            if request.type == "pong" and self._outbox.pong(request.whole("ping")):
+                return
+            is_counted = True
+            if self._may_ask():
+                await self._answer(request)
+        except wire.BadRequest as error:
+            if is_counted or self._may_ask():
+                self._reply(wire.error(error.code, str(error), None if request is None else request.id))
+
+    def _may_ask(self) -> bool:
+        """Counts a message; a page that sends too many is disconnected."""
+        now = time.monotonic()
+        refill = (now - self._refilled) * self._limits.rate
+        self._refilled, self._tokens = now, min(self._tokens + refill, self._limits.burst) - 1
+        if self._tokens < 0:
+            self._fail(wire.TOO_MANY_REQUESTS, "rate", f"at most {self._limits.rate:g} messages per second")
+        return self._tokens >= 0
+
+    async def _answer(self, request: wire.Request) -> None:
+        match request.type:
+            case "watch":
+                async with self._rights:
+                    self._held.add(request.rights())
+                    try:
+                        await self._watch(request)
+                    finally:
+                        self._held.keep(self._watches.keys)
+            case "unwatch":
+                names = self._watches.keys & {*request.watched()}
+                prefixes = self._watches.prefixes & {*request.prefixes()}
+                self._watches.drop(names, prefixes)
+                self._reply(wire.answer("unwatched", request.id, names=sorted(names), prefixes=sorted(prefixes)))
+            case "follow":
+                async with self._rights:
+                    room = self._limits.max_subscriptions - self.subscriptions - self.rooms
+                    begun = await self._follows.begin(self._user, request.follows(), request.id, room)
+                    self._tokens -= begun
+            case "unfollow":
+                self._reply(wire.answer("unfollowed", request.id, logs=self._follows.drop(request.followed())))
+            case "resync":
+                for key in request.watched():
+                    self._watches.resync(key)
+            case "increment":
+                await self._change(request, INCREMENT, writes.increment, request.whole("amount", 1))
+            case "set":
+                await self._change(request, SET, writes.put, request.value())
+            case "compare_and_set":
+                await self._change(request, COMPARE_AND_SET, writes.put, request.value(), request.whole("version"))
+            case "join":
+                rooms = request.names("rooms")
+                async with self._rights:
+                    await self._join(rooms, request.id)
+            case "leave":
+                self._reply(wire.answer("left", request.id, rooms=self._rooms.leave(request.names("rooms"))))
+            case "pong":
+                pass  # its ping was already answered
+            case other:
+                text = f"version {wire.PROTOCOL} has no message of type {str(other)[:40]!r}"
+                raise wire.BadRequest("unknown-type", text)
+
+    async def _change(
+        self, request: wire.Request, action: str, make: Callable[..., Awaitable[dict[str, object]]], *values: object
+    ) -> None:
+        name, user = request.name(), self._user
+        may = await policies.allowed(self._policy.allows, user, [name], action)
+        if self._closing:
+            return
+        if not may:
+            return self._reply(wire.error("forbidden", "you may not change this", request.id, names=[name]))
+        try:
+            with acting(user.get_username() if getattr(user, "is_authenticated", False) else ""):  # for the history
+                done = await make(name, self._alias, *values)
+        except DRefError as error:
+            return self._reply(wire.error(writes.code_of(error), str(error), request.id, names=[name]))
+        except Exception:  # raised by the ref's own type, for example
+            logger.exception("dref: a page could not change %r", name)
+            text = "it was not changed; the server's log says why"
+            return self._reply(wire.error("failed", text, request.id, names=[name]))
+        self._reply(wire.answer("written", request.id, name=name, **done))
+
+    async def _watch(self, request: wire.Request) -> None:
+        watches, shown = self._watches, request.tickets()
+        asked, asked_prefixes, resume = (
+            [*dict.fromkeys([*request.names(), *shown])],
+            request.prefixes(),
+            request.positions(),
+        )
+        keys = [key for key in asked if key not in watches.keys]
+        prefixes = [prefix for prefix in asked_prefixes if prefix not in watches.prefixes]
+        if text := self._exceeded(len(keys), len(prefixes)):
+            return self._refuse("too-many", text, text, keys, prefixes, request.id)
+        may = await self._watchable(self._user, keys)
+        may_prefixes = await policies.allowed(self._policy.allows_prefix, self._user, prefixes, WATCH)
+        refs, unusable = await self._redeem({key: shown[key] for key in keys if key in may and key in shown})
+        if self._closing:
+            return
+        self._forbid(
+            [key for key in keys if key not in may], [p for p in prefixes if p not in may_prefixes], request.id
+        )
+        if unusable:
+            self._reply(wire.error("invalid-ticket", "load the page again", request.id, names=unusable))
+        self._tokens -= len(may_prefixes) + len(may) / NAMES_PER_MESSAGE
+        may -= {*unusable}
+        granted = [key for key in asked if key in may or key in watches.keys]
+        granted_prefixes = [prefix for prefix in asked_prefixes if prefix in may_prefixes or prefix in watches.prefixes]
+        self._reply(wire.answer("watching", request.id, names=granted, prefixes=granted_prefixes))
+        if watches.own.ended:
+            return self._restart()
+        watches.begin(may, may_prefixes, resume, refs)
+
+    async def _redeem(self, shown: Mapping[str, str]) -> tuple[dict[str, DRef[Any]], list[str]]:
+        """Returns the refs that tickets describe, and the keys that cannot be watched for lack of a valid ticket."""
+        if not shown:
+            return {}, []
+        refs, problems = await in_thread(tickets.redeem, shown, self._alias)
+        unusable = [key for key in problems if wire.ALIAS_SEPARATOR in key]
+        for key, problem in problems.items():
+            self._log_refusal([key], problem if key in unusable else f"it is read by its name alone, since {problem}")
+        return refs, unusable
+
+    def _exceeded(self, names: int, prefixes: int) -> str:
+        """Describes the limit that these additional names and prefixes would exceed; "" if there is none."""
+        most, most_prefixes = self._limits.max_subscriptions, self._limits.max_prefixes
+        if len(self._watches.prefixes) + prefixes > most_prefixes:
+            return f"a page may watch at most {most_prefixes} prefixes (MAX_PREFIXES)"
+        if self.subscriptions + self.rooms + names + prefixes > most:
+            return f"a page may watch at most {most} names and prefixes (MAX_SUBSCRIPTIONS)"
+        return ""
+
+    async def _watchable(self, user: Any, keys: Collection[str]) -> set[str]:
+        """Returns the keys that the user may watch: refs, their changes, flag results, series and members of rooms."""
+        rendered = self._held.valid(user, keys)
+        # In two rounds: a right for one part of a ref must not answer for the whole.
+        return await self._allowed(user, rendered, Rendered) | await self._allowed(user, {*keys} - rendered, str)
+
+    async def _allowed(self, user: Any, keys: Iterable[str], kind: type[str]) -> set[str]:
+        """Asks the policy about what the keys are derived from, with names of that `kind`."""
+        names = {key: Part.named(wire.split_key(key)[0]).whole for key in keys}
+        rooms = {key: room for key, name in names.items() if (room := room_of(name)) is not None}
+        logs = {key: log for key, name in names.items() if (log := changed_log_of(name)) is not None}
+        refs = {
+            key: flag_of(name) or changed_of(name) or series_of(name) or name
+            for key, name in names.items()
+            if key not in rooms and key not in logs
+        }
+        seen = await policies.allowed(self._policy.allows, user, set(map(kind, rooms.values())), PRESENCE)
+        watchable = await policies.allowed(self._policy.allows, user, set(map(kind, refs.values())), WATCH)
+        followable = await policies.allowed(self._policy.allows_log, user, set(map(kind, logs.values())), FOLLOW)
+        answers = (rooms, seen), (refs, watchable), (logs, followable)
+        return {key for asked, may in answers for key, name in asked.items() if name in may}
+
+    async def _join(self, rooms: Sequence[str], request_id: wire.RequestId = None) -> None:
+        wanted = [room for room in rooms if room not in self._rooms]
+        if self.subscriptions + self.rooms + len(wanted) > self._limits.max_subscriptions:
+            text = (
+                f"a page may have at most {self._limits.max_subscriptions} rooms and subscriptions in total "
+                "(MAX_SUBSCRIPTIONS)"
+            )
+            return self._reply(wire.error("too-many", text, request_id, rooms=wanted))
+        try:
+            joined = await self._rooms.join(self._user, wanted)
+        except DRefError as error:
+            return self._reply(wire.error(writes.code_of(error), str(error), request_id, rooms=wanted))
+        except Exception:  # raised by the policy
+            logger.exception("dref: a page could not join its rooms")
+            text = "you have not joined; the server's log says why"
+            return self._reply(wire.error("failed", text, request_id, rooms=wanted))
+        if refused := [room for room in wanted if room not in joined]:
+            self._reply(wire.error("forbidden", "you may not join", request_id, rooms=refused))
+        joined = [room for room in rooms if room in self._rooms]
+        self._reply(wire.answer("joined", request_id, rooms=joined))
+
+    async def _join_own_rooms(self) -> None:
+        try:
+            rooms = list(await policies.call(self._policy.rooms, self._user))
+        except Exception:
+            logger.exception("dref: the policy raised when it was asked for the rooms of a page")
+            return
+        if rooms:
+            async with self._rights:
+                await self._join(rooms)
+
+    def _forbid(self, keys: list[str], prefixes: list[str], request: wire.RequestId = None) -> None:
+        if expired := {key for key in keys if self._held.has_expired(self._user, key)}:  # routine, so not logged
+            self._reply(wire.error("forbidden", "your right has expired", request, names=sorted(expired)))
+            keys = [key for key in keys if key not in expired]
+        if keys or prefixes:
+            are_logs = not prefixes and all(changed_log_of(wire.split_key(key)[0]) for key in keys)
+            why = (denials.log_denial if are_logs else denials.denial)(self._policy, self._user)
+            self._refuse("forbidden", "you may not watch this", why, keys, prefixes, request)
+
+    def _refuse(
+        self, code: str, text: str, why: str, keys: list[str], prefixes: list[str], request: wire.RequestId
+    ) -> None:
+        """`text` is for the page, `why` for the log."""
+        self._log_refusal([*keys, *(prefix + "*" for prefix in prefixes)], why)
+        self._reply(wire.error(code, text, request, names=keys, prefixes=prefixes))
+
+    def _log_refusal(self, keys: list[str], why: str) -> None:
+        self._watches.own.refusals.add(keys, why)
+
+    async def change_user(self, user: Any, *, is_logout: bool = False) -> None:
+        """The user was read again, or has logged out: asks the policy again about everything that the page watches."""
+        async with self._rights:
+            watches, is_another = self._watches, getattr(user, "pk", None) != getattr(self._user, "pk", None)
+            self._user = user
+            keys, prefixes = set(watches.keys), set(watches.prefixes)
+            lost = keys - await self._watchable(user, keys)
+            lost_prefixes = prefixes - await policies.allowed(self._policy.allows_prefix, user, prefixes, WATCH)
+            watches.drop(lost & watches.keys, lost_prefixes & watches.prefixes)
+            self._forbid(sorted(lost), sorted(lost_prefixes))
+            await self._follows.change_user(user)
+            if is_another and not is_logout and watches.has_flags:
+                # After a new password the user is still there, in a session that only a new handshake brings.
+                return self._restart()
+            watches.change_user(user)
+            try:
+                lost_rooms = await self._rooms.change_user(user)
+            except Exception:
+                logger.exception("dref: the rooms of a page could not be checked; the page is disconnected")
+                return self.drop("your rooms cannot be checked now")
+            if lost_rooms:
+                self._reply(wire.error("forbidden", "you may no longer be in this room", rooms=lost_rooms))
+
+    # --- heartbeats, and the end --------------------------------------------------------------------------------
+
+    async def _send_heartbeats(self) -> None:
+        while True:
+            await asyncio.sleep(self._limits.heartbeat)
+            if not self._outbox.send_ping():
+                return self._fail(wire.UNRESPONSIVE, "unresponsive", "pings were not answered")
+
+    async def _run_outbox(self) -> None:
+        try:
+            await self._outbox.run()
+        except Exception as error:  # servers raise different errors for a closed socket; `end` follows
+            logger.debug("dref: a websocket ended during a send: %s", error)
+
+    def _reply(self, message: str) -> None:
+        try:
+            self._outbox.reply(message)
+        except TooManyReplies:
+            self._fail(wire.TOO_MANY_REQUESTS, "rate", "the client does not read its replies")
+
+    def _restart(self) -> None:
+        self._fail(wire.RESTARTING, "restarting", "connect again")
+
+    def drop(self, why: str) -> None:
+        """Disconnects the page, which should try again later."""
+        self._fail(wire.TRY_LATER, "unavailable", why)
+
+    def _fail(self, close_code: int, code: str, text: str) -> None:
+        """Sends the reason, then closes. Nothing more is read."""
+        if not self._closing:
+            self._closing = True
+            self._tally.dropped[code] += 1
+            self.spawn(self._close_with(close_code, wire.error(code, text)))
+
+    async def _close_with(self, close_code: int, reason: str) -> None:
+        self._follows.end()
+        self._watches.end()
+        self._rooms.leave_all()
+        with contextlib.suppress(Exception):
+            async with asyncio.timeout(CLOSE_TIMEOUT):
+                self._sender.cancel()
+                await asyncio.wait([self._sender])
+                await self._outbox.flush()
+                await self._send(reason)
+        with contextlib.suppress(Exception):
+            async with asyncio.timeout(CLOSE_TIMEOUT):
+                await self._close(close_code)
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Runs `work` as a task that is cancelled when the connection ends."""
+        task: asyncio.Task[None] = asyncio.get_running_loop().create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._task_done)
+        return task
+
+    def _task_done(self, task: asyncio.Task[None]) -> None:
+        """A page whose task has failed is disconnected: it connects again, which starts all its tasks anew."""
+        self._tasks.discard(task)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            logger.error("dref: a task of a live page failed; the page is disconnected", exc_info=error)
+            self.drop("the server cannot serve this page now")

@@ -1,0 +1,198 @@
+"""The logs that one page follows: asks the policy about them, and sends each on from the page's position."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, Final, NamedTuple
+
+from dref_django.core.concurrency.backoff import RETRY, Backoff
+from dref_django.exceptions import DRefError, InvalidName, InvalidValue
+from dref_django.live import policy as policies
+from dref_django.live.access import denials, tickets
+from dref_django.live.access.sync_calls import in_thread
+from dref_django.live.delivery.fanout import Fanout
+from dref_django.live.delivery.log_feed import LogFeed, Piece, Place
+from dref_django.live.delivery.outbox import Outbox
+from dref_django.live.policy import FOLLOW, EitherPolicy
+from dref_django.live.protocol import wire
+from dref_django.live.settings import Limits
+from dref_django.logs.catalog import declaring_alias, log_for
+from dref_django.logs.events import position_in
+from dref_django.logs.log import Log, checked_name, known_log
+
+from .watches import Watches
+
+LONGEST_PIECE: Final = 64 * 1024
+"""Characters of the events in one message, and at most a quarter of the window."""
+LONGEST_PAUSE: Final = 5.0
+"""Seconds between two tries to read a log."""
+
+
+class _Followed(NamedTuple):
+    name: str
+    task: asyncio.Task[None]
+
+
+class _Refusal(NamedTuple):
+    code: str
+    text: str
+    """For the page."""
+    why: str
+    """For the server's log."""
+
+
+class Follows:
+    """Used on the page's event loop. The page chooses the keys, so it may have several places in one log.
+
+    `reply` queues an answer, and `spawn` starts a task that ends with the connection.
+    """
+
+    def __init__(
+        self,
+        alias: str,
+        limits: Limits,
+        policy: EitherPolicy,
+        outbox: Outbox,
+        watches: Watches,
+        reply: Callable[[str], None],
+        spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
+    ) -> None:
+        self._alias, self._limits, self._policy = alias, limits, policy
+        self._outbox, self._watches, self._reply, self._spawn = outbox, watches, reply, spawn
+        self._followed: dict[str, _Followed] = {}
+        self._is_ended = False
+
+    def __len__(self) -> int:
+        return len(self._followed)
+
+    async def begin(self, user: Any, wanted: Mapping[str, wire.Follow], request: wire.RequestId, room: int) -> int:
+        """Follows what may be followed, and refuses the rest. Returns how many have begun.
+
+        `room`: the subscriptions that the page has left.
+        """
+        fresh = {key: each for key, each in wanted.items() if key not in self._followed}
+        refused: dict[str, _Refusal] = {}
+        for key in list(fresh)[max(min(room, self._limits.max_logs - len(self)), 0) :]:
+            text = f"a page may follow at most {self._limits.max_logs} logs (MAX_LOGS), within MAX_SUBSCRIPTIONS"
+            refused[key] = _Refusal("too-many", text, text)
+        for key in fresh.keys() - refused.keys():
+            try:
+                checked_name(fresh[key].name)
+            except InvalidName as error:
+                refused[key] = _Refusal("invalid-name", str(error), str(error))
+        refused |= await self._denied(user, {key: each.name for key, each in fresh.items() if key not in refused})
+        found = {key: await self._find(each) for key, each in fresh.items() if key not in refused}
+        if self._is_ended:
+            return 0
+        for key, each in found.items():
+            if isinstance(each, _Refusal):
+                refused[key] = each
+                continue
+            log, place = each
+            fanout = self._watches.fanout("" if log.using == self._alias else log.using)  # tells of a lost back end
+            self._followed[key] = _Followed(log.name, self._spawn(self._send(key, log, place, fanout)))
+        self._refuse(refused, {key: each.name for key, each in fresh.items()}, request)
+        self._reply(wire.answer("following", request, logs=[key for key in wanted if key in self._followed]))
+        return len(fresh) - len(refused)
+
+    def drop(self, keys: Iterable[str]) -> list[str]:
+        """Returns those of the keys that were followed. Nothing more is sent for them."""
+        dropped = [key for key in keys if key in self._followed]
+        for key in dropped:
+            self._followed.pop(key).task.cancel()
+        return dropped
+
+    def end(self) -> None:
+        self._is_ended = True
+        self.drop(list(self._followed))
+
+    async def change_user(self, user: Any) -> None:
+        names = {key: followed.name for key, followed in self._followed.items()}
+        denied = await self._denied(user, names)
+        self._refuse({key: denied[key] for key in self.drop(denied)}, names)
+
+    async def _denied(self, user: Any, names: Mapping[str, str]) -> dict[str, _Refusal]:
+        may = await policies.allowed(self._policy.allows_log, user, set(names.values()), FOLLOW)
+        denial = _Refusal("forbidden", "you may not follow this log", denials.log_denial(self._policy, user))
+        return {key: denial for key, name in names.items() if name not in may}
+
+    async def _find(self, wanted: wire.Follow) -> tuple[Log[Any], Place] | _Refusal:
+        name, after, last, ticket = wanted
+        try:
+            place = Place(None, last) if after is None else Place(position_in(name, after))
+        except ValueError as error:
+            return _Refusal("invalid-position", str(error), str(error))
+        if ticket:
+            try:
+                return await in_thread(tickets.redeem_for_log, name, ticket, self._alias), place
+            except Exception as error:  # an import may raise anything
+                return _Refusal("invalid-ticket", "load the page again", tickets.problem_of(error))
+        if known_log(name, self._alias) is None and (alias := declaring_alias(name)):
+            why = f"the log is on the back end {alias!r}, so follow() needs the ticket of {{% dref_ticket %}}"
+            return _Refusal("invalid-ticket", "this log needs a ticket", why)
+        return log_for(name, self._alias), place
+
+    def _refuse(
+        self, refused: Mapping[str, _Refusal], names: Mapping[str, str], request: wire.RequestId = None
+    ) -> None:
+        keys_of: defaultdict[_Refusal, list[str]] = defaultdict(list)
+        for key, refusal in refused.items():
+            keys_of[refusal].append(key)
+        for (code, text, why), keys in keys_of.items():
+            self._watches.own.refusals.add(sorted({names[key] for key in keys}), why)
+            self._reply(wire.error(code, text, request, logs=keys))
+
+    async def _send(self, key: str, log: Log[Any], place: Place, fanout: Fanout) -> None:
+        """Holds one piece at a time, so a slow page costs no more however far it is behind."""
+        is_told_current = False
+        with _feed_of(log, fanout, min(self._limits.window // 4, LONGEST_PIECE)) as feed:
+            while not feed.is_ended:
+                try:
+                    piece = await feed.read(place)
+                except DRefError as error:
+                    piece, is_told_current = await self._read_again(key, log, feed, place, error), False
+                if piece.events or not is_told_current:
+                    message = wire.events(key, str(piece.next.after), piece.events, current=piece.is_at_end)
+                    await self._outbox.deliver(message)
+                place, is_told_current = piece.next, piece.is_at_end
+                if piece.is_at_end and not feed.is_ended:
+                    await piece.changed.wait()
+        self._outbox.end()
+
+    async def _read_again(self, key: str, log: Log[Any], feed: LogFeed, place: Place, error: DRefError) -> Piece:
+        """Tells the page that the log cannot be read, and tries until it can."""
+        code = "invalid-value" if isinstance(error, InvalidValue) else "back-end"
+        self._watches.own.refusals.add([log.name], f"the log cannot be read now: {error}")
+        await self._outbox.deliver(wire.error(code, "the log cannot be read now; the server tries again", logs=[key]))
+        backoff = Backoff(RETRY / 4, LONGEST_PAUSE)
+        while True:
+            await asyncio.sleep(backoff.next())
+            try:
+                return await feed.read(place)
+            except DRefError:
+                if feed.is_ended:
+                    self._outbox.end()
+
+
+_feeds: Final[dict[tuple[Fanout, str, str], LogFeed]] = {}
+
+
+@contextmanager
+def _feed_of(log: Log[Any], fanout: Fanout, most_characters: int) -> Iterator[LogFeed]:
+    """Pages share a feed if they have the same back end and loop, and read the log alike."""
+    key = fanout, log.name, repr((log._type, log._codec))
+    if key not in _feeds or _feeds[key].is_ended:
+        _feeds[key] = LogFeed(log, most_characters)
+    feed = _feeds[key]
+    feed.pages += 1
+    try:
+        yield feed
+    finally:
+        feed.pages -= 1
+        if not feed.pages:
+            feed.close()
+            if _feeds.get(key) is feed:
+                del _feeds[key]

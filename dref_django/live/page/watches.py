@@ -1,0 +1,118 @@
+"""What one page watches, and where each value comes from. `connection.py` decides what it may watch."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from dref_django import backends
+from dref_django.live.delivery.fanout import Fanout, fanout_of, prefixes_including
+from dref_django.live.delivery.outbox import Outbox
+from dref_django.live.protocol import wire
+from dref_django.live.sources.flags import VisitorFlags, flag_of
+from dref_django.refs.ref import DRef
+
+
+class Watches:
+    """Used on the page's event loop. Its `keys` are names, with an alias where that is not the connection's own.
+
+    `make_flags(alias, suffix)` returns what evaluates the flags of a back end for the page's visitor.
+    """
+
+    def __init__(
+        self, alias: str, outbox: Outbox, max_names: int, make_flags: Callable[[str, str], VisitorFlags]
+    ) -> None:
+        self.keys: set[str] = set()
+        self.prefixes: set[str] = set()
+        self.own = fanout_of(backends.get_backend(alias), asyncio.get_running_loop())
+        self._alias, self._outbox, self._max_names, self._make_flags = alias, outbox, max_names, make_flags
+        self._resumed: set[str] = set()
+        """Names under a prefix that the page held before. Each is watched singly, as it may have been deleted."""
+        self._fanouts: dict[str, Fanout] = {}
+        """Those that the page has used, by the alias in their keys."""
+        self._flags: dict[str, VisitorFlags] = {}
+
+    def __len__(self) -> int:
+        return len(self.keys) + len(self.prefixes)
+
+    def __contains__(self, key: str) -> bool:
+        """The policy is asked about each room and each flag, and another back end needs a ticket: no prefix includes
+        those."""
+        is_plain = flag_of(key) is None and wire.ALIAS_SEPARATOR not in key
+        return key in self.keys or (is_plain and bool(prefixes_including(key, self.prefixes)))
+
+    @property
+    def stale(self) -> bool:
+        return any(fanout.stale for fanout in self._fanouts.values())
+
+    @property
+    def has_flags(self) -> bool:
+        return any(flag_of(key) is not None for key in self.keys)
+
+    def begin(
+        self, keys: set[str], prefixes: set[str], resume: Mapping[str, wire.Position], refs: Mapping[str, DRef[Any]]
+    ) -> None:
+        """`refs`: by key, what the page's tickets describe."""
+        self.keys |= keys
+        self.prefixes |= prefixes
+        self._resumed -= keys
+        for key, position in resume.items():
+            if key not in self.keys:
+                if key not in self or len(self._resumed) >= self._max_names:
+                    continue
+                self._resumed.add(key)
+            if not self._outbox.holds(key):
+                self._outbox.resume(key, position)
+        for key in keys | (self._resumed & resume.keys()):
+            name, alias = wire.split_key(key)
+            fanout = self.fanout(alias)  # also for a flag: it tells when the back end is lost
+            if flag_of(name) is None:
+                fanout.watch(self._outbox, name=name, described=refs.get(key))
+                continue
+            if alias not in self._flags:
+                self._flags[alias] = self._make_flags(alias or self._alias, fanout.suffix)
+            self._flags[alias].watch(name)
+        for prefix in prefixes:
+            self.fanout("").watch(self._outbox, prefix=prefix)
+
+    def drop(self, keys: set[str], prefixes: set[str]) -> None:
+        self.keys -= keys
+        self.prefixes -= prefixes
+        if prefixes:
+            left = {name for name in self._resumed if name not in self}
+            self._resumed -= left
+            keys = keys | left
+        for key in keys:
+            name, alias = wire.split_key(key)
+            if flag_of(name) is None:
+                self._fanouts[alias].unwatch(self._outbox, name=name)
+            else:
+                self._flags[alias].unwatch(name)
+        for prefix in prefixes:
+            self.own.unwatch(self._outbox, prefix=prefix)
+        for key in {*keys, *(self._outbox.names if prefixes else ())}:
+            if key not in self:
+                self._outbox.forget(key)
+
+    def end(self) -> None:
+        self.drop(set(self.keys), set(self.prefixes))
+        for fanout in self._fanouts.values():
+            fanout.leave(self._outbox)
+
+    def resync(self, key: str) -> None:
+        name, alias = wire.split_key(key)
+        if key in self and (entry := self._fanouts[alias].entries.get(name)) is not None:
+            self._outbox.resync(entry)
+
+    def change_user(self, user: Any) -> None:
+        for flags in self._flags.values():
+            flags.change_user(user)
+
+    def fanout(self, alias: str) -> Fanout:
+        """That of the connection's own back end for "". From now on the page is stale while that back end is lost."""
+        if alias not in self._fanouts:
+            loop, suffix = asyncio.get_running_loop(), wire.ALIAS_SEPARATOR + alias
+            self._fanouts[alias] = fanout_of(backends.get_backend(alias), loop, suffix) if alias else self.own
+            self._fanouts[alias].join(self._outbox)
+        return self._fanouts[alias]

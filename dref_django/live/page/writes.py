@@ -1,0 +1,62 @@
+"""Makes the changes that pages ask for: `increment`, `set`, `compare_and_set`.
+
+Values arrive as JSON. If this process declared the ref, a value that does not fit its type is refused. Otherwise the
+value is stored as it is.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dref_django import backends
+from dref_django.backends.recipes import adrive
+from dref_django.core.commands import ABSENT, KEEP, Status
+from dref_django.exceptions import (
+    Conflict,
+    CounterOverflow,
+    DRefError,
+    InvalidValue,
+    OutcomeUnknown,
+    Unavailable,
+    ValueTooLarge,
+    WrongKind,
+)
+from dref_django.live.protocol.json_view import view_of
+from dref_django.refs import catalog
+from dref_django.refs.counter import BufferedCounter, counter_for
+
+_CODES: Final[tuple[tuple[type[DRefError], str], ...]] = (
+    (Conflict, "conflict"),
+    (CounterOverflow, "overflow"),
+    (WrongKind, "wrong-kind"),
+    (ValueTooLarge, "value-too-large"),
+    (InvalidValue, "invalid-value"),
+    (OutcomeUnknown, "outcome-unknown"),
+    (Unavailable, "unavailable"),
+)
+
+
+def code_of(error: DRefError) -> str:
+    """Returns the protocol's error code for an exception."""
+    return next((code for kind, code in _CODES if isinstance(error, kind)), "failed")
+
+
+async def increment(name: str, alias: str, amount: int) -> dict[str, object]:
+    """Like `put`, returns the fields of the answer and raises the same errors as the ref's own method."""
+    counter = counter_for(name, alias)
+    if isinstance(counter, BufferedCounter):
+        await counter.aincrement(amount)
+        return {}
+    return {"value": view_of(await counter.aincrement(amount))}
+
+
+async def put(name: str, alias: str, text: str, expect: int | None = None) -> dict[str, object]:
+    """Writes the value with that JSON, if `expect` is the stored version (0: if there is none; None: in any case)."""
+    data = catalog.encoded(name, text, using=alias, is_json=True)
+    ttl = None if expect is None else KEEP
+    reply = await adrive(backends.get_backend(alias), catalog.write(name, data, expect=expect, ttl=ttl, using=alias))
+    if reply.status is not Status.APPLIED:
+        stored = "there is no value" if reply.data is None else f"version {reply.version} is stored"
+        expected = "none" if expect == ABSENT else f"version {expect}"
+        raise Conflict(f"{name!r} was not changed: {stored}, not {expected}")
+    return {"version": reply.version}

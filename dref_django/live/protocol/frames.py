@@ -1,0 +1,99 @@
+"""The messages about one version of a ref, encoded once per process for all pages."""
+
+from __future__ import annotations
+
+import logging
+from functools import cached_property
+from itertools import count
+from typing import Any, Final
+
+from dref_django.core.splices import make_splice
+from dref_django.exceptions import DRefError
+from dref_django.live.rendering.parts import Part
+from dref_django.refs.declared import known_ref
+from dref_django.refs.ref import DRef, ref_for
+from dref_django.streams.change import RawChange
+
+from . import wire
+from .json_view import to_json, view_of
+
+logger = logging.getLogger("dref_django")
+
+SEE_THE_LOG: Final = "the value cannot be shown; the server's log says why"
+
+_serials: Final = count(1)
+
+
+class Frame:
+    """One version of one ref, as a whole and as a splice of the version before. Never changed."""
+
+    def __init__(self, key: str, raw: RawChange, text: bytes | None, problem: str, before: Frame | None) -> None:
+        self.serial = next(_serials)
+        self.key = key
+        self.position = (raw.epoch, raw.version)
+        self.deleted = raw.data is None
+        self.text = text
+        self.problem = problem
+        """Why there is no text: the stored value does not fit the ref's type, or has no view."""
+        self.follows = 0
+        """Serial of the frame that `splice` applies to. 0: there is no splice, so clients need the snapshot."""
+        self.splice = ""
+        if before is None or before.text is None or text is None or before.position[0] != raw.epoch:
+            return
+        if (cut := make_splice(before.text, text)) is not None:
+            change = (cut.start, cut.end, cut.replacement.decode("ascii"))
+            base = before.position[1]
+            self.splice = wire.splice(key, base, raw.version, change, len(text), deleted=self.deleted)
+            self.follows = before.serial
+
+    @cached_property
+    def whole(self) -> str:
+        """The message for a client that cannot use the splice."""
+        if self.text is None:
+            return wire.error("invalid-value", self.problem, names=[self.key])
+        return wire.snapshot(self.key, self.position, self.text.decode("ascii"), deleted=self.deleted)
+
+
+class Entry:
+    """A watched name with its newest frame. `key` is what messages call it."""
+
+    __slots__ = ("_described", "_part", "_ref", "frame", "key", "name", "raw")
+
+    def __init__(self, name: str, key: str) -> None:
+        self.name, self.key = name, key
+        self._part = Part.named(name)
+        self.frame: Frame | None = None
+        self.raw: RawChange | None = None
+        self._ref: DRef[Any] | None = None
+        self._described: DRef[Any] | None = None
+
+    def take(self, raw: RawChange, alias: str, described: DRef[Any] | None) -> bool:
+        """Makes the frame of a change, on the encoder thread. Returns whether a page may have something new to get.
+
+        `described` is the ref of a page's ticket. It reads the value if this process has declared none.
+        """
+        before = self.frame
+        is_same = before is not None and before.position == (raw.epoch, raw.version)
+        if is_same and described is self._described:
+            return False
+        self.raw, self._described = raw, described
+        name, is_part = self._part.whole, self._part.whole != self.name
+        text, problem = None, ""
+        try:
+            if described is not None and known_ref(name, alias) is None:
+                self._ref = described
+            else:
+                self._ref = ref_for(name, alias)  # kept: an undeclared one would be made anew for every change
+            text = to_json(self._part.of(view_of(self._ref._decode(name, raw.data)))).encode("ascii")
+        except DRefError as error:
+            problem = SEE_THE_LOG if is_part else str(error)  # an error may quote other parts
+            if before is None or before.text is not None:
+                logger.warning("dref: %r cannot be shown on a page: %s", self.name, error)
+        except Exception:
+            logger.exception("dref: %r cannot be shown on a page", self.name)
+            problem = SEE_THE_LOG
+        if is_part and before is not None and (before.text, before.deleted) == (text, raw.data is None):
+            return False  # when other parts change is not this page's to know
+        if before is None or not is_same or before.text != text:
+            self.frame = Frame(self.key, raw, text, problem, None if is_same else before)
+        return True

@@ -1,0 +1,250 @@
+"""Parses and builds the messages of the live protocol, version 1.
+
+Every message is one JSON object with a `type`. docs/internals/protocol.md describes the protocol.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from dref_django.core.commands import MAX_NAME_LENGTH, check_name
+from dref_django.core.names import GROUP_SEPARATOR
+from dref_django.exceptions import InvalidName
+
+from .json_view import to_json
+
+PROTOCOL: Final = 1
+SUBPROTOCOL: Final = "dref.v1"
+"""What a client offers in `Sec-WebSocket-Protocol`; the next version has another name, and a server may speak both."""
+
+REVISION: Final = 4
+"""What version 1 has gained. 2: tickets, and an answer about every watched name. 3: logs. 4: rights, and parts."""
+
+ALIAS_SEPARATOR: Final = "\x1e"
+"""A key is a name, or a name, this character and the alias of a back end. No name contains it."""
+MAX_KEY: Final = 3 * MAX_NAME_LENGTH + 2
+MAX_EPOCH: Final = 200
+MAX_RIGHT: Final = 200
+
+RESTARTING: Final = 1012
+TRY_LATER: Final = 1013
+TOO_BIG: Final = 1009
+UNSUPPORTED: Final = 4406
+UNRESPONSIVE: Final = 4408
+TOO_MANY_REQUESTS: Final = 4429
+"""Codes with which the server closes a websocket."""
+
+Position: TypeAlias = tuple[str, int]
+"""(epoch, version) of a value that a client holds."""
+RequestId: TypeAlias = int | str | None
+
+
+class Follow(NamedTuple):
+    """A log that a client asks for, not yet verified: the events `after` a position, or else the `last` so many."""
+
+    name: str
+    after: str | None
+    last: int
+    ticket: str
+
+
+class BadRequest(Exception):
+    """A message that cannot be understood. `code` and the text go back to the client."""
+
+    def __init__(self, code: str, message: str) -> None:
+        super().__init__(message)
+        self.code = code
+
+
+class Request:
+    """A message from a client. The constructor and the accessors raise `BadRequest` if it violates the protocol."""
+
+    def __init__(self, text: str) -> None:
+        try:
+            message = json.loads(text)
+        except (ValueError, RecursionError) as error:
+            raise BadRequest("malformed", f"not JSON: {error}") from error
+        if not isinstance(message, dict):
+            raise BadRequest("malformed", "a message must be a JSON object with a type")
+        id_ = message.get("id")
+        if not (id_ is None or (isinstance(id_, str) and len(id_) <= 64) or type(id_) is int):
+            raise BadRequest("malformed", "id must be a whole number or a string of up to 64 characters")
+        self._message = message
+        self.type = message.get("type")
+        self.id: RequestId = id_
+
+    def names(self, key: str = "names") -> list[str]:
+        names = self._strings(key)
+        for name in names:
+            _check(name)
+        return names
+
+    def watched(self) -> list[str]:
+        """Returns the field `names`, where keys may stand in it."""
+        return [_checked_key(key) for key in self._strings("names")]
+
+    def tickets(self) -> dict[str, str]:
+        """Returns the tickets by key, not yet verified."""
+        given = self._message.get("tickets", {})
+        if not isinstance(given, dict) or not all(isinstance(ticket, str) for ticket in given.values()):
+            raise BadRequest("malformed", "tickets must be an object of name to ticket")
+        return {_checked_key(key): ticket for key, ticket in given.items()}
+
+    def rights(self) -> dict[str, str]:
+        """Returns the rights by key, not yet verified."""
+        given = self._message.get("rights", {})
+        if not isinstance(given, dict) or not all(isinstance(right, str) for right in given.values()):
+            raise BadRequest("malformed", "rights must be an object of name to right")
+        return {key: right for key, right in given.items() if right.isascii() and len(right) <= MAX_RIGHT}
+
+    def follows(self) -> dict[str, Follow]:
+        """Returns the field `logs` of "follow", by the keys that the client has chosen."""
+        given = self._message.get("logs", {})
+        if not isinstance(given, dict):
+            raise BadRequest("malformed", "logs must be an object of key to {name, after, last, ticket}")
+        return {key: _follow(key, wanted) for key, wanted in given.items()}
+
+    def followed(self) -> list[str]:
+        """Returns the field `logs` of "unfollow"."""
+        return self._strings("logs")
+
+    def prefixes(self) -> list[str]:
+        prefixes = self._strings("prefixes")
+        for prefix in filter(None, prefixes):
+            _check(prefix.removesuffix(GROUP_SEPARATOR))
+        return prefixes
+
+    def _strings(self, key: str) -> list[str]:
+        given = self._message.get(key, [])
+        if not isinstance(given, list) or not all(isinstance(each, str) for each in given):
+            raise BadRequest("malformed", f"{key} must be a list of strings")
+        return list(dict.fromkeys(given))
+
+    def name(self) -> str:
+        name = self._message.get("name")
+        if not isinstance(name, str):
+            raise BadRequest("malformed", "name must be a string")
+        _check(name)
+        return name
+
+    def whole(self, key: str, default: int | None = None) -> int:
+        number = self._message.get(key, default)
+        if type(number) is not int:
+            raise BadRequest("malformed", f"{key} must be a whole number")
+        return number
+
+    def value(self) -> str:
+        """Returns the field `value` as JSON text."""
+        if "value" not in self._message:
+            raise BadRequest("malformed", "there is no value")
+        try:
+            return to_json(self._message["value"])
+        except (ValueError, RecursionError) as error:
+            raise BadRequest("malformed", f"value is not JSON: {error}") from error
+
+    def positions(self) -> dict[str, Position]:
+        """Returns the positions that the client already holds, by name."""
+        given = self._message.get("resume", {})
+        if not isinstance(given, dict):
+            raise BadRequest("malformed", "resume must be an object of name to [epoch, version]")
+        positions: dict[str, Position] = {}
+        for name, position in given.items():
+            match position:
+                case [str(epoch), int(version)] if len(epoch) <= MAX_EPOCH and len(name) <= MAX_KEY:
+                    positions[name] = (epoch, version)
+                case _:
+                    raise BadRequest("malformed", f"resume has no [epoch, version] for {name[:40]!r}")
+        return positions
+
+
+def _follow(key: str, wanted: object) -> Follow:
+    if isinstance(wanted, dict) and len(key) <= MAX_KEY:
+        match wanted.get("name", key), wanted.get("after"), wanted.get("last", 0), wanted.get("ticket", ""):
+            case str(name), str() | None as after, last, str(ticket) if type(last) is int and last >= 0:
+                return Follow(name, after, last, ticket)
+    text = f"the log {key[:40]!r} needs an object in which name, after and ticket are strings, and last is a count"
+    raise BadRequest("malformed", text)
+
+
+def split_key(key: str) -> tuple[str, str]:
+    """Returns the name and the alias; "" is the connection's own back end."""
+    name, _, alias = key.partition(ALIAS_SEPARATOR)
+    return name, alias
+
+
+def _checked_key(key: str) -> str:
+    for part in key.split(ALIAS_SEPARATOR, 1):
+        _check(part)
+    return key
+
+
+def _check(name: str) -> None:
+    try:
+        for part in name.split(GROUP_SEPARATOR, 1):
+            check_name(part)
+    except InvalidName as error:
+        raise BadRequest("invalid-name", str(error)) from error
+
+
+# --- messages from the server -------------------------------------------------------------------------------------
+
+
+def answer(type_: str, request: RequestId, **fields: object) -> str:
+    return _message(type_, **fields) if request is None else _message(type_, **fields, id=request)
+
+
+def error(code: str, message: str, request: RequestId = None, **about: list[str]) -> str:
+    return answer("error", request, code=code, message=message, **about)
+
+
+def hello(heartbeat: float) -> str:
+    return _message("hello", protocol=PROTOCOL, revision=REVISION, heartbeat=heartbeat)
+
+
+def ping(number: int, *, stale: bool) -> str:
+    return _message("ping", ping=number, **({"stale": True} if stale else {}))
+
+
+def snapshot(name: str, position: Position, text: str, *, deleted: bool) -> str:
+    epoch, version = position
+    return _message("snapshot", name=name, epoch=epoch, version=version, text=text, **_DELETED[deleted])
+
+
+def splice(name: str, base: int, version: int, change: tuple[int, int, str], size: int, *, deleted: bool) -> str:
+    start, end, insert = change
+    where = {"start": start, "end": end, "insert": insert, "size": size}
+    return _message("splice", name=name, version=version, base=base, **where, **_DELETED[deleted])
+
+
+def current(name: str, position: Position) -> str:
+    return _message("current", name=name, epoch=position[0], version=position[1])
+
+
+def events(key: str, position: str, items: str, *, current: bool) -> str:
+    """`items` is the JSON of the events, with commas between them."""
+    return f"{_message('events', log=key, position=position, current=current)[:-1]}{_EVENTS}{items}]}}"
+
+
+def without_events(message: str) -> dict[str, Any]:
+    """Parses a message of the server, but not the events in it."""
+    head, separator, _ = message.partition(_EVENTS) if message.startswith('{"type":"events"') else (message, "", "")
+    fields: dict[str, Any] = json.loads(head + "}" if separator else head)
+    return fields
+
+
+def with_suffix(message: str, suffix: str) -> tuple[str, str, bool]:
+    """For a snapshot or an error about one name: its key with the suffix, the message for that key, and whether it is
+    a snapshot."""
+    fields = json.loads(message)
+    is_value = fields["type"] == "snapshot"
+    key = (fields["name"] if is_value else fields["names"][0]) + suffix
+    return key, to_json(fields | ({"name": key} if is_value else {"names": [key]})), is_value
+
+
+_EVENTS: Final = ',"events":['
+_DELETED: Final[tuple[dict[str, bool], ...]] = ({}, {"deleted": True})
+
+
+def _message(type_: str, **fields: object) -> str:
+    return to_json({"type": type_, **fields})

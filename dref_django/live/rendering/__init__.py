@@ -1,0 +1,1 @@
+"""Turns values into what template tags show. Begin with `render.py`."""

@@ -1,0 +1,108 @@
+"""Follows the dotted path of a tag's `field` into a value, and into the type that its ref declares."""
+
+from __future__ import annotations
+
+import types
+from functools import lru_cache
+from typing import Any, Final, Literal, NamedTuple, Union, get_args, get_origin, get_type_hints
+from urllib.parse import quote, unquote
+
+from dref_django.core.codecs.typed import unwrapped
+from dref_django.live.protocol.json_view import fields_of, key_of, to_json, view_of
+from dref_django.refs.base import BaseRef
+
+PREFIX: Final = "dref.part:"
+
+
+class Part(NamedTuple):
+    """What a tag shows of a watched name. Pages watch it as "dref.part:<fields>:<whole>", and get nothing else."""
+
+    whole: str
+    fields: tuple[str, ...] = ("",)
+    """Dotted paths; "" is the whole value."""
+    is_truth: bool = False
+    """Only whether the value at each path is on, as `dref_flag` shows it."""
+
+    @classmethod
+    def named(cls, name: str) -> Part:
+        """A name without the prefix is the whole of itself."""
+        fields, _, whole = name.removeprefix(PREFIX).partition(":")
+        if not name.startswith(PREFIX) or not whole:
+            return cls(name)
+        return cls(whole, tuple(map(unquote, fields.removeprefix("?").split(","))), fields.startswith("?"))
+
+    @property
+    def name(self) -> str:
+        if not self.is_truth and not all(field.strip(".") for field in self.fields):
+            return self.whole
+        fields = ",".join(quote(field, safe="") for field in self.fields)
+        return f"{PREFIX}{'?' * self.is_truth}{fields}:{self.whole}"
+
+    def of(self, view: Any) -> Any:
+        """The smallest value in which the paths lead to the same as in `view`."""
+        if view is None:
+            return None
+        if not all(field.strip(".") for field in self.fields):
+            return bool(view) if self.is_truth else view
+        rests: dict[str, list[str]] = {}
+        for field in self.fields:
+            step, _, rest = field.strip(".").partition(".")
+            rests.setdefault(step, []).append(rest)
+        return {step: self._replace(fields=tuple(rest)).of(part_of(view, step)) for step, rest in rests.items()}
+
+
+def part_of(value: Any, path: str) -> Any:
+    """The value whose view the path leads to in the view of `value`; None when it leads nowhere."""
+    for step in filter(None, path.split(".")):
+        if isinstance(value, set | frozenset):
+            value = sorted(value, key=lambda item: to_json(view_of(item)))
+        if (fields := fields_of(value)) is not None:
+            value = next((getattr(value, name) for shown, name in fields if shown == step), None)
+        elif isinstance(value, dict):
+            value = value[step] if step in value else {key_of(key): item for key, item in value.items()}.get(step)
+        elif isinstance(value, list | tuple) and step.isdecimal() and int(step) < len(value):
+            value = value[int(step)]
+        else:
+            return None
+    return value
+
+
+def classes_at(ref: BaseRef[Any], path: str) -> set[type]:
+    """The classes that a value at the path may have. `object` is among them where the ref does not say."""
+    (written,) = get_args(getattr(ref, "__orig_class__", None)) or (Any,)  # DRef[Decimal]("price")
+    found = _members(ref._value_type() or written)
+    for step in filter(None, path.split(".")):
+        found = [member for each in found for member in _members(_inner(each, step))]
+    classes = (get_origin(each) or each for each in found)
+    return {each if isinstance(each, type) and each is not Any else object for each in classes} - {type(None)}
+
+
+def _members(annotation: Any) -> list[Any]:
+    annotation = unwrapped(annotation)
+    origin, args = get_origin(annotation), get_args(annotation)
+    if origin in (Union, types.UnionType):
+        return [member for each in args for member in _members(each)]
+    return [type(each) for each in args] if origin is Literal else [annotation]
+
+
+def _inner(annotation: Any, step: str) -> Any:
+    origin, args = get_origin(annotation), get_args(annotation)
+    if origin is tuple and args and args[-1] is not Ellipsis:
+        return args[int(step)] if step.isdecimal() and int(step) < len(args) else None
+    if args:
+        return args[-1] if origin is dict else args[0]
+    if annotation is type(None):
+        return None
+    return _annotations(annotation).get(step, Any) if isinstance(annotation, type) else Any
+
+
+@lru_cache(maxsize=1024)
+def _annotations(record: type) -> dict[str, Any]:
+    """By the names on the page."""
+    try:
+        hints = get_type_hints(record)
+    except NameError:  # a class that is not imported at run time
+        return {}
+    names = getattr(record, "__struct_fields__", ())
+    renamed = dict(zip(names, getattr(record, "__struct_encode_fields__", ()), strict=True))
+    return {renamed.get(name, name): hint for name, hint in hints.items()}

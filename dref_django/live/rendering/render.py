@@ -1,0 +1,141 @@
+"""What the template tags show: a ref's value as its JSON view, parts of it, and their text."""
+
+from __future__ import annotations
+
+import enum
+import json
+import logging
+import math
+import re
+from collections.abc import Collection, Iterable, Mapping
+from datetime import date, time, timedelta
+from decimal import Decimal
+from typing import Any, Final
+
+from django.template import Context
+from django.utils.formats import localize, number_format
+from django.utils.timezone import template_localtime  # type: ignore[attr-defined]
+
+from dref_django.exceptions import DRefError
+from dref_django.live.protocol.json_view import view_of
+from dref_django.refs.in_templates import value_of
+from dref_django.refs.ref import DRef
+
+from .formats import formats_for, labels_for
+from .parts import classes_at, part_of
+
+logger = logging.getLogger("dref_django")
+
+EMPTY: Final = "\N{EN DASH}"
+NUMBER: Final = re.compile(r"-?[0-9]+(\.[0-9]+)?")
+
+
+def shown(
+    ref: DRef[Any], field: str, options: Mapping[str, str], context: Context | None = None
+) -> tuple[str, dict[str, str]]:
+    """`formatted` for the ref's current value, or for the part of it that `field` leads to."""
+    classes = classes_at(ref, field)
+    choices = () if field else getattr(getattr(ref, "_field", None), "flatchoices", ())
+    try:
+        return formatted(part_of(value_of(ref), field), classes, options, choices, context)
+    except DRefError as error:
+        logger.warning("dref: %r is left out of a page: %s", ref.name, error)
+        return formatted(None, classes, options, choices, context)
+
+
+def formatted(
+    value: Any,
+    classes: Collection[type],
+    options: Mapping[str, str],
+    choices: Iterable[tuple[Any, Any]] = (),
+    context: Context | None = None,
+) -> tuple[str, dict[str, str]]:
+    """The text of a value as Django prints it, and the attributes with which the page prints later ones alike.
+
+    Later values have one of the `classes`. `options` are those of `display`. `context` says whether `{% localize %}`
+    and `{% localtime %}` are off. Raises `InvalidValue` if the value has no view.
+    """
+    view = view_of(value)
+    switches = {name: getattr(context, name, None) for name in ("use_l10n", "use_tz")}
+    grouped = options.get("format") == "number"
+    formats = formats_for(classes, value, grouped=grouped, **switches)
+    labels = [each for each in labels_for({*classes, type(value)}, choices) if _option_for(each[0]) not in options]
+    if labels:
+        formats["labels"] = labels
+    text = next((label for each, label in labels if each == view), None)
+    if text is None:
+        text = _printed(view if isinstance(value, enum.Enum) else value, grouped=grouped, **switches)
+    written = json.dumps(formats, ensure_ascii=False, separators=(",", ":"), default=str) if formats else ""
+    return display(view, **options) if text is None else text, {"data-formats": written} if written else {}
+
+
+def _option_for(view: Any) -> str:
+    """The option of the tag that gives this value a text, and wins over its label."""
+    if isinstance(view, bool):
+        return "on" if view else "off"
+    return "empty" if view is None or view == "" else ""
+
+
+def _printed(value: Any, *, grouped: bool, use_l10n: bool | None, use_tz: bool | None) -> str | None:
+    """What `{{ value }}` gives for a number, date, time or duration. None for the rest, and where Django would fail."""
+    if grouped and isinstance(value, str) and NUMBER.fullmatch(value):
+        value = Decimal(value)
+    if isinstance(value, bool) or not isinstance(value, int | float | Decimal | date | time | timedelta):
+        return None
+    if (isinstance(value, float) and not math.isfinite(value)) or (
+        isinstance(value, Decimal) and not value.is_finite()
+    ):
+        return None
+    try:
+        if grouped and isinstance(value, int | float | Decimal):
+            return number_format(value, use_l10n=True, force_grouping=True)
+        return str(localize(template_localtime(value, use_tz), use_l10n=use_l10n))
+    except (OverflowError, ValueError):  # datetime.max in a zone to the east; an int of more than 4,300 digits
+        return None
+
+
+def current_view(ref: DRef[Any]) -> Any:
+    """The JSON view of the ref's value, else of its default; None without one."""
+    try:
+        return view_of(value_of(ref))
+    except DRefError as error:
+        logger.warning("dref: %r is left out of a page: %s", ref.name, error)
+        return None
+
+
+def field_of(view: Any, path: str) -> Any:
+    """The part of a view that a dotted path leads to; None when it leads nowhere."""
+    for step in filter(None, path.split(".")):
+        if isinstance(view, dict):
+            view = view.get(step)
+        elif isinstance(view, list) and step.isdecimal() and int(step) < len(view):
+            view = view[int(step)]
+        else:
+            return None
+    return view
+
+
+def display(view: Any, *, format: str = "", on: str = "on", off: str = "off", empty: str = EMPTY) -> str:  # noqa: A002
+    """A view as text, as `display` of dref.js writes it."""
+    if view is None or view == "":
+        return empty
+    if isinstance(view, bool):
+        return on if view else off
+    if isinstance(view, float) and view.is_integer() and abs(view) < 1e21:
+        view = int(view)
+    if format == "number" and (number := _number(view)) is not None:
+        return number_format(number, use_l10n=True, force_grouping=True)
+    if isinstance(view, dict | list):
+        return json.dumps(view, ensure_ascii=False, separators=(",", ":"))
+    return str(view)
+
+
+def _number(view: Any) -> int | float | None:
+    if isinstance(view, int | float):
+        return view
+    if not isinstance(view, str) or not view.removeprefix("-").isdecimal():
+        return None
+    try:
+        return int(view)
+    except ValueError:  # beyond 4,300 digits
+        return None

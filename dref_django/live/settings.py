@@ -1,0 +1,99 @@
+"""The setting `DREF_LIVE`: addresses, and how much one page may cost."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any, Final, NamedTuple
+
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+
+from dref_django.core.parsing import as_list, as_number, as_seconds, bare
+
+
+class Limits(NamedTuple):
+    url: str = "/dref/ws/"
+    """Path of the websocket, which `{% dref_script %}` passes to the page. "": pages use Server-Sent Events only."""
+    events_url: str = ""
+    """Path of the view `live.sse.events`, the fallback for pages that cannot open a websocket. "": no fallback."""
+    origins: tuple[str, ...] = ()
+    """Origins besides the site's own and CSRF_TRUSTED_ORIGINS whose pages may connect: "https://shop.example"."""
+    max_message_size: int = 64 * 1024
+    """Characters of one message from a client."""
+    max_subscriptions: int = 1_000
+    """Names and prefixes that one client watches at a time."""
+    max_prefixes: int = 20
+    """Prefixes among them: each may cost a scan of the back end, again with every heartbeat."""
+    max_names: int = 10_000
+    """Names whose values one client is sent, those under its prefixes included."""
+    rate: float = 20.0
+    """Messages per second that a client may send on average."""
+    burst: int = 100
+    """Messages that a client may send at once."""
+    heartbeat: float = 20.0
+    """Seconds between two pings; a client that leaves two of them unanswered is dropped."""
+    recheck: float = 60.0
+    """Seconds after which the policy is asked again about everything that a client watches."""
+    window: int = 256 * 1024
+    """Unacknowledged characters per client. Beyond that, only the newest value of each name is kept for it."""
+    presence_lease: float = 10.0
+    """Seconds for which the clients of a process that died are still shown in their rooms."""
+    max_logs: int = 50
+    """Logs that one client follows at a time. They count as subscriptions, too."""
+
+
+_LEAST: Final[dict[str, float]] = {
+    "MAX_MESSAGE_SIZE": 256,
+    "MAX_SUBSCRIPTIONS": 1,
+    "MAX_PREFIXES": 0,
+    "MAX_LOGS": 0,
+    "MAX_NAMES": 1,
+    "RATE": 0.1,
+    "BURST": 1,
+    "HEARTBEAT": 0.05,
+    "RECHECK": 0.05,
+    "WINDOW": 1024,
+    "PRESENCE_LEASE": 1,
+}
+
+
+def configured() -> Limits:
+    """Returns the limits set by `DREF_LIVE`. Raises ImproperlyConfigured with a message that explains the fix."""
+    given = getattr(settings, "DREF_LIVE", {})
+    if not isinstance(given, Mapping):
+        raise ImproperlyConfigured(f"DREF_LIVE must be a dict, it is {given!r}.")
+    known = {name.upper() for name in Limits._fields}
+    if unknown := sorted(map(str, set(given) - known)):
+        raise ImproperlyConfigured(
+            f"DREF_LIVE has unknown keys {', '.join(map(repr, unknown))}; known are {', '.join(sorted(known))}."
+        )
+    return Limits(**{key.lower(): _checked(key, _read(key, value)) for key, value in given.items()})
+
+
+def _read(key: str, value: Any) -> Any:
+    """Reads text from the environment, and a timedelta."""
+    if key in ("URL", "EVENTS_URL"):
+        return bare(value) if isinstance(value, str) else value
+    if key == "ORIGINS":
+        return as_list(value)
+    return as_seconds(value) if key in ("HEARTBEAT", "RECHECK", "PRESENCE_LEASE") else as_number(value)
+
+
+def _checked(key: str, value: Any) -> Any:
+    if key in ("URL", "EVENTS_URL"):
+        if not isinstance(value, str) or (value and not value.startswith("/")):
+            raise ImproperlyConfigured(f"DREF_LIVE[{key!r}] must be a path that starts with a slash, it is {value!r}.")
+        return value
+    if key == "ORIGINS":
+        if not isinstance(value, Iterable) or not all(
+            isinstance(each, str) and each.count("://") == 1 for each in value
+        ):
+            raise ImproperlyConfigured(
+                f"DREF_LIVE['ORIGINS'] must be a list of origins such as 'https://shop.example', it is {value!r}."
+            )
+        return tuple(value)
+    is_whole = isinstance(Limits._field_defaults[key.lower()], int)
+    if isinstance(value, bool) or not isinstance(value, int if is_whole else int | float) or value < _LEAST[key]:
+        what = "whole number" if is_whole else "number"
+        raise ImproperlyConfigured(f"DREF_LIVE[{key!r}] must be a {what}, {_LEAST[key]:g} or more; it is {value!r}.")
+    return value

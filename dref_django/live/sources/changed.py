@@ -1,0 +1,97 @@
+"""Tells the blocks of pages that a ref has changed, and nothing of its value.
+
+Pages watch the name "dref.changed:<name>", like a ref with the value `{"version": 7, "cause": 5, "pages": 3}`:
+
+- `version` is the ref's;
+- `cause` is its newest version that was not written by a page's refresh (`refs/refresh_writes.py`);
+- `pages` watch it in this process. The more there are, the more they spread their requests.
+
+For a log, <name> is the stored name of its open page, whose version rises with each event.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Final
+
+from dref_django.backends.base import Backend
+from dref_django.logs import pages
+from dref_django.refs import refresh_writes
+from dref_django.streams.change import RawChange
+from dref_django.streams.hub import get_hub
+
+from .derived import DerivedValue
+
+PREFIX: Final = "dref.changed:"
+SOONEST: Final = 0.25
+"""Seconds from one message to the next, at least. A page refreshes only once a second, so more would be wasted."""
+
+
+def changed_of(name: str) -> str | None:
+    """Returns the ref's name in "dref.changed:<name>"; None for any other name."""
+    return name[len(PREFIX) :] if name.startswith(PREFIX) and len(name) > len(PREFIX) else None
+
+
+def changed_log_of(name: str) -> str | None:
+    """Returns the log's name if this name tells of the changes of a log; None for any other name."""
+    log = pages.log_of(changed_of(name) or "")
+    return log if log and name == PREFIX + pages.open_name(log) else None
+
+
+class ChangeSource:
+    """A reader of the hub from `open` to `close`. `push` and `end` are called on the background loop."""
+
+    every = True
+
+    def __init__(self, name: str, backend: Backend) -> None:
+        self._ref = name.removeprefix(PREFIX)
+        self._hub = get_hub(backend)
+        self._value = DerivedValue(name, backend)
+        self._cause: int | None = None
+        """The newest version that is certainly no echo, or of which that cannot be known."""
+        self._later: dict[int, bool] = {}
+        """The versions after it, in order, and whether each is known to be an echo. The note of that comes later."""
+        self._echoes: frozenset[int] = frozenset()
+        self._sent: tuple[int, int] | None = None
+        self._is_pausing = False
+        self._is_closed = False
+
+    def open(self, receiver: Any) -> None:
+        """The receiver is the fan-out's `Subscription`."""
+        self._receiver = receiver
+        for name in (self._ref, refresh_writes.record_of(self._ref)):
+            self._hub.add(self, name=name).add_done_callback(receiver.opened)
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._hub.remove(self)
+
+    def end(self) -> None:
+        self._receiver.end()
+
+    def push(self, raw: RawChange) -> None:
+        if raw.name != self._ref:
+            self._echoes = frozenset(refresh_writes.versions_in(raw.data))
+            self._later.update(dict.fromkeys(self._echoes & self._later.keys(), True))
+        elif raw.first or raw.gap or self._cause is None:
+            self._cause, self._later = raw.version, {}
+        else:
+            self._later[raw.version] = raw.version in self._echoes
+            if len(self._later) > refresh_writes.KEPT and not self._later.pop(oldest := next(iter(self._later))):
+                self._cause = oldest
+        if not self._is_pausing:
+            self._send_newest()
+
+    def _send_newest(self) -> None:
+        self._is_pausing = False
+        if self._cause is not None and not self._is_closed:
+            causes = (version for version, is_echo in reversed(self._later.items()) if not is_echo)
+            self._send(next(reversed(self._later), self._cause), next(causes, self._cause))
+
+    def _send(self, version: int, cause: int) -> None:
+        if self._sent != (version, cause):
+            self._sent = version, cause
+            self._is_pausing = True
+            asyncio.get_running_loop().call_later(SOONEST, self._send_newest)
+            count = len(self._receiver.outboxes)
+            self._receiver.push(self._value.change_to({"version": version, "cause": cause, "pages": count}))

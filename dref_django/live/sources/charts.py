@@ -1,0 +1,197 @@
+"""Series on live pages: serves the points of a chart as a value.
+
+Pages watch a name such as "dref.series:revenue?window=24h&step=5m", like a ref. The server reads the points again when
+the series is written and when a step ends, once for all its pages. So a page needs neither a clock nor a past.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from datetime import UTC, timedelta, timezone, tzinfo
+from functools import partial
+from typing import Any, Final, NamedTuple
+from urllib.parse import parse_qsl, urlencode
+from zoneinfo import ZoneInfo
+
+from dref_django.backends.base import Backend
+from dref_django.backends.recipes import Flow, adrive
+from dref_django.core import event_loop
+from dref_django.core.concurrency.backoff import RETRY
+from dref_django.core.concurrency.futures import Future
+from dref_django.core.concurrency.supervisor import Supervisor
+from dref_django.core.concurrency.waker import Waker
+from dref_django.exceptions import DRefError
+from dref_django.live.protocol.json_view import view_of
+from dref_django.series import reading
+from dref_django.series.buckets import Statistic, checked_statistic
+from dref_django.series.catalog import series_for
+from dref_django.series.head import head_name
+from dref_django.series.pending import now_of
+from dref_django.series.series import Series
+from dref_django.series.spans import DAY, span, spelt
+from dref_django.streams.change import RawChange
+from dref_django.streams.hub import get_hub
+
+from .derived import DerivedValue
+
+logger = logging.getLogger("dref_django")
+
+PREFIX: Final = "dref.series:"
+USUAL_POINTS: Final = 300
+MOST_POINTS: Final = 2000
+MOST_BUCKETS: Final = 100_000
+"""That are read for the points of one chart."""
+SOONEST: Final = 0.25
+"""Seconds from one read to the next, at least."""
+SHARE: Final = 20
+"""The pause after a read is also this many times as long as the read was, so that large charts take little time."""
+
+
+def series_of(name: str) -> str | None:
+    """Returns the name of the series in "dref.series:<name>?<options>"; None for any other name."""
+    return (name.removeprefix(PREFIX).rpartition("?")[0] or None) if name.startswith(PREFIX) else None
+
+
+class Chart(NamedTuple):
+    """What a page watches of one series."""
+
+    series: Series
+    query: reading.Query
+    of: Statistic
+    only_total: bool = False
+
+    @classmethod
+    def named(cls, name: str, alias: str) -> Chart:
+        """Raises ValueError."""
+        series, options = series_of(name) or "", dict(parse_qsl(name.rpartition("?")[2]))
+        step = span("step", options["step"]) if "step" in options else None
+        query = reading.Query(span("window", options.get("window")), step, _zone(options.get("tz")), USUAL_POINTS)
+        of = checked_statistic(options.get("of", "sum"))
+        return cls(series_for(series, alias), query, of, options.get("only") == "total")
+
+    @property
+    def name(self) -> str:
+        """Without what makes no difference, so that more pages share it."""
+        window, step, zone = self.query[:3]
+        options = {
+            "window": spelt(window),
+            "step": step and spelt(step),
+            "of": self.of != "sum" and self.of,
+            "tz": (step or DAY) % DAY == 0 and zone_name(zone),
+            "only": self.only_total and "total",
+        }
+        query = urlencode({key: value for key, value in options.items() if value}, safe="/:")
+        return f"{PREFIX}{self.series.name}?{query}"
+
+    def value(self) -> Flow[dict[str, Any]]:
+        """As docs/internals/protocol.md describes it. What changes most often comes last, which keeps splices short."""
+        if self.query.step and self.query.window > MOST_POINTS * self.query.step:
+            raise ValueError(f"a chart may have {MOST_POINTS:,} points: give it a longer step, or none")
+        found = yield from self.series._read(self.query._replace(largest=MOST_BUCKETS))
+        step, edges = found.plan.step, found.plan.edges
+        numbers = [*found.values(self.of), found.total(self.of)]
+        if self.of == "mean":
+            numbers = [number if number is None else float(number) for number in numbers]
+        if self.only_total and isinstance(numbers[-1], float):
+            numbers[-1] = _rounded(numbers[-1])
+        *values, total = view_of(numbers)
+        times = {"start": edges[0]} if isinstance(edges, range) else {"edges": edges}
+        return {"step": step, **times, "values": values, "total": total}
+
+
+def _rounded(total: float) -> float:
+    """For people: 0.1 + 0.2 is 0.3. Three places, or three digits of a small number."""
+    return round(total, 3) if abs(total) >= 1 else float(f"{total:.3g}")
+
+
+def zone_name(zone: tzinfo) -> str:
+    """As browsers name it: "Europe/Berlin", or "+05:30" for a zone without a key."""
+    minutes = int((zone.utcoffset(None) or timedelta()).total_seconds()) // 60
+    offset = f"{'-' if minutes < 0 else '+'}{abs(minutes) // 60:02}:{abs(minutes) % 60:02}"
+    return getattr(zone, "key", None) or (offset if minutes else "UTC")
+
+
+def _zone(name: str | None) -> tzinfo:
+    if name is None:
+        return UTC
+    try:
+        if name[0] in "+-":
+            return timezone(timedelta(hours=int(name[:3]), minutes=int(name[0] + name[4:])))
+        return ZoneInfo(name)
+    except (KeyError, ValueError, OSError):
+        raise ValueError(f"there is no time zone {name!r}") from None
+
+
+class Points:
+    """The points of one chart as the versions of a value. Watched on the background loop from `open` to `close`."""
+
+    every = False
+
+    def __init__(self, name: str, backend: Backend) -> None:
+        self._name, self._backend = name, backend
+        self._value = DerivedValue(name, backend)
+        self._sent: dict[str, Any] = {}
+        self._changed = Waker()
+        self._is_ended = False
+
+    def open(self, receiver: Any) -> None:
+        """Calls the receiver's `push` with each version, and `end` when the back end is out of use."""
+        supervisor = Supervisor("watching a series for pages", self._backend.params.alias)
+        self._future: Future[None] = event_loop.submit(supervisor.arun(partial(self._run, receiver)))
+
+    def close(self) -> None:
+        self._future.cancel()
+
+    def push(self, raw: RawChange) -> None:
+        self._changed.set()
+
+    def end(self) -> None:
+        self._is_ended = True
+        self._changed.set()
+
+    async def _run(self, receiver: Any) -> None:
+        try:
+            chart = Chart.named(self._name, self._backend.params.alias)
+        except ValueError as error:
+            self._fail(receiver, error)
+            return
+        backend = self._backend
+        backend.clock.on_move(self._changed.set)
+        hub = get_hub(backend)
+        subscribed = hub.add(self, name=head_name(chart.series.name))
+        try:
+            while not self._is_ended:
+                self._changed.clear()
+                began = time.thread_time()
+                wait = await self._read(receiver, chart, backend)
+                await asyncio.sleep(min(wait, max(SOONEST, SHARE * (time.thread_time() - began))))
+                await self._changed.await_(max(wait - SOONEST, 0))
+        finally:
+            subscribed.cancel()
+            hub.remove(self)
+        receiver.end()
+
+    async def _read(self, receiver: Any, chart: Chart, backend: Backend) -> float:
+        """Sends the points if they have changed. Returns the seconds after which to read them anyway."""
+        try:
+            value = await adrive(backend, chart.value())
+        except (DRefError, ValueError) as error:
+            self._fail(receiver, error)
+            return backend.params.heartbeat if isinstance(error, ValueError) else RETRY
+        self._send(receiver, {"total": value["total"]} if chart.only_total else value)
+        end: int = value["edges"][-1] if "edges" in value else value["start"] + value["step"] * len(value["values"])
+        return min(max(end - now_of(backend), SOONEST), backend.params.heartbeat)
+
+    def _fail(self, receiver: Any, error: Exception) -> None:
+        """Pages keep the last points, marked as stale."""
+        problem = "invalid-chart" if isinstance(error, ValueError) else "back-end"
+        if self._sent.get("problem") != problem:
+            logger.warning("dref: a chart of the series %r is not current: %s", series_of(self._name), error)
+        self._send(receiver, {**self._sent, "problem": problem})
+
+    def _send(self, receiver: Any, value: dict[str, Any]) -> None:
+        if value != self._sent:
+            self._sent = value
+            receiver.push(self._value.change_to(value))

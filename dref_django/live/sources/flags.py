@@ -1,0 +1,99 @@
+"""Flags on live pages: sends each page a flag's result for its visitor, and again when the result changes.
+
+Pages watch the name "dref.flag:<name>", like a ref whose value is true or false. The rules stay on the server.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Coroutine, Mapping
+from secrets import token_hex
+from typing import Any, Final
+
+from dref_django.core.concurrency.backoff import RETRY
+from dref_django.exceptions import Unavailable
+from dref_django.live.protocol import wire
+from dref_django.live.protocol.json_view import to_json
+from dref_django.refs.ref import DRef
+from dref_django.rollouts.flag import Flag, flag_for
+from dref_django.rollouts.rollout import Reason
+from dref_django.rollouts.visitor import Visitor, visitor_of
+
+logger = logging.getLogger("dref_django")
+
+PREFIX: Final = "dref.flag:"
+
+
+def flag_of(name: str) -> str | None:
+    """Returns the flag name in "dref.flag:<name>"; None for any other name."""
+    return name[len(PREFIX) :] if name.startswith(PREFIX) and len(name) > len(PREFIX) else None
+
+
+def visitor_of_scope(scope: Mapping[str, Any], user: Any) -> Visitor:
+    """Returns the visitor of a connection. The connection's cookies make it the same visitor as on the page."""
+    return visitor_of({"type": "websocket", "headers": [], **scope, "user": user})
+
+
+class VisitorFlags:
+    """The flags that one page watches. Used on its event loop."""
+
+    def __init__(
+        self,
+        alias: str,
+        scope: Mapping[str, Any],
+        user: Any,
+        spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
+        reply: Callable[[str], None],
+        ended: Callable[[], None],
+    ) -> None:
+        self._alias, self._scope, self._user = alias, scope, user
+        self._spawn, self._reply, self._ended = spawn, reply, ended
+        self._visitor: Visitor | None = None
+        """Kept, with its groups and attributes, until the user is read again."""
+        self._tasks: dict[str, list[asyncio.Task[None]]] = {}
+        self._sent: dict[str, bool] = {}
+        self._epoch = token_hex(8)
+        self._version = 0
+        self._send_lock = asyncio.Lock()
+        """Serializes evaluations, so that an older result is never sent after a newer one."""
+
+    def watch(self, name: str) -> None:
+        flag = flag_for(name.removeprefix(PREFIX), self._alias)
+        self._tasks[name] = [self._spawn(self._follow(name, flag, ref)) for ref in (flag.for_everybody, flag.rollout)]
+
+    def unwatch(self, name: str) -> None:
+        self._sent.pop(name, None)
+        for task in self._tasks.pop(name):
+            task.cancel()
+
+    def change_user(self, user: Any) -> None:
+        self._user, self._visitor = user, None
+        for name in self._tasks:
+            self._spawn(self._send(name, flag_for(name.removeprefix(PREFIX), self._alias)))
+
+    async def _follow(self, name: str, flag: Flag, ref: DRef[Any]) -> None:
+        while True:
+            try:
+                async with ref.changes() as changes:
+                    async for _ in changes:
+                        await self._send(name, flag)
+                return self._ended()
+            except Unavailable as error:
+                logger.warning("dref: %r cannot be watched for a page now: %s", name, error)
+                await asyncio.sleep(RETRY)
+
+    async def _send(self, name: str, flag: Flag) -> None:
+        async with self._send_lock:
+            self._visitor = self._visitor or visitor_of_scope(self._scope, self._user)
+            decision = await flag.aexplain(self._visitor)
+            if name not in self._tasks:
+                return
+            if self._sent.get(name) is not decision.on:
+                self._sent[name] = decision.on
+                self._version = max(self._version + 1, time.time_ns() // 1000)
+                self._reply(wire.snapshot(name, (self._epoch, self._version), to_json(decision.on), deleted=False))
+            if decision.reason is Reason.ERROR:  # the page shows it as off, as a view would, and marks it
+                del self._sent[name]
+                self._reply(wire.error("invalid-value", "the server's log says why", names=[name]))

@@ -1,0 +1,134 @@
+"""The locks that a thread keeps until its database transactions end.
+
+Later blocks of these transactions adopt a kept lock. Under `async_to_sync` several tasks may want it at once. The
+server would let them wait until the commit, so they take turns here.
+"""
+
+from __future__ import annotations
+
+import threading
+import weakref
+from asyncio import CancelledError
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from dref_django.backends.recipes import Flow, Pause
+from dref_django.core.clock import clock
+from dref_django.core.concurrency.waker import Waker
+from dref_django.core.hooks import call_chain, transaction_end
+from dref_django.core.names import GROUP_SEPARATOR
+from dref_django.exceptions import LockLost, LockTimeout
+
+from .handle import LockHandle
+from .scope import Key, Scope, refuse_commit_if_lost
+
+
+def rivals(lease: str) -> tuple[str, ...]:
+    """The leases whose holders keep a caller from this one. A reader's is the writer's with a separator at its end."""
+    shared = lease.endswith(GROUP_SEPARATOR)
+    return (lease.removesuffix(GROUP_SEPARATOR),) if shared else (lease, lease + GROUP_SEPARATOR)
+
+
+class _Ticket:
+    """A block's place in the queue for one lock."""
+
+    def __init__(self, scope: Scope, key: Key) -> None:
+        self.scope = weakref.ref(scope)
+        self.key = key
+        self.waker: Waker | None = None
+        """None unless the block waits for its turn."""
+
+
+class Keeper:
+    """The kept locks of one thread. As in `renewal.py`, each change is one atomic operation, so there is no mutex."""
+
+    def __init__(self) -> None:
+        self.handles: dict[Key, tuple[LockHandle, ...]] = {}
+        """Several for a semaphore."""
+        self._queue: list[_Ticket] = []
+
+    def find(self, key: Key, *, unused: bool) -> LockHandle | None:
+        """The kept handle that may be adopted first. `unused`: not one that another task works under."""
+        used = [held for scope in self._others(list(self._queue)) for held in scope.handles] if unused else []
+        handles = [held for held in self.handles.get(key, ()) if held.remaining() > 0 and held not in used]
+        return min(handles, key=LockHandle.kept_for, default=None)
+
+    def keep(self, scope: Scope, transactions: call_chain.Transactions, release: Callable[[bool], None]) -> None:
+        """Keeps what the block owns. Calls `release(may_block)` when the transactions and all its work are over."""
+        if not scope.owned:
+            return
+        kept = [(key, held) for key, held in zip(scope.keys, scope.handles, strict=True) if held in scope.owned]
+
+        def ended(may_block: bool) -> None:
+            for key, held in kept:
+                if others := tuple(other for other in self.handles.pop(key, ()) if other is not held):
+                    self.handles[key] = others
+            users = [user for ticket in list(self._queue) if (user := ticket.scope()) is not None]
+            users = [user for user in users if any(held in scope.owned for held in user.handles)]
+            call_chain.after(
+                [call for user in (scope, *users) for call in list(user.calls)], partial(release, may_block)
+            )
+
+        transactions.in_own_thread(partial(transaction_end.after_all, transactions.connections, ended))
+        for key, held in kept:
+            if not held.released:  # it is, if the connection was closed during the block
+                self.handles[key] = (*self.handles.get(key, ()), held)
+
+    # --- turns ----------------------------------------------------------------------------------------------------
+
+    def take_turn(self, scope: Scope, key: Key, holders: int, deadline: float) -> Flow[None]:
+        """Waits until fewer than `holders` blocks of other tasks are ahead. `end_turn` must follow, also on errors."""
+        ticket, (using, lease) = _Ticket(scope, key), key
+        keys = [(using, rival) for rival in rivals(lease)]
+        self._queue.append(ticket)
+        while True:
+            ticket.waker = waker = Waker()
+            queue = list(self._queue)
+            if len(self._others([each for each in queue[: queue.index(ticket)] if each.key in keys])) < holders:
+                break
+            if clock() >= deadline:
+                kind, _, name = lease.removesuffix(GROUP_SEPARATOR).partition(":")
+                raise LockTimeout(f"{kind} {name!r} was not free in time. Another task of this transaction holds it.")
+            yield Pause(min(deadline - clock(), threading.TIMEOUT_MAX), waker)
+        ticket.waker = None
+        self._wake()
+
+    def end_turn(self, scope: Scope) -> None:
+        for ticket in list(self._queue):
+            if ticket.scope() is scope:
+                self._queue.remove(ticket)
+        self._wake()
+
+    def _wake(self) -> None:
+        """Wakes the first waiter of each lock. When its turn begins, it wakes the next one."""
+        for waker in {ticket.key: waker for ticket in self._queue[::-1] if (waker := ticket.waker)}.values():
+            waker.set()
+
+    def _others(self, tickets: list[_Ticket]) -> list[Scope]:
+        """The blocks of these tickets, without those that surround the caller."""
+        chain = call_chain.call_chain()
+        return [scope for ticket in tickets if (scope := ticket.scope()) is not None and not scope.covers(chain)]
+
+
+def check_at_commit(scope: Scope, error: BaseException | None, transactions: call_chain.Transactions) -> None:
+    """Stops the transactions around a block that has ended from committing, if its locks are lost by then."""
+    if scope.loss() is not None and (error is None or isinstance(error, LockLost | CancelledError)):
+        return  # the block raises `LockLost`, so its caller decides about the transactions
+    check = partial(refuse_commit_if_lost, scope.handles)
+    transactions.in_own_thread(partial(transaction_end.before_commit, transactions.connections, check))
+
+
+_keepers: Final[weakref.WeakKeyDictionary[threading.Thread, Keeper]] = weakref.WeakKeyDictionary()
+
+
+def keeper_of(thread: threading.Thread) -> Keeper:
+    return _keepers.get(thread) or _keepers.setdefault(thread, Keeper())
+
+
+def current_keeper() -> Keeper | None:
+    """The keeper that a block must ask before it asks the server, if any."""
+    if (lent := call_chain.lent_transactions()) is not None:
+        return keeper_of(lent.thread)
+    keeper = _keepers.get(threading.current_thread())
+    return keeper if keeper is not None and keeper.handles else None

@@ -1,0 +1,199 @@
+"""Puts a copy of a log in the place of a back end's own, so that no reader or writer sees a mixture of the two.
+
+1. Write the entries that the present open page does not lead to.
+2. Switch: one batch changes the open page, the checkpoints, and the entries that readers may be using.
+3. Delete what the new open page does not lead to.
+
+Steps 1 and 2 fail if a writer has changed the open page meanwhile. If that goes on, or step 2 would be too large, the
+log is parked first: it becomes an empty one with far higher numbers, whose writers touch none of the copy's entries.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Final, NamedTuple, cast
+
+from dref_django.backends import Backend
+from dref_django.backends.recipes import new_idempotency_key
+from dref_django.core.commands import ABSENT, BATCH_BYTES, Check, Data, Delete, Read, Row, Status, Write, in_batches
+from dref_django.exceptions import InvalidValue, Unavailable
+
+from .backup import AT_ONCE, Entries, head_of, is_filed, scanned
+from .consumers.checkpoints import _schema, checkpoint_name
+from .events import Position, checksum
+from .index import SPAN
+from .pages import FORMAT, REGISTER, Page, entry_name, filed_prefix, log_of, open_name
+
+COPIED: Final = "to-copy"
+"""During a move, this entry of the target has the log's last position as it was copied."""
+ATTEMPTS: Final = 3
+FAR: Final = 1 << 32
+"""By how much the numbers of a parked log are higher."""
+_FILED: Final = re.compile(r"page(s?):([0-9]+)\Z")
+
+
+class LeftOut(NamedTuple):
+    """Events of the source that are not copied, because the target's log has events of its own."""
+
+    after: Position | None
+    """The last one that was copied, if any."""
+
+
+def is_record_of_move(name: str) -> bool:
+    return (log := log_of(name)) is not None and name == entry_name(log, COPIED)
+
+
+class Replacement:
+    """`rows`: all entries of the log, or none to delete it. `ttl_of` gives what is left of a row's life by now."""
+
+    def __init__(self, target: Backend, log: str, rows: Iterable[Row], ttl_of: Callable[[Row], int | None]) -> None:
+        self._target, self._log, self._ttl_of = target, log, ttl_of
+        self._open, self._record = open_name(log), entry_name(log, COPIED)
+        self._copy = {row.name: row for row in rows}
+        self._head = self._head_of(self._copy)
+
+    def replace(self) -> None:
+        """Whatever the target has, also what is appended meanwhile, is gone afterwards."""
+        for _ in range(ATTEMPTS):
+            if self._switch(present := self._present(), self._copy, may_be_large=False):
+                return
+        start = max(self._head.last, self._head_of(present).last) + FAR
+        parked = Page(self._log, start - 1, b"", new_idempotency_key(), start, oldest=start, terms=self._head.terms)
+        self._target.execute([Write(self._open, parked.stored(), op=new_idempotency_key())])
+        self._switch(self._present(), self._copy, is_guarded=False)
+        filed = scanned(self._target.execute, filed_prefix(self._log), values=False)
+        self._remove(row for row in filed.values() if _numbers(row.name).stop > start)
+
+    def follow(self, *, overwrite: bool) -> LeftOut | None:
+        """For a move: replaces the target's log only while all of its events have come from the source.
+
+        With `overwrite`, it also replaces a log to which this move has not copied yet.
+        """
+        end = self._end(self._head)
+        record = json.dumps(str(end)).encode()
+        copy = self._copy | {self._record: Row(self._record, 0, len(record), None, record)}
+        for _ in range(ATTEMPTS):
+            present = self._present()
+            noted = present.get(self._record)
+            copied = None if noted is None else Position.parse(json.loads(cast("bytes", noted.data)))
+            if copied is None and overwrite:
+                self._copy = copy
+                self.replace()
+                return None
+            if not self._has_nothing_after(copied, present):
+                return LeftOut(copied) if self._head.last and end != copied else None
+            if self._switch(present, copy | (self._further(present) if copied else {})):
+                return None
+        raise Unavailable(
+            f"the log {self._log!r} was changed in the target during each of {ATTEMPTS} tries to copy it."
+        )
+
+    def _has_nothing_after(self, copied: Position | None, present: Entries) -> bool:
+        try:
+            head = head_of(self._log, present)
+        except InvalidValue:
+            return self._open in self._copy and self._copy[self._open].data == present[self._open].data
+        return not head.last or self._end(head) == copied
+
+    def _further(self, present: Entries) -> Entries:
+        """The checkpoints of the consumers that have come further in the target than in the source."""
+        return {
+            name: row
+            for name, row in present.items()
+            if name.startswith(checkpoint_name(self._log, "")) and _handled(row) > _handled(self._copy.get(name))
+        }
+
+    def _switch(self, present: Entries, wanted: Entries, *, is_guarded: bool = True, may_be_large: bool = True) -> bool:
+        """The three steps. False if the log is as it was."""
+        early: list[Write] = []
+        switch: list[Write | Delete] = []
+        late: list[Row] = []
+        head = self._head_of(present)
+        for name in sorted((present.keys() | wanted.keys()) - {self._open}):
+            old, new, filed = present.get(name), wanted.get(name), is_filed(self._log, name)
+            if new is None:
+                if filed and not _leads_to(self._head, name):
+                    late.append(present[name])
+                else:
+                    switch.append(Delete(name, op=new_idempotency_key()))
+            elif new is not old and not (filed and old and (old.data, bool(old.left)) == (new.data, bool(new.left))):
+                (early if filed and not _leads_to(head, name) else switch).append(self._write(new))
+        if not may_be_large and (len(switch) > AT_ONCE or sum(map(_size, switch)) > BATCH_BYTES):
+            return False
+
+        expect = present[self._open].version if self._open in present else ABSENT
+        guard = [Check(self._open, expect)] if is_guarded else []
+        if not all(self._applied([*guard, *batch]) for batch in in_batches(early, AT_ONCE, _size)):
+            return False
+        opening = (
+            self._write(wanted[self._open]) if self._open in wanted else Delete(self._open, op=new_idempotency_key())
+        )
+        opening.expect = expect if is_guarded else None
+        if not self._applied([opening, *switch]):
+            return False
+        self._register()
+        self._remove(late)
+        return True
+
+    def _register(self) -> None:
+        name = REGISTER + self._log
+        if self._open in self._copy:
+            self._target.execute([self._write(self._copy[self._open]._replace(name=name, data=FORMAT))])
+            return
+        listed, begun = self._target.execute([Read(name), Read(self._open)])
+        if listed.data is not None and begun.data is None:
+            self._target.execute([Delete(name, listed.version, new_idempotency_key())])
+
+    def _remove(self, rows: Iterable[Row]) -> None:
+        """Leaves those that a writer has filed again meanwhile."""
+        for batch in in_batches(rows, AT_ONCE, lambda row: 0):
+            while batch:
+                replies = self._target.execute([Delete(row.name, row.version, new_idempotency_key()) for row in batch])
+                batch = [row for row, reply in zip(batch, replies, strict=True) if reply.status is Status.ABORTED]
+
+    def _present(self) -> Entries:
+        return scanned(self._target.execute, entry_name(self._log, ""), values=True)
+
+    def _head_of(self, entries: Entries) -> Page:
+        """A damaged open page leads to no other entry."""
+        with suppress(InvalidValue):
+            return head_of(self._log, entries)
+        return Page(self._log)
+
+    def _end(self, head: Page) -> Position:
+        return Position(head.last, head.last_key, checksum(self._log))
+
+    def _write(self, row: Row) -> Write:
+        return Write(row.name, cast("Data", row.data), ttl=self._ttl_of(row), op=new_idempotency_key())
+
+    def _applied(self, batch: list[Check | Write | Delete]) -> bool:
+        return all(reply.status is Status.APPLIED for reply in self._target.execute(batch))
+
+
+def _handled(checkpoint: Row | None) -> int:
+    """The number up to which a consumer has come; -1 if that is not known."""
+    with suppress(InvalidValue):
+        if checkpoint is not None:
+            return int(_schema().decode(cast("Data", checkpoint.data)).position.number)
+    return -1
+
+
+def _numbers(name: str) -> range:
+    """The number of a page, or the numbers that a part of the index covers."""
+    if (match := _FILED.search(name)) is None:
+        return range(0)
+    number, span = int(match[2]), SPAN if match[1] else 1
+    return range(number * span, (number + 1) * span)
+
+
+def _leads_to(head: Page, name: str) -> bool:
+    """Whether the readers or writers of a log with this open page may use the filed entry."""
+    numbers = _numbers(name)
+    return numbers.start < head.first and numbers.stop > min(head.oldest, head.first - 1)
+
+
+def _size(command: Write | Delete) -> int:
+    return len(command.data) if isinstance(command, Write) and isinstance(command.data, bytes) else 0

@@ -1,0 +1,1 @@
+"""What all subcommands share: arguments, output, signals and exit codes. Begin with `arguments.py`."""

@@ -1,0 +1,111 @@
+"""Arguments that several subcommands share."""
+
+from __future__ import annotations
+
+import argparse
+import getpass
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from django.core.management.base import CommandError, CommandParser, OutputWrapper
+
+from dref_django.backends import settings as conf
+from dref_django.core.clock import MAX_SECONDS
+from dref_django.core.durations import EXAMPLES
+from dref_django.core.names import grouped
+from dref_django.core.parsing import as_seconds, bare
+from dref_django.refs import catalog
+
+from . import exits
+
+
+def add_using(parser: CommandParser) -> None:
+    parser.add_argument(
+        "--using", default=conf.DEFAULT_ALIAS, metavar="ALIAS", help="which of DREF_BACKENDS (default: %(default)s)"
+    )
+
+
+def add_json(parser: CommandParser) -> None:
+    parser.add_argument("--json", action="store_true", help="for programs: one JSON object per line")
+
+
+def add_ref(parser: CommandParser) -> None:
+    parser.add_argument("name", help="the ref's name")
+    parser.add_argument("--group", help="the ref's group, if it has one")
+    add_using(parser)
+    add_json(parser)
+
+
+def ref_name(options: dict[str, Any]) -> str:
+    return grouped(options["name"], options["group"])
+
+
+def add_prefix(parser: CommandParser) -> None:
+    parser.add_argument(
+        "prefix", nargs="?", default="", help='what the names begin with: shop. or "shop.*" (default: all)'
+    )
+
+
+def prefix_of(pattern: str, stderr: OutputWrapper) -> str:
+    """What the names begin with: the pattern without its star."""
+    prefix = pattern.removesuffix("*")
+    if "*" in prefix:
+        stderr.write(f"Warning: a star matches only at the end. The other one in {pattern!r} is part of the name.")
+    return prefix
+
+
+def add_new(parser: CommandParser) -> None:
+    parser.add_argument("--new", action="store_true", help="allow a name that is neither declared nor stored")
+
+
+def known_name(options: dict[str, Any]) -> str:
+    """The stored name. Refuses one that is neither declared nor stored, unless `--new`: it may be a typing error."""
+    if doubt := doubt_about_name(options):
+        raise CommandError(f"{doubt} --new creates it.", returncode=exits.USAGE)
+    return ref_name(options)
+
+
+def confirmed_name(options: dict[str, Any], stderr: OutputWrapper) -> str:
+    """Like `known_name`, but a person at a terminal is asked, and a script goes on with a warning."""
+    doubt = doubt_about_name(options)
+    if doubt and sys.stdin and sys.stdin.isatty() and stderr.isatty():
+        stderr.write(f"{doubt} Create it? [y/N] ", ending="")
+        stderr.flush()
+        if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+            raise CommandError("Nothing was changed.", returncode=exits.USAGE)
+    elif doubt:
+        stderr.write(f"Warning: {doubt} It is taken as a new ref; --new hides this warning.")
+    return ref_name(options)
+
+
+def doubt_about_name(options: dict[str, Any]) -> str:
+    """Says why the name may be a typing error; "" if it is known."""
+    name, using = ref_name(options), options["using"]
+    if options["new"] or catalog.find(name, using=using) is not None:
+        return ""
+    similar = " or ".join(repr(catalog.label(other)) for other in catalog.similar(name, using=using)[:3])
+    return f"{catalog.label(name)!r} is neither declared nor stored." + (f" Do you mean {similar}?" if similar else "")
+
+
+def duration_from(least: float) -> Callable[[str], float]:
+    """A `type=` for seconds, or text such as "1h30m", of `least` seconds or more."""
+
+    def parse(text: str) -> float:
+        with suppress(ValueError):
+            if least <= (seconds := float(as_seconds(bare(text)))) < MAX_SECONDS:
+                return seconds
+        raise argparse.ArgumentTypeError(
+            f"seconds must be a number, {least:g} or more and under {MAX_SECONDS:,}, not {text}. {EXAMPLES}"
+        )
+
+    return parse
+
+
+def user_name() -> str:
+    """The name of the system user who runs the command."""
+    try:
+        return getpass.getuser()
+    except (KeyError, OSError, ImportError):  # a container's user may have no name
+        return "a user without a name"

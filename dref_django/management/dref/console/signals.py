@@ -1,0 +1,45 @@
+"""Signals, for the subcommands that run until they are ended."""
+
+from __future__ import annotations
+
+import signal
+import threading
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, Final
+
+from dref_django.core.concurrency.background import Service
+
+SIGNAL_CHECK_INTERVAL: Final = 0.5
+"""Seconds between two checks for a signal. The system may deliver a signal to any thread, which does not wake the main
+thread, and only the main thread can handle it."""
+
+
+@contextmanager
+def handling(numbers: Iterable[int], handler: Callable[[int, Any], object]) -> Iterator[None]:
+    """Calls `handler(number, frame)` for these signals within the block."""
+    before = {number: signal.signal(number, handler) for number in numbers}
+    try:
+        yield
+    finally:
+        for number, old in before.items():
+            signal.signal(number, old)
+
+
+def run_until_ended(services: Sequence[Service]) -> None:
+    """Runs each service on its own thread, until SIGTERM or Ctrl-C."""
+
+    def stop(*_: object) -> None:
+        for service in services:
+            service.stop()
+
+    threads = [threading.Thread(target=service.run, name=type(service).__name__) for service in services]
+    with handling((signal.SIGINT, signal.SIGTERM), stop):
+        try:
+            for thread in threads:
+                thread.start()
+            for thread in threads:
+                while thread.is_alive():
+                    thread.join(SIGNAL_CHECK_INTERVAL)
+        finally:
+            stop()

@@ -1,0 +1,160 @@
+"""`manage.py dref run --lock NAME -- COMMAND` and `--leader NAME -- COMMAND`: one running copy in the whole cluster."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import errno
+import os
+import signal
+import sys
+import time
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from django.core.management.base import BaseCommand, CommandError, CommandParser
+
+from dref_django import backends
+from dref_django.backends.identity.guard import guarded
+from dref_django.core.process.posix import require_posix
+from dref_django.exceptions import DRefError, LockLost, Unavailable
+from dref_django.locks.election import Election
+from dref_django.locks.lock import Lock
+from dref_django.management.dref.console import exits
+from dref_django.management.dref.console.arguments import add_using, duration_from
+from dref_django.management.dref.console.signals import handling
+
+if TYPE_CHECKING:
+    from .child import Ended
+
+TTL: Final = 30.0
+"""Seconds. Longer than the default lease of a `Lock`: the command needs time to exit before the lease expires."""
+GRACE: Final = 10.0
+"""Seconds between SIGTERM and SIGKILL, where the lease is long enough for that."""
+MOST_GRACE: Final = 0.3
+"""The largest fraction of a lease between SIGTERM and SIGKILL. With more, a late renewal would end the command."""
+SHORTEST: Final = 1.0
+RETRY: Final = 1.0
+"""Seconds between two attempts of a candidate to reach the back end."""
+
+
+class Run(BaseCommand):
+    help = "Runs a command while a lock is held, or as long as it leads: one running copy in the whole cluster."
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        what = parser.add_mutually_exclusive_group(required=True)
+        what.add_argument("--lock", metavar="NAME", help="hold this lock meanwhile; end with 75 when it is not free")
+        what.add_argument("--leader", metavar="NAME", help="wait to be elected; after a lost lease wait again")
+        parser.add_argument(
+            "--ttl",
+            type=duration_from(SHORTEST),
+            default=TTL,
+            help="the lease in seconds (default: %(default)g): others wait so long when this host dies",
+        )
+        parser.add_argument(
+            "--timeout",
+            type=duration_from(0),
+            help="seconds to wait (default: 0 for --lock, for ever for --leader)",
+        )
+        parser.add_argument(
+            "--grace",
+            type=duration_from(0),
+            help=f"seconds between SIGTERM and SIGKILL (default: {GRACE:g}, and at most {MOST_GRACE:g} of the lease)",
+        )
+        parser.add_argument("--at-least", type=duration_from(0), default=0.0, help="keep the lock for so many seconds")
+        add_using(parser)
+        parser.add_argument("command", nargs=argparse.REMAINDER, help="-- COMMAND [ARGUMENT ...]")
+
+    def handle(self, *args: Any, **options: Any) -> None:
+        require_posix("manage.py dref run", "`lock` or `Election` in the program itself")
+        command = options["command"][1:] if options["command"][:1] == ["--"] else options["command"]
+        if not command:
+            raise CommandError("There is no command: manage.py dref run --lock NAME -- COMMAND", returncode=exits.USAGE)
+        if options["at_least"] and options["lock"] is None:
+            raise CommandError("--at-least works with --lock only.", returncode=exits.USAGE)
+        ttl, timeout, using = options["ttl"], options["timeout"], options["using"]
+        grace = _grace(options)
+        with _plain_leases(using), handling((signal.SIGTERM, signal.SIGHUP, signal.SIGINT), _leave):
+            if options["lock"] is not None:
+                lock = Lock(options["lock"], ttl=ttl, at_least=options["at_least"], using=using)
+                ended = self._run(lock, 0.0 if timeout is None else timeout, command, grace)
+            else:
+                election = Election(
+                    options["leader"], ttl=ttl, metadata={"command": Path(command[0]).name}, using=using
+                )
+                ended = self._lead(election, timeout, command, grace)
+        if code := self._code(ended, command[0]):
+            sys.exit(code)
+
+    def _lead(self, election: Election, timeout: float | None, command: list[str], grace: float) -> Ended:
+        while True:
+            try:
+                ended = self._run(election.lead(timeout), timeout, command, grace)
+            except Unavailable as error:  # if every candidate gave up, nobody would lead after the outage
+                if timeout is not None:
+                    raise
+                self.stderr.write(f"{error} Still waiting to lead {election.name!r}.")
+                time.sleep(RETRY)
+                continue
+            if not ended.lost or ended.asked:
+                return ended
+            self.stderr.write(f"{command[0]} was ended; waiting to lead {election.name!r} again.")
+
+    def _run(self, lock: Lock, timeout: float | None, command: list[str], grace: float) -> Ended:
+        from .child import Supervised  # it needs signals that Windows lacks
+
+        held = lock.acquire(timeout)
+        try:
+            return Supervised(held, command, grace).run()
+        finally:
+            try:
+                lock.release(held)
+            except LockLost as error:
+                self.stderr.write(str(error))
+            except DRefError as error:
+                self.stderr.write(f"{held.name!r} could not be released and will expire: {error}")
+
+    def _code(self, ended: Ended, command: str) -> int:
+        if ended.error:
+            self.stderr.write(f"{command}: {os.strerror(ended.error)}")
+            return exits.NOT_FOUND if ended.error == errno.ENOENT else exits.NOT_EXECUTABLE
+        if ended.lost:
+            self.stderr.write(f"{command} was ended, as its lease could not be proven any more.")
+            return exits.LOST
+        return ended.code
+
+
+def _grace(options: dict[str, Any]) -> float:
+    most = MOST_GRACE * options["ttl"]
+    grace: float | None = options["grace"]
+    if grace is not None and grace > most:
+        raise CommandError(
+            f"--grace {grace:g} leaves no room in a lease of {options['ttl']:g} s: at most {most:g}, or raise --ttl.",
+            returncode=exits.USAGE,
+        )
+    return min(GRACE, most) if grace is None else grace
+
+
+@contextlib.contextmanager
+def _plain_leases(alias: str) -> Iterator[None]:
+    """When this process is killed the command lives for a moment longer, so its lease must not end with the process."""
+    backend = backends.get_backend(alias)
+    options = backend.outliving()
+    if not options:
+        yield
+        return
+    params = replace(backend.params, options={**backend.params.options, **options})
+    own = guarded(type(backend)(params))
+    backends.install(alias, own)
+    try:
+        yield
+    finally:
+        backends.install(alias, backend)
+        own.close()
+
+
+def _leave(number: int, _: object) -> None:
+    """Ends the wait for the lock in an orderly way, while there is no command yet to forward the signal to."""
+    raise SystemExit(128 + number)

@@ -1,0 +1,50 @@
+"""When a scheduler checks each of its schedules next."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from heapq import heappop, heappush
+from typing import NamedTuple
+
+from dref_django.core.concurrency.jitter import chance
+
+from .timetable import EPOCH
+
+
+class Look(NamedTuple):
+    at: datetime
+    rank: float
+    """Random, because hosts that claim in different orders rarely conflict."""
+    name: str
+
+
+class Looks:
+    """A time for each name. The earliest ones are found without walking the others."""
+
+    def __init__(self) -> None:
+        self._by_name: dict[str, Look] = {}
+        self._heap: list[Look] = []
+        """Also has replaced looks, until they come first or outnumber the others."""
+
+    def __getitem__(self, name: str) -> datetime:
+        return self._by_name[name].at if name in self._by_name else EPOCH
+
+    def __setitem__(self, name: str, at: datetime) -> None:
+        look = self._by_name[name] = Look(at, chance.random(), name)
+        heappush(self._heap, look)
+        if len(self._heap) > 2 * len(self._by_name):
+            self._heap = sorted(self._by_name.values())
+
+    def first(self) -> datetime | None:
+        while self._heap and self._heap[0] is not self._by_name[self._heap[0].name]:
+            heappop(self._heap)
+        return self._heap[0].at if self._heap else None
+
+    def due(self, now: datetime, most: int) -> list[str]:
+        """The names that have been due longest. They stay due until they are given a later time."""
+        found: list[Look] = []
+        while len(found) < most and (at := self.first()) is not None and at <= now:
+            found.append(heappop(self._heap))
+        for look in found:
+            heappush(self._heap, look)
+        return [look.name for look in found]

@@ -1,0 +1,222 @@
+"""A new row begins at the defaults, and no living row loses a value for that."""
+
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from django.core.management import call_command
+from django.db import connections, transaction
+from django.db.models.signals import post_save
+
+from dref_django import Counter, Unavailable
+from dref_django.fields import UnsavedRow
+from dref_django.fields.lifecycle import early_writes
+from tests.fields.counted import sent
+from tests.fields.shop.models import Article, Part, Product, Review, Seat, Topic
+from tests.settings import NOWHERE_REDIS
+from tests.support.kinds import installed, make
+
+pytestmark = pytest.mark.django_db(
+    databases=["default", "pg"], transaction=True, available_apps=["dref_django", "tests.fields.shop"]
+)
+both_databases = pytest.mark.parametrize("pair", [("default", "memory"), ("pg", "redis")], indirect=True, ids="-".join)
+BY_SKU = {"update_conflicts": True, "unique_fields": ["sku"]}
+
+
+def empty(model, database):
+    model.objects.using(database).all()._raw_delete(database)
+
+
+def test_after_flush(articles):
+    key = articles.create(views=41, featured=True).pk
+    call_command("flush", interactive=False, database=articles.db)
+    new = articles.create(pk=key)
+    assert (new.views.get(), new.featured.get()) == (0, False)
+
+
+@both_databases
+class TestReusedKey:
+    def test_composite(self, database):
+        seats = Seat.objects.using(database)
+        for create in (lambda seat: seat.save(using=database), lambda s: seats.bulk_create([s], None, True)):
+            seats.create(hall="a", number=1, bookings=5)
+            empty(Seat, database)
+            create(Seat(hall="a", number="1"))
+            assert seats.get().bookings.get() == 0
+            empty(Seat, database)
+
+    def test_child_of_a_living_parent_keeps_the_parents_values(self, database):
+        key = Review.objects.using(database).create(views=41, stars=5).pk
+        empty(Review, database)
+        review = Review(pk=key)
+        review.save(using=database)
+        assert (review.views.get(), review.stars.get()) == (41, 3)
+
+    def test_receivers_and_commit_hooks_count_from_the_default(self, articles):
+        def count(instance, **_):
+            instance.views.increment()
+
+        key = articles.create(views=41, stock=5, label="old").pk
+        empty(Article, articles.db)
+        post_save.connect(count, sender=Article)
+        try:
+            with transaction.atomic(articles.db):
+                Article.stock.at(key, using=articles.db).on_commit().increment()
+                new = articles.create(pk=key)
+                assert new.stock.peek() == 10
+                assert new.label.compare_and_set("", "new")
+        finally:
+            post_save.disconnect(count, sender=Article)
+        assert (new.views.get(), new.stock.get(), new.label.get()) == (1, 11, "new")
+
+    def test_reimport_that_rolls_back_keeps_the_values(self, articles):
+        key = articles.create(views=41).pk
+        with transaction.atomic(articles.db):
+            empty(Article, articles.db)
+            assert articles.create(pk=key).views.get() == 0
+            transaction.set_rollback(True, articles.db)
+        assert articles.get().views.get() == articles.get().views.peek() == 41
+
+
+@both_databases
+class TestWrittenBeforeTheRow:
+    @pytest.mark.parametrize(("model", "key"), [(Part, 7), (Product, uuid.UUID(int=7))])
+    @pytest.mark.parametrize("bulk", [None, {}, {"ignore_conflicts": True}])
+    def test_is_kept_for_that_row_only(self, database, model, key, bulk):
+        rows, ref = model.objects.using(database), model.ref.at(key, using=database)
+
+        def create():
+            return rows.create(pk=key) if bulk is None else rows.bulk_create([model(pk=key)], **bulk)[0]
+
+        ref.increment()
+        ref.increment()
+        with transaction.atomic(database):
+            create()
+            transaction.set_rollback(True, database)
+        assert create().ref.get() == 5
+        ref.set(41)
+        empty(model, database)
+        assert create().ref.get() == 3
+        rows.all().delete()
+        ref.set(8)
+        assert create().ref.get() == 8
+
+    def test_flush_divides_old_values_from_early_ones(self, articles):
+        articles.create(pk=7, stock=41)
+        Article.views.at(8, using=articles.db).set(41)
+        call_command("flush", interactive=False, database=articles.db)
+        Article.views.at(7, using=articles.db).set(5)
+        Article.stock.at(7, using=articles.db).increment()
+        new = articles.create(pk=7)
+        assert (new.views.get(), new.stock.get(), articles.create(pk=8).views.get()) == (5, 10, 0)
+
+    def test_is_cleared_if_the_database_chooses_the_key(self, articles):
+        key = articles.create().pk
+        for step in (1, 2):
+            Article.views.at(key + step, using=articles.db).set(41)
+        made = [articles.create(), *articles.bulk_create([Article()])]
+        assert [(row.pk - key, row.views.get()) for row in made] == [(1, 0), (2, 0)]
+
+    def test_by_another_process_is_kept_under_a_fresh_random_key(self, database, monkeypatch):
+        rows = Product.objects.using(database)
+        rows.create(sku="first")
+        fresh, loaded, old = (Product(sku=sku) for sku in "abc")
+        fixed = Product(pk=uuid.UUID(int=7))
+        for row in (fresh, loaded, old, fixed):
+            Counter(Product.ref.at(row.pk, using=database).name).set(41)
+        rows.bulk_create([fresh, fixed])
+        loaded.save_base(raw=True, using=database)
+        monkeypatch.setattr(early_writes, "FRESH", -60)
+        old.save(using=database)
+        assert [row.ref.get() for row in (fresh, loaded, old, fixed)] == [41, 3, 3, 3]
+
+
+@both_databases
+class TestBeforeTheCommit:
+    def test_staged_value_is_read_and_cannot_be_changed(self, articles):
+        with transaction.atomic(articles.db):
+            article = articles.create(views=10)
+            assert article.views.get() == articles.get().views.peek() == articles.with_refs().get().views() == 10
+            for ref in (articles.get().views, Article.views.at(article.pk, using=articles.db)):
+                with pytest.raises(UnsavedRow, match="on_commit"):
+                    ref.increment()
+        assert articles.get().views.increment() == 11
+
+    def test_row_that_is_made_again_cannot_be_changed(self, database):
+        topics = Topic.objects.using(database)
+        old = topics.create(slug="a", hits=5)
+        with transaction.atomic(database):
+            topics.all().delete()
+            assert old.hits.decrement() == 4  # as a receiver of post_delete may
+            with pytest.raises(UnsavedRow, match="deleted and made again"):
+                topics.create(slug="a").hits.set(8)
+
+
+@pytest.mark.django_db(databases=["default"])
+def test_blocks_that_have_ended_in_a_test_case_refuse_nothing(memory):
+    with transaction.atomic():
+        Article.objects.create(views=10)
+    with transaction.atomic():
+        Article.objects.get().views.set(1)
+    assert Article.objects.get().views.increment() == 2
+
+
+@both_databases
+class TestUpsert:
+    def test_may_name_only_a_ref_field(self, database):
+        products = Product.objects.using(database)
+        product, unused = products.create(sku="7", ref=7), uuid.uuid4()
+        products.bulk_create([Product(pk=unused, sku=7, ref=50)], update_fields=["ref"], **BY_SKU)
+        assert (product.ref.get(), Product.ref.at(unused, using=database).get()) == (50, 3)
+
+    def test_refuses_two_values_for_one_row(self, database):
+        parts = Part.objects.using(database)
+        with pytest.raises(ValueError, match="the same row"):
+            parts.bulk_create([Part(sku="a", ref=1), Part(sku="a", ref=2)], 1, update_fields=["title"], **BY_SKU)
+        assert not parts.exists()
+
+
+@pytest.mark.parametrize("options", [{"ignore_conflicts": True}, {**BY_SKU, "update_fields": ["title"]}])
+def test_upsert_leaves_a_row_alone_that_another_process_has_just_inserted(memory, options):
+    parts = Part.objects.using("pg")
+
+    def other():
+        parts.create(pk=1, sku="a", ref=41)
+        connections.close_all()
+
+    def overtake(execute, sql, *rest):
+        if sql.startswith("INSERT"):
+            with ThreadPoolExecutor() as pool:
+                pool.submit(other).result()
+        return execute(sql, *rest)
+
+    with connections["pg"].execute_wrapper(overtake):
+        parts.bulk_create([Part(pk=1, sku="a")], **options)
+    assert parts.get().ref.get() == 41
+
+
+def shared(model, alias):
+    return "" if alias in ("default", "pg") else alias
+
+
+def test_row_that_moves_between_databases_of_one_namespace_keeps_its_values(memory, settings):
+    settings.DREF_FIELD_NAMESPACE = f"{__name__}.shared"
+    article = Article.objects.create(views=41)
+    article.save(using="pg")
+    assert article.views.get() == 41
+
+
+def test_rows_are_created_while_the_back_end_is_away(request, caplog):
+    with installed(make("redis", request, options={"URL": NOWHERE_REDIS}, timeout=0.1)) as away, sent(away) as batches:
+        article = Article.objects.create()
+        assert (Article.objects.count(), len(batches)) == (1, 1)
+        with pytest.raises(Unavailable):
+            article.views.get()
+    assert "may show the values of the former row" in caplog.text
+
+
+@pytest.mark.django_db(databases=["default", "pg"])
+def test_inserts_in_a_test_case_take_no_more_queries(articles, django_assert_num_queries):
+    with django_assert_num_queries(2, using=articles.db):
+        articles.create(views=1)
+        articles.bulk_create([Article(views=2)])

@@ -1,0 +1,20 @@
+"""Calls that may query the database, made for many pages at once."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from django.db import InterfaceError
+
+from dref_django.live.access import sync_calls
+from tests.support.patience import PATIENCE
+
+
+async def test_nobody_waits_for_ever_when_the_connection_cannot_be_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail() -> None:
+        raise InterfaceError("connection already closed")
+
+    monkeypatch.setattr(sync_calls, "close_old_connections", fail)
+    with pytest.raises(InterfaceError):
+        await asyncio.wait_for(sync_calls.in_thread(str, 1), PATIENCE)

@@ -1,6 +1,7 @@
 """A Sphinx extension that writes parts of the reference from the code: options, shell commands and tags."""
 
 import argparse
+import ast
 import inspect
 import re
 import sys
@@ -28,6 +29,15 @@ def options_of(function: Any) -> Iterator[str]:
                 yield from getattr(sys.modules[each.__module__], unpacked[1]).__annotations__
 
 
+def options_of_new(cls: type) -> Iterator[str]:
+    """The same for the overloads of `__new__`. They are read from the source, as only type checkers define them."""
+    for node in ast.walk(ast.parse(inspect.getsource(cls))):
+        if isinstance(node, ast.FunctionDef) and node.name == "__new__":
+            yield from (argument.arg for argument in node.args.kwonlyargs)
+            if unpacked := re.search(r"Unpack\[(\w+)", ast.unparse(node.args)):
+                yield from getattr(sys.modules[cls.__module__], unpacked[1]).__annotations__
+
+
 def spell_options_out(
     app: Sphinx, kind: str, name: str, thing: Any, settings: object, signature: str | None, result: str | None
 ) -> tuple[str, str | None] | None:
@@ -36,7 +46,11 @@ def spell_options_out(
     if not signature or "**" not in signature or not inspect.isfunction(function):
         return None
     named = inspect.signature(function).parameters
-    options = [f"{option}=..." for option in dict.fromkeys(options_of(function)) if option not in named]
+    found = list(options_of(function))
+    if inspect.isclass(thing) and "__new__" in vars(thing):  # Sphinx has taken its (*args, **options)
+        signature = str(inspect.signature(function)).replace("self, ", "", 1)
+        found += options_of_new(thing)
+    options = [f"{option}=..." for option in dict.fromkeys(found) if option not in named]
     if not options:
         return None
     before = signature.rpartition("**")[0]

@@ -85,17 +85,18 @@ def _stripes_among(names: list[str], using: str) -> Iterator[checks.CheckMessage
         yield checks.Warning(
             f"{catalog.label(stripe)!r} looks like a stripe that is not yet added into {catalog.label(counter)!r}.",
             hint=f"If that counter was ever declared with stripes=, run `manage.py dref upgrade {options}`.",
+            # docs: entries look like stripes that their counter does not include; see docs/reference/old_names.md
             id="dref.W105",
         )
 
 
 def changed_code(folder: Path) -> Iterator[checks.CheckMessage]:
-    """dref.W106: lines that may be written for another release. Only their author can tell."""
     for path in _sources(folder):
         text = path.read_text(encoding="utf-8", errors="replace")
         for pattern, change in PATTERNS[path.suffix].items():
             for match in re.finditer(pattern, text):
                 line = text.count("\n", 0, match.start()) + 1
+                # docs: `dref upgrade` only: a line of code may be written for another release
                 yield checks.Warning(change, obj=f"{path}:{line}", id="dref.W106")
 
 
@@ -108,7 +109,6 @@ def _sources(folder: Path) -> Iterator[Path]:
 
 
 def hidden_attributes(using: str) -> Iterator[checks.CheckMessage]:
-    """dref.W107: declared refs and fields whose value hides an attribute of the ref from templates."""
     refs = (known_ref(name, using) for name in declared_names(using=using))
     types = {repr(ref): ref._value_type() for ref in refs if ref is not None}
     fields = declared_fields(tuple(apps.get_models()))
@@ -116,6 +116,7 @@ def hidden_attributes(using: str) -> Iterator[checks.CheckMessage]:
     for label, kind in types.items():
         if hidden := ", ".join(sorted(_hidden_by(kind))):
             text = f"In a template these belong to the value, not to the ref: {hidden}."
+            # docs: `dref upgrade` only: in templates, a ref's value hides an attribute of the ref
             yield checks.Warning(text, obj=label, id="dref.W107")
 
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 @checks.register("dref")
 def check_fields(app_configs: Sequence[AppConfig] | None = None, **_: Any) -> list[checks.CheckMessage]:
-    """Django's own checks of a field, and dref.E080 to dref.W087, which docs/reference/checks.md lists."""
+    """Django's own checks of a field, and ours."""
     chosen = [model for model in apps.get_models() if app_configs is None or model._meta.app_config in app_configs]
     fields = declared_fields(tuple(apps.get_models()))
     messages: list[checks.CheckMessage] = []
@@ -43,7 +43,6 @@ def check_fields(app_configs: Sequence[AppConfig] | None = None, **_: Any) -> li
 
 @checks.register("dref")
 def check_aliases(**_: Any) -> list[checks.CheckMessage]:
-    """dref.W120: two aliases may be one database. dref.E124: DREF_SAME_DATABASE is wrong."""
     given: object = aliases.declared()
     if not isinstance(given, dict) or any(
         alias not in connections
@@ -53,6 +52,7 @@ def check_aliases(**_: Any) -> list[checks.CheckMessage]:
         for alias, same in given.items()
     ):
         text = f"{aliases.SETTING} must map aliases of DATABASES, other than 'default', to the alias of their primary."
+        # docs: `DREF_SAME_DATABASE` is wrong
         return [checks.Error(text, hint='For example {"replica": "default"}.', id="dref.E124")]
     if not declared_fields(tuple(apps.get_models())):
         return []
@@ -61,7 +61,7 @@ def check_aliases(**_: Any) -> list[checks.CheckMessage]:
             f"The databases {alias!r} and {first!r} have the same NAME, but their rows have separate refs.",
             hint=f"If {alias!r} is a replica or a second alias, set {aliases.SETTING} = {{{alias!r}: {first!r}}}; "
             f"if it is a database of its own, {{{alias!r}: {alias!r}}}.",
-            id="dref.W120",
+            id="dref.W120",  # docs: two aliases have the same `NAME`, but their rows have separate refs
         )
         for alias, first in aliases.lookalikes()
         if alias not in _aliases_of_back_ends()
@@ -76,10 +76,10 @@ def _aliases_of_back_ends() -> set[object]:
         return set()
 
 
-def _error(number: int, text: str, hint: str, obj: object) -> checks.CheckMessage:
+def _error(check_id: str, text: str, hint: str, obj: object) -> checks.CheckMessage:
     """From dref.E083 on these are warnings: such models ran before the checks existed. The ids are public."""
-    kind = checks.Error if number < 83 else checks.Warning
-    return kind(text, hint=hint, obj=obj, id=f"dref.E{number:03}")
+    kind = checks.Error if check_id < "dref.E083" else checks.Warning
+    return kind(text, hint=hint, obj=obj, id=check_id)
 
 
 # --- fields -------------------------------------------------------------------------------------------------------
@@ -89,7 +89,8 @@ def _pair(one: DRefField[Any], other: DRefField[Any]) -> list[checks.CheckMessag
     if one.ref_using != other.ref_using or not one.pattern.may_collide(other.pattern):
         return []
     text = f"A ref of {one} may have the same name as a ref of {other}: {one.pattern} and {other.pattern}."
-    return [_error(81, text, "Put {app}, {model} and {field} into the patterns, or remove name=.", one.owner)]
+    # docs: the patterns of two ref fields let two rows share a ref
+    return [_error("dref.E081", text, "Put {app}, {model} and {field} into the patterns, or remove name=.", one.owner)]
 
 
 def _key(field: DRefField[Any]) -> Iterator[checks.CheckMessage]:
@@ -98,18 +99,20 @@ def _key(field: DRefField[Any]) -> Iterator[checks.CheckMessage]:
         if not names.has_one_text(part):
             text = f"{field}: a key of the type {type(part).__name__} may be written in several ways, so that "
             hint = "Use a primary key of integers, UUIDs, text, dates or IP addresses, or a composite one of these."
-            yield _error(80, text + "no ref can be named after it.", hint, field.owner)
+            # docs: a ref field is on a model whose key may be written in several ways
+            yield _error("dref.E080", text + "no ref can be named after it.", hint, field.owner)
     if field.columns is not None and len(parts) > 1:
         text = f"{field}: rows with a composite primary key cannot be mirrored."
         hint = "Remove mirror=True, or give the model a primary key of one column."
-        yield _error(82, text, hint, field.owner)
+        yield _error("dref.E082", text, hint, field.owner)  # docs: a mirrored field is on a model with a composite key
 
 
 def _options(field: DRefField[Any]) -> Iterator[checks.CheckMessage]:
     if field.column_options:
         text = f"{field} has no column, so {', '.join(field.column_options)} would have no effect."
         hint = "Remove the option. To allow None, include it in the type: type=str | None."
-        yield _error(83, text, hint, field.owner)
+        # docs: a warning: a ref field has an option that needs a column, such as `unique` or `null`
+        yield _error("dref.E083", text, hint, field.owner)
 
 
 def _copied(field: DRefField[Any]) -> Iterator[checks.CheckMessage]:
@@ -118,7 +121,8 @@ def _copied(field: DRefField[Any]) -> Iterator[checks.CheckMessage]:
         hint = (
             "Leave fields without a column out of the copy. docs/guide/packages.md shows it for django-simple-history."
         )
-        yield _error(86, text, hint, field.owner)
+        # docs: a warning: a package has copied a ref field to a model of its own
+        yield _error("dref.E086", text, hint, field.owner)
 
 
 def _cascades(field: DRefField[Any]) -> Iterator[checks.CheckMessage]:
@@ -127,6 +131,7 @@ def _cascades(field: DRefField[Any]) -> Iterator[checks.CheckMessage]:
         if in_database is not None and getattr(key.remote_field, "on_delete", None) is in_database:
             text = f"{key} has on_delete=DB_CASCADE, which deletes rows without Django: the refs of {field} stay."
             hint = "Use CASCADE, or run `manage.py dref prune --delete` regularly."
+            # docs: `on_delete=DB_CASCADE` deletes rows of a model with ref fields, and leaves their refs
             yield checks.Warning(text, hint=hint, obj=field.owner, id="dref.W087")
 
 
@@ -159,7 +164,8 @@ def _sorting(model: type[models.Model], where: str, paths: Iterable[str]) -> Ite
         field = _without_column(model, path)
         if field is not None:
             text = f"{where} of {model._meta.label} names {path!r}, which has no column."
-            yield _error(84, text, f"Declare {field} with mirror=True.", model)
+            # docs: a warning: `Meta.ordering` or an admin class sorts or filters by a field without a column
+            yield _error("dref.E084", text, f"Declare {field} with mirror=True.", model)
 
 
 def _admins(chosen: list[type[models.Model]]) -> Iterator[ModelAdmin[Any]]:
@@ -181,4 +187,5 @@ def _admin(model_admin: ModelAdmin[Any]) -> Iterator[checks.CheckMessage]:
     if can_sort and shown:
         text = f"{label} offers to sort by {', '.join(shown)}, which has no column, and reads its refs one by one."
         hint = f"class {label}(DRefAdminMixin, ...), from dref_django.fields.admin."
-        yield _error(85, text, hint, type(model_admin))
+        # docs: a warning: an admin class lists ref fields, but lacks `DRefAdminMixin`
+        yield _error("dref.E085", text, hint, type(model_admin))

@@ -19,20 +19,22 @@ from .settings import configured
 
 
 def check_limits(**_: Any) -> list[checks.CheckMessage]:
-    """dref.E140: DREF_LIMITS is wrong. dref.E141: a limit names no back end. dref.W142, dref.W145: throttles."""
     messages: list[checks.CheckMessage] = []
     try:
         if hasattr(settings, "DREF_LIMITS"):
             configured()
     except ImproperlyConfigured as error:
-        messages.append(checks.Error(str(error), id="dref.E140"))
+        messages.append(checks.Error(str(error), id="dref.E140"))  # docs: `DREF_LIMITS` is wrong
     with suppress(Exception):  # Django's own checks report a URLconf that cannot be imported
+        # docs: our throttle classes cannot read a rate in `DEFAULT_THROTTLE_RATES`
         messages += [checks.Warning(problem, id="dref.W142") for problem in catalog.load()]
     if throttling := sys.modules.get("dref_django.limits.throttling"):
+        # docs: a throttle has its own `cache` or `throttle_success`, which cannot change the counts
         messages += [checks.Warning(problem, id="dref.W145") for problem in throttling.relying_on_the_cache()]
     with suppress(ImproperlyConfigured):  # dref.E001
         aliases = conf.aliases()
         messages += [
+            # docs: a limit's `using=` names no back end
             checks.Error(f"{each!r} names no back end.", hint=f"There are: {', '.join(aliases)}.", id="dref.E141")
             for each in declared_limits()
             if each.using not in aliases
@@ -41,7 +43,6 @@ def check_limits(**_: Any) -> list[checks.CheckMessage]:
 
 
 def check_support(**_: Any) -> list[checks.CheckMessage]:
-    """dref.W143: the back end of a limit lacks the command Take. dref.W144: the proxies are not named."""
     try:
         used = [backends.get_backend(alias) for alias in conf.aliases()]
     except ImproperlyConfigured:
@@ -49,6 +50,7 @@ def check_support(**_: Any) -> list[checks.CheckMessage]:
     with suppress(Exception):  # as above
         catalog.load()
     reasons = [catalog.why_unsupported(backend, backend.params.timeout) for backend in used]
+    # docs: `--deploy`: limits are declared on a back end that cannot count yet
     return [checks.Warning(reason, id="dref.W143") for reason in reasons if reason] + _proxies()
 
 
@@ -60,5 +62,6 @@ def _proxies() -> list[checks.CheckMessage]:
         if names and configured().proxies is None:
             text = "DREF_LIMITS['TRUSTED_PROXIES'] is not set. Behind a proxy, limits count all visitors as one."
             hint = 'List your proxies, as in DREF_LIMITS = {"TRUSTED_PROXIES": ["127.0.0.1"]}, or set 0 for none.'
+            # docs: `--deploy`: limits are declared, and `TRUSTED_PROXIES` is not set
             return [checks.Warning(text, hint=hint, id="dref.W144")]
     return []

@@ -171,7 +171,7 @@ class FencedModel(models.Model):
                         hint="Make it with models.Manager.from_queryset(FencedQuerySet), or derive it from "
                         "FencedManager.",
                         obj=cls,
-                        id="dref.E050",
+                        id="dref.E050",  # docs: the default or base manager of a `FencedModel` does not enforce fences
                     )
                 )
         return found

@@ -25,18 +25,17 @@ PROBE_TIMEOUT: Final = 1.0
 
 
 def check_settings(**_: Any) -> list[checks.CheckMessage]:
-    """dref.E001: the settings name no usable back end. dref.W001: `memory` by default in production."""
     try:
         aliases = conf.aliases()
     except ImproperlyConfigured as error:
-        return [checks.Error(str(error), id="dref.E001")]
+        return [checks.Error(str(error), id="dref.E001")]  # docs: the settings name no usable back end
     messages: list[checks.CheckMessage] = []
     if conf.is_forgotten():
         messages.append(
             checks.Warning(
                 "DREF_BACKEND is not set, so each process keeps its own refs and locks in memory.",
                 hint='Set DREF_BACKEND to "redis", "postgres" or "raft"; to "memory" if one process is all there is.',
-                id="dref.W001",
+                id="dref.W001",  # docs: no back end is set, and `memory` gives each process values of its own
             )
         )
     for alias in aliases:
@@ -50,8 +49,8 @@ def check_settings(**_: Any) -> list[checks.CheckMessage]:
 
 
 def check_live_settings(**_: Any) -> list[checks.CheckMessage]:
-    """dref.E040: DREF_LIVE is wrong. dref.E041: DREF_POLICY names no policy. Then the routes are checked."""
     messages: list[checks.CheckMessage] = check_credentials()
+    # docs: `DREF_LIVE` is wrong, or `DREF_POLICY` names no policy
     for configured, check in ((settings.configured, "dref.E040"), (policy.configured, "dref.E041")):
         try:
             configured()
@@ -61,12 +60,11 @@ def check_live_settings(**_: Any) -> list[checks.CheckMessage]:
 
 
 def check_refs(**_: Any) -> list[checks.CheckMessage]:
-    """dref.E002: refs that are attributes of several classes have one name, so they share one value."""
     return [
         checks.Warning(
             f"The refs {' and '.join(attributes)} are both called {name!r}, so they share one value.",
             hint="Rename a class or attribute, or give one of the refs a name of its own.",
-            id="dref.E002",
+            id="dref.E002",  # docs: a warning: refs of two classes have one derived name, so they share a value
         )
         for name, attributes in clashes().items()
     ]
@@ -87,14 +85,13 @@ def check_servers(**_: Any) -> list[checks.CheckMessage]:
 
 
 def _left_behind() -> Iterator[checks.CheckMessage]:
-    """dref.W002: a server that this project uses holds refs, but no setting names it as a back end any more."""
     used = {conf.configuration(alias).path for alias in conf.aliases()}
     for name in ("redis", "postgres"):
         if conf.SHORT_NAMES[name] not in used and _holds_refs(name):
             yield checks.Warning(
                 f"There are refs in {name}, which DREF_BACKEND does not name any more: the site does not see them.",
                 hint=f"Copy them with `manage.py dref copy --from {name} --to ...`, or delete them.",
-                id="dref.W002",
+                id="dref.W002",  # docs: refs were left behind in another back end when the setting changed
             )
 
 

@@ -8,7 +8,6 @@ from django.core.exceptions import ImproperlyConfigured
 
 
 def check_credentials() -> list[checks.CheckMessage]:
-    """dref.E042: DREF_OFREP_KEYS or DREF_OFREP_AUTHENTICATION is wrong."""
     if not hasattr(settings, "DREF_OFREP_KEYS") and not hasattr(settings, "DREF_OFREP_AUTHENTICATION"):
         return []
     from dref_django.live import callers  # needs django.contrib.auth, which other projects may lack
@@ -17,5 +16,6 @@ def check_credentials() -> list[checks.CheckMessage]:
         callers.configured_keys()
         callers.configured_authentication()
     except ImproperlyConfigured as error:
+        # docs: `DREF_OFREP_KEYS` or `DREF_OFREP_AUTHENTICATION` is wrong
         return [checks.Error(str(error), id="dref.E042")]
     return []

@@ -151,16 +151,24 @@ _CONSUMERS: Final = "`manage.py dref consumers` shows each, and skips, retries o
 
 PROBES: Final = (
     Probe("listener", State.STALE, "dref.E072", _why_stale),
+    # docs: schedules are not started in time, a run is stuck, or no host starts them
     Probe("schedules", State.LATE, "dref.W076", why_late, _SCHEDULES),
+    # docs: a consumer is behind, failing, stopped or run by no host, or has set events aside
     Probe("consumers", State.LATE, "dref.W077", _why_behind, _CONSUMERS),
     Probe("store", State.DEGRADED, comparison.CHECK_ID, _why_lost),
+    # docs: the store's id cannot be compared with the remembered one
     Probe("store_comparison", State.DEGRADED, "dref.W112", _why_not_compared),
+    # docs: background work has failed
     Probe("background", State.DEGRADED, "dref.W131", _why_restarted, "The log has the traceback."),
+    # docs: a restore is running or was interrupted; see docs/operations/backups.md
     Probe("restore", State.DEGRADED, "dref.W135", _why_partly_restored, unfinished.HINT),
+    # docs: mirrored columns need an operator; see docs/reference/fields.md
     Probe("mirror", State.DEGRADED, "dref.W132", reported_trouble),
     Probe("limits", State.DEGRADED, "dref.W143", why_failing),
+    # docs: logs take no events before `migrate` or an upgrade
     Probe("logs", State.DEGRADED, "dref.W133", why_unsupported),
     Probe("unhandled_events", State.DEGRADED, "dref.W077", _why_unhandled, _CONSUMERS),
+    # docs: the values of ref fields belong to another database; see docs/reference/fields.md
     Probe("owner", State.READY, "dref.W122", ownership.why_not_owner, ownership.ADVICE),
-    Probe("server", State.READY, "dref.W134", _server_warnings),
+    Probe("server", State.READY, "dref.W134", _server_warnings),  # docs: the back end warns about its server
 )

@@ -23,7 +23,6 @@ FOR_POLICY: Final = (
 
 
 def check_routes(**_: Any) -> list[checks.CheckMessage]:
-    """dref.W045: a view that programs call redirects them to the sign-in page."""
     if not getattr(settings, "ROOT_URLCONF", None) or not has_login_middleware():
         return []
     try:
@@ -31,6 +30,7 @@ def check_routes(**_: Any) -> list[checks.CheckMessage]:
     except ImproperlyConfigured:  # other checks report it
         return []
     text = "LoginRequiredMiddleware redirects anonymous clients of {!r} to the sign-in page."
+    # docs: `LoginRequiredMiddleware` closes one of our views; see docs/reference/deployment.md
     return [checks.Warning(text.format(route), hint=hint, id="dref.W045") for route, hint in hints if hint]
 
 

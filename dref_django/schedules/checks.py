@@ -26,6 +26,7 @@ def check_schedules(**_: Any) -> list[checks.CheckMessage]:
     for name, count in Counter(name for schedule in declared for name in schedule.names).items():
         if count > 1:
             hint = "Give one of them a name of its own: schedule(..., name=...). A name in formerly= counts, too."
+            # docs: two schedules have one name, `formerly=` included
             found.append(checks.Error(f"{count} schedules are called {name!r}.", hint=hint, id="dref.E092"))
     return found
 
@@ -35,18 +36,21 @@ def _check_timetable(schedule: Schedule) -> Iterator[checks.CheckMessage]:
         timetable = schedule.timetable
     except ImportError:
         hint = 'pip install "dref-django[schedules]", or use schedule(every=seconds).'
+        # docs: a schedule's expression or time zone cannot be read
         yield checks.Error(f"{schedule!r} has a cron expression, and cronsim is missing.", hint=hint, id="dref.E090")
         return
     except ValueError as error:
         yield checks.Error(f"{schedule!r}: {error}.", id="dref.E090")
         return
     if timetable.next(datetime.now(UTC)) is None:
-        yield checks.Error(f"{schedule!r} is never due.", id="dref.E091")
+        yield checks.Error(f"{schedule!r} is never due.", id="dref.E091")  # docs: a schedule is never due
     if isinstance(timetable, Cron):
         for doubt in timetable.doubts:
+            # docs: a cron line probably means something else; see docs/reference/cron.md
             yield checks.Warning(f"{schedule!r} is due: {timetable.words}.", hint=f"Note that {doubt}.", id="dref.W096")
     elif schedule.timezone:
         hint = 'Periods are counted from 1970 in UTC. For a local time, write a cron expression: "0 0 * * *".'
+        # docs: an argument of a schedule is ignored: `timezone=`, `nowfun=` or `overlap=`
         yield checks.Warning(f"{schedule!r} has a period, so its timezone= is ignored.", hint=hint, id="dref.W093")
     if getattr(schedule.expression, "nowfun", None):
         hint = "Schedules follow the clock of the back end. For a time zone, use schedule(..., timezone=...)."
@@ -57,6 +61,7 @@ def _check_job(schedule: Schedule) -> Iterator[checks.CheckMessage]:
     job = schedule.job
     if enqueuer(job) is None and not callable(job):
         hint = "Import the function or task, and pass it instead of its name or its result."
+        # docs: a scheduled job cannot be called: it is a text, or needs arguments
         yield checks.Warning(f"{schedule!r} fails at each run: {job!r} cannot be called.", hint=hint, id="dref.W094")
         return
     try:
@@ -99,4 +104,5 @@ def _check_using(schedule: Schedule) -> Iterator[checks.CheckMessage]:
         return
     if schedule.using not in known:
         message = f"{schedule!r} never runs: there is no back end {schedule.using!r}."
+        # docs: a schedule's `using=` names no back end, so it never runs
         yield checks.Warning(message, hint=f"using= takes one of: {', '.join(known)}.", id="dref.W095")

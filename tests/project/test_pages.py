@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
+import runpy
 import shlex
 from collections.abc import Iterator
 from importlib import import_module
@@ -49,6 +50,11 @@ def test_pages_that_errors_checks_and_docstrings_name_exist() -> None:
     named = {(page, path.name) for path in sources for page in re.findall(r"[\w/]+\.(?:md|rst)\b", path.read_text())}
     assert len(named) > 30
     assert not [(page, where) for page, where in named if not (ROOT / page).is_file()]
+
+
+def test_the_page_of_checks_is_that_of_the_code() -> None:
+    generator = runpy.run_path(str(ROOT / "docs/checks.py"))
+    assert generator["PAGE"].read_text() == generator["page"](), "Run `python docs/checks.py`."
 
 
 def test_tests_that_pages_name_exist() -> None:

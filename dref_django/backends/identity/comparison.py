@@ -20,6 +20,7 @@ from . import damage, database
 from . import store_id as marks
 from .damage import Cause
 
+# docs: the store was emptied, exchanged, evicted from or set back; see docs/operations/lost_store.md
 CHECK_ID: Final = "dref.W110"
 
 

@@ -104,6 +104,7 @@ def _starvation(backend: PostgresBackend) -> list[CheckMessage]:
         "second. When all are held, the site stands still until TIMEOUT."
     )
     hint = "Set OPTIONS['LISTEN_DSN'] to the server itself ('port=5432'), or to another pool ('dbname=shop_dref')."
+    # docs: `ATOMIC_REQUESTS` behind a pooler: requests would wait for each other's connections
     return [Warning(message, hint=hint, id="dref.W036")]
 
 
@@ -115,7 +116,7 @@ def inspect(backend: PostgresBackend) -> list[CheckMessage]:
     try:
         backend.address.check_vendor()
     except ImproperlyConfigured as error:
-        return [Error(str(error), id="dref.E030")]
+        return [Error(str(error), id="dref.E030")]  # docs: `DATABASE_ALIAS` is unknown or not PostgreSQL
     try:
         ((missing,),) = _rows_of(backend, MISSING)
         _refuse_if_any(missing, backend.address.alias)
@@ -125,9 +126,10 @@ def inspect(backend: PostgresBackend) -> list[CheckMessage]:
         found = [*check_settings(backend), *_findings(backend, health, forbidden), *_not_migrated(backend, later)]
         return found + [each for each in _findings_of_listener(backend, identity) if each not in found]
     except Unusable as error:
-        return [Error(str(error), id="dref.E031")]
+        return [Error(str(error), id="dref.E031")]  # docs: our tables are missing or of another version
     except (psycopg.Error, DRefError) as error:
         hint = "Check that the server runs and that DATABASES points at it."
+        # docs: PostgreSQL cannot be reached
         return [Error(f"{where}: PostgreSQL cannot be reached: {error}", hint=hint, id="dref.E032")]
 
 
@@ -139,6 +141,7 @@ def _not_migrated(backend: PostgresBackend, missing: list[str]) -> list[CheckMes
         f"{backend.params.setting}: logs and limits do not work yet, because DATABASES[{alias!r}] lacks: "
         f"{', '.join(missing)}. Everything else works."
     )
+    # docs: the database lacks the functions of logs and limits; all else works
     return [Warning(message, hint=f"Run 'manage.py migrate dref_django --database {alias}'.", id="dref.W038")]
 
 
@@ -149,12 +152,15 @@ def _findings(backend: PostgresBackend, row: tuple[Any, ...], forbidden: int) ->
     found: list[CheckMessage] = []
     if forbidden:
         hint = "GRANT SELECT, INSERT, UPDATE, DELETE ON dref_entry, dref_lease and SELECT ON dref_meta to this user."
+        # docs: this user may not change our tables
         found.append(Error(f"{where}: this user may not change dref_django's tables.", hint=hint, id="dref.E033"))
     if standby:
         hint = "Point the alias at the primary; LISTEN and every change need it."
+        # docs: the server is a standby
         found.append(Error(f"{where}: the server is a standby.", hint=hint, id="dref.E034"))
     if "off" in (fsync, full_pages):
         hint = "Turn fsync and full_page_writes on; else acknowledged values are lost, or damaged, in a crash."
+        # docs: the server does not flush to the disk
         found.append(Warning(f"{where}: the server does not flush to the disk.", hint=hint, id="dref.W031"))
     each = backend.pool.size + 3
     if room < WORKERS * each:
@@ -163,9 +169,11 @@ def _findings(backend: PostgresBackend, row: tuple[Any, ...], forbidden: int) ->
             "Multiply by your workers; raise the limit or lower OPTIONS['POOL_SIZE']."
         )
         message = f"{where}: {limit} allows {room} connections, enough for {room // each} busy worker processes."
+        # docs: the server, role or database allows too few connections for eight busy worker processes
         found.append(Warning(message, hint=hint, id="dref.W032"))
     if encoding != "UTF8":
         hint = "Use a database with UTF8, or names of ASCII only."
+        # docs: the database's encoding is not UTF8
         found.append(Warning(f"{where}: the database's encoding is {encoding}.", hint=hint, id="dref.W033"))
     return found
 
@@ -185,14 +193,17 @@ def _findings_of_listener(backend: PostgresBackend, identity: tuple[Any, ...]) -
         if not address.pooled:
             raise
         reason = str(error).strip() if isinstance(error, psycopg.Error) else "it does not lead to the alias's tables."
+        # docs: `LISTEN_DSN` cannot be reached, or leads to other tables than the alias
         return [Warning(f"{where} cannot be used: {reason}", hint=hint, id="dref.W037")]
     if is_own:
         return []
     hint = "Point OPTIONS['LISTEN_DSN'] at the server itself, or at a pooler in session mode: LISTEN needs a session."
     message = f"{where}: the connection goes through a pooler in transaction mode."
+    # docs: the connection goes through a pooler in transaction mode, and needs `LISTEN_DSN`
     found: list[CheckMessage] = [Warning(message, hint=hint, id="dref.W030")]
     if backend.has_sessions:
         hint = "Set OPTIONS['LISTEN_DSN'] to bypass the pooler, or accept this with OPTIONS['LOCKS'] = 'lease'."
         message = f"{where}: behind the pooler a lock whose holder dies is free after its lease, not at once."
+        # docs: the connection that proves that a lock's holder lives would go through a pooler
         found.append(Warning(message, hint=hint, id="dref.W035"))
     return found + _starvation(backend)

@@ -107,7 +107,7 @@ def shared_with_cache(backend: RedisBackend) -> Iterator[CheckMessage]:
                 hint=f"Give the refs a database of their own: OPTIONS = {{'DB': {free}}}, or a URL ending in /{free}. "
                 "Where there is only one database, use a server of their own. Existing values do not move by "
                 "themselves: bring them over with `manage.py dref copy`.",
-                id="dref.W021",
+                id="dref.W021",  # docs: a cache uses the same Redis database; see docs/operations/lost_store.md
             )
 
 
@@ -133,18 +133,20 @@ def _server(backend: RedisBackend) -> Iterator[CheckMessage]:
         yield Error(
             f"{where} cannot be used: {error}",
             hint="Start the server, or correct OPTIONS of the back end (URL, or CACHE_ALIAS of a cache on Redis).",
-            id="dref.E020",
+            id="dref.E020",  # docs: Redis cannot be reached
         )
         return
     info = parse_info(information)
     version = info.get("redis_version", "")
     release = tuple(int(part) for part in version.split(".")[:2] if part)
     if release and release < OLDEST:
+        # docs: Redis is older than 6.2
         yield Error(f"{where} is Redis {version}; 6.2 or newer is needed.", id="dref.E024")
     if len(primaries) > 1 and release >= SHARDED_FROM and not backend.options.sharded_notices:
         yield Info(
             f"{where} passes every change on to all its nodes, so more shards carry few more writes.",
             hint="When all workers run 0.3.0 or later, set 'CLUSTER': True and 'SHARDED_NOTICES': True in OPTIONS.",
+            # docs: a Redis Cluster passes every change on to all its nodes, as `SHARDED_NOTICES` is off
             id="dref.I027",
         )
     # Managed servers often forbid CONFIG; most of them report the policy in INFO.
@@ -154,19 +156,20 @@ def _server(backend: RedisBackend) -> Iterator[CheckMessage]:
         yield Warning(
             f"{where} evicts keys when memory is short (maxmemory-policy {evicting}): refs and locks may vanish.",
             hint="Use a server with maxmemory-policy noeviction; a cache and refs need separate servers.",
-            id="dref.W022",
+            id="dref.W022",  # docs: Redis evicts keys when its memory is full
         )
     if info.get("aof_enabled") == "0":
         yield Info(
             f"{where} keeps no append-only file: a crash takes refs back to the last snapshot, or loses all of them.",
             hint="Set appendonly yes; with appendfsync always an acknowledged write survives a crash.",
-            id="dref.I023",
+            id="dref.I023",  # docs: Redis keeps no append-only file, so a restart loses values
         )
     if isinstance(patterns, RedisError) and not isinstance(channels, RedisError):  # else doctor finds no listener
         yield Warning(
             f"{where} refuses PSUBSCRIBE ({patterns}): watches of a prefix, presence and mirrored columns see a change "
             f"only at the next HEARTBEAT, within {backend.params.heartbeat:g} s. Single refs and locks are not slowed.",
             hint="Allow the user all channels (&*), use a server with pattern subscriptions, or lower HEARTBEAT.",
+            # docs: Redis refuses pattern subscriptions, so a watched prefix follows only at each `HEARTBEAT`
             id="dref.W026",
         )
     yield from _clients(backend, int(info.get("maxclients", 0)))
@@ -191,5 +194,5 @@ def _clients(backend: RedisBackend, limit: int) -> Iterator[CheckMessage]:
             f"{backend.server.where} allows {limit} clients, and {workers} worker processes (WEB_CONCURRENCY) may open "
             f"{workers * each}: {each} each at their busiest.",
             hint="Lower MAX_CONNECTIONS in OPTIONS to the number of threads of one process, or raise maxclients.",
-            id="dref.W025",
+            id="dref.W025",  # docs: all workers together may open more connections than Redis allows
         )

@@ -130,6 +130,7 @@ def would_found(backend: Backend) -> bool:
 
 def check_strays() -> list[checks.CheckMessage]:
     with suppress(DRefError, ImproperlyConfigured):  # the checks of the back end report these
+        # docs: `--deploy`: values have a name that no field or declared ref has; see docs/guide/renames.md
         return [checks.Warning(stray.text, hint=stray.hint, id="dref.W121") for stray in find(sample=True)]
     return []
 

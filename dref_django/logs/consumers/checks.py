@@ -28,6 +28,7 @@ def check_consumers(**_: Any) -> list[checks.CheckMessage]:
     for (_using, log, name), count in names.items():
         if count > 1:
             hint = "Each would miss the events that the other handles. A name in formerly= counts, too."
+            # docs: two consumers of a log have one name, `formerly=` included
             found.append(checks.Error(f"{count} consumers of {log!r} are called {name!r}.", hint=hint, id="dref.E150"))
     return found
 
@@ -55,6 +56,7 @@ def _check_bounds(declared: list[Consumer]) -> Iterator[checks.CheckMessage]:
                 f"{log!r} has a consumer, but declares no bound. By default a log keeps {DEFAULT.keep:,} events, and "
                 "removes older ones even if they are not handled.",
                 hint="Give it a keep=, max_bytes= or ttl= that outlasts your largest import and your longest outage.",
+                # docs: a log has a consumer and no declared bound, so it keeps 10,000 events, handled or not
                 id="dref.W154",
             )
 
@@ -68,6 +70,7 @@ def _check_handler(consumer: Consumer) -> Iterator[checks.CheckMessage]:
         signature.bind(None)
     except TypeError as error:
         hint = "A handler takes one argument, the event."
+        # docs: a consumer's handler does not take one argument, or its log's `using=` names no back end
         yield checks.Error(f"{consumer!r} fails at each event: {error}.", hint=hint, id="dref.E151")
 
 
@@ -85,6 +88,8 @@ def _check_backend(consumer: Consumer) -> Iterator[checks.CheckMessage]:
         yield checks.Error(f"{consumer!r} never runs: there is no back end {using!r}.", hint=hint, id="dref.E151")
     elif consumer.atomic and kind is MemoryBackend:  # settings for development must not keep `runserver` from starting
         if not conf.is_test_run():
+            # docs: a consumer has `atomic=True` on memory, outside tests
             yield checks.Warning(_needs_postgres(consumer, configured.params.setting), id="dref.W153")
     elif consumer.atomic and not getattr(kind, "supports_join", True):
+        # docs: a consumer has `atomic=True`, which needs postgres
         yield checks.Error(_needs_postgres(consumer, configured.params.setting), id="dref.E152")

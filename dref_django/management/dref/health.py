@@ -27,7 +27,7 @@ from .console.arguments import add_json
 from .console.printing import write_json
 from .self_test import FAILED, examine
 
-MISFIT: Final = "dref.W075"
+MISFIT: Final = "dref.W075"  # docs: a stored value does not fit the declared type of its ref, so each read of it fails
 IN_JSON: Final = ("alias", "backend", "state", "reasons", "latency", "warnings")
 WORDS: Final = {checks.INFO: "note", checks.WARNING: "warning", checks.ERROR: "error"}
 

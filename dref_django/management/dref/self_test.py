@@ -21,11 +21,13 @@ from dref_django.exceptions import DRefError, Unavailable
 from dref_django.streams.stream import Stream
 
 GROUP: Final = "dref.doctor"
+# docs: the back end is memory, and `WEB_CONCURRENCY` names several processes (a note, if unknown)
 MEMORY_IN_MANY: Final = "dref.W070"
-CLOCK_SKEW: Final = "dref.W071"
+CLOCK_SKEW: Final = "dref.W071"  # docs: the server's clock and this host's differ by more than a second
+# docs: a change was written but never heard: a pooler in transaction mode, or a missing right
 NO_NOTIFICATION: Final = "dref.E072"
-SLOW: Final = "dref.W073"
-FAILED: Final = "dref.E074"
+SLOW: Final = "dref.W073"  # docs: one exchange with the server took longer than 0.1 s
+FAILED: Final = "dref.E074"  # docs: a trial of a lock or a change failed
 MOST_SKEW: Final = 1.0
 """Seconds by which the clocks of this host and of the server may differ."""
 SLOW_AFTER: Final = 0.1

@@ -23,12 +23,13 @@ if TYPE_CHECKING:
     from dref_django.backends.raft.backend import RaftBackend
     from dref_django.backends.raft.client.attachment import Attachment
 
+# docs: the cluster has no leader that this process can reach; a majority of its voters must run
 NO_LEADER: Final = "dref.E060"
-EVEN: Final = "dref.W061"
-NO_MARGIN: Final = "dref.W062"
-NO_NODE: Final = "dref.I063"
-REPORTED: Final = "dref.W064"
-DEFAULT_DIR: Final = "dref.W111"
+EVEN: Final = "dref.W061"  # docs: the cluster has an even number of voters
+NO_MARGIN: Final = "dref.W062"  # docs: a voter is away, and the next failure loses the majority
+NO_NODE: Final = "dref.I063"  # docs: there is no node to check yet; a check creates none
+REPORTED: Final = "dref.W064"  # docs: a node reports trouble of its own
+DEFAULT_DIR: Final = "dref.W111"  # docs: there is no `DATA_DIR`, so a new release folder starts empty
 TIMEOUT: Final = 2.0
 """Seconds to wait for a node's status."""
 GAUGES_TIMEOUT: Final = 0.5

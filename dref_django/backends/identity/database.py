@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
@@ -10,13 +11,23 @@ from typing import Any, Final
 
 from django.apps import apps
 from django.apps.registry import Apps
-from django.db import connections, models, router
+from django.db import OperationalError, connections, models, router
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from dref_django.core.concurrency.waker import Waker
 
 TABLE: Final = "dref_django_store"
 TALLIES: Final = "#tally"
 """In place of an alias: the row has a store's id as its key prefix, and that store's tally as its number."""
 SQLITE_TIMEOUT: Final = 0.1
 """Seconds that a background connection waits for SQLite's lock. A waiting writer holds up the site's readers."""
+TRANSACTION_WAIT: Final = 1.0
+"""Seconds that a write waits for the end of a transaction on SQLite."""
+POLL: Final = 0.02
+
+
+class Busy(Exception):
+    """The site is using SQLite; the next check tries again."""
 
 
 @cache
@@ -99,6 +110,45 @@ def briefly(using: str) -> Iterator[None]:
     connection.settings_dict = {**connection.settings_dict, "OPTIONS": options, "AUTOCOMMIT": True}
     try:
         yield
+    except OperationalError as error:
+        if getattr(error.__cause__, "sqlite_errorname", "").startswith("SQLITE_BUSY"):
+            raise Busy from error
+        raise
     finally:
         connection.close()
         del connections[using]
+
+
+@contextmanager
+def between_transactions(others: Sequence[BaseDatabaseWrapper]) -> Iterator[None]:
+    """Runs the block while none of these connections is in a transaction on SQLite, and lets none begin meanwhile.
+
+    There, a transaction that has read fails at its first write if another connection has written since.
+    """
+    on_sqlite = [each for each in others if each.vendor == "sqlite"]
+    deadline = time.monotonic() + TRANSACTION_WAIT
+    while time.monotonic() < deadline:
+        with _paused(on_sqlite):
+            if not any(each.in_atomic_block for each in on_sqlite):
+                yield
+                return
+        time.sleep(POLL)
+    raise Busy
+
+
+@contextmanager
+def _paused(others: Sequence[BaseDatabaseWrapper]) -> Iterator[None]:
+    resumed = Waker()
+
+    def wait(execute: Callable[..., Any], *statement: Any) -> Any:
+        resumed.wait()
+        return execute(*statement)
+
+    for each in others:
+        each.execute_wrappers.insert(0, wait)  # not last: an open `execute_wrapper()` pops that one
+    try:
+        yield
+    finally:
+        resumed.set()
+        for each in others:
+            each.execute_wrappers.remove(wait)

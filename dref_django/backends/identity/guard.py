@@ -10,13 +10,13 @@ import logging
 import math
 import time
 import weakref
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from typing import Final
 
 from django.apps import apps
 from django.db import Error as DatabaseError
-from django.db import OperationalError, connections
+from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from dref_django.backends import settings as conf
@@ -44,16 +44,9 @@ DATABASE_RETRY: Final = 3
 """Heartbeats after which a database that failed, or had no table, is asked again."""
 PATIENCE: Final = 2.0
 """Seconds that an exit, a fork or a report waits for a check."""
-TRANSACTION_WAIT: Final = 1.0
-"""Seconds that a check waits for the end of a transaction on SQLite."""
-POLL: Final = 0.02
 PERIOD: Final = 60_000_000
 """Microseconds by which the database's tally may be behind while values change."""
 STORING: Final = (Add, Append, Write)
-
-
-class _Busy(Exception):
-    """The site is using SQLite; the next check tries again."""
 
 
 class Guard:
@@ -179,7 +172,7 @@ class Guard:
         try:
             self._is_postponed = False
             self._compare(found.id, change)
-        except _Busy:
+        except database.Busy:
             self._is_postponed = True
 
     def _forget(self, change: Change | None) -> None:
@@ -208,7 +201,7 @@ class Guard:
             self._examine(found, change)
             return
         using, remembered = database_in_use(), None
-        with nullcontext() if using is None else _consulting(using):
+        with nullcontext() if using is None else database.briefly(using):
             if using is not None:
                 remembered = database.remembered(using, self._backend.params.alias)
             if using is not None and remembered is not None:
@@ -246,9 +239,9 @@ class Guard:
             self._holds_values = store_id.holds_values(backend)  # an earlier release, or a copy, has written them
         is_first = former is None and self._holds_values and self._exchange is None
         if is_first or (former is not None and has_taken_over(backend, found, former)):
-            self._wait_for_transaction()
             alias, prefix = backend.params.alias, backend.params.key_prefix
-            kept = database.remember(using, alias, prefix, found, replace=not is_first)
+            with database.between_transactions(self._callers):
+                kept = database.remember(using, alias, prefix, found, replace=not is_first)
             if kept != found:
                 self._exchange = compare(backend, found, {prefix: kept})
                 self._report(self._exchange)
@@ -257,29 +250,10 @@ class Guard:
             database.raise_tally(using, store_id.label(found), self._tally)
             self._is_tally_remembered = True
 
-    def _wait_for_transaction(self) -> None:
-        """On SQLite, a transaction that has read cannot write any more once another connection has written."""
-        deadline = time.monotonic() + TRANSACTION_WAIT
-        while any(each.vendor == "sqlite" and each.in_atomic_block for each in self._callers):
-            if time.monotonic() > deadline:
-                raise _Busy
-            time.sleep(POLL)
-
     def _report(self, loss: Loss | None) -> None:
         if loss is not None and (self._loss is None or loss.found != self._loss.found):
             logger.error("dref: %s", loss, extra={"dref_event": "store_lost", "dref_alias": loss.alias})
         self._loss = loss
-
-
-@contextmanager
-def _consulting(using: str) -> Iterator[None]:
-    with database.briefly(using):
-        try:
-            yield
-        except OperationalError as error:
-            if getattr(error.__cause__, "sqlite_errorname", "").startswith("SQLITE_BUSY"):
-                raise _Busy from error
-            raise
 
 
 def guarded(backend: Backend) -> Backend:

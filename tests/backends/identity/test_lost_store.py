@@ -194,6 +194,31 @@ def test_a_transaction_on_sqlite_is_not_disturbed(site):
     assert (remembered(site), process.log()) == ([("default", "dref")], "")
 
 
+@pytest.mark.trial
+def test_a_transaction_on_sqlite_that_begins_while_the_store_is_remembered_waits(site):
+    process = site.start()
+    process("manage('migrate')", "run = connection.cursor().execute", "run('PRAGMA journal_mode=WAL').fetchall()")
+    process(
+        "import threading",
+        "writing, has_read, written = (threading.Event() for _ in range(3))",
+        "def remember(*args, original=guard.database.remember, **options):",
+        "    writing.set()",
+        "    has_read.wait(0.5)  # in vain, unless the transaction is let in",
+        "    kept = original(*args, **options)",
+        "    written.set()",
+        "    return kept",
+        "guard.database.remember = remember",
+        "views.increment()",
+        "assert writing.wait(PATIENCE)",
+        "with database.atomic():",
+        "    run('SELECT * FROM django_migrations').fetchall()",
+        "    has_read.set(), written.wait(PATIENCE)",
+        "    run('DELETE FROM django_migrations')",
+        "is_lost()",
+    )
+    assert (remembered(site), process("connection.execute_wrappers"), process.log()) == ([("default", "dref")], [], "")
+
+
 def test_a_forked_child_checks_by_itself(site, flush):
     process = site.running()
     flush()

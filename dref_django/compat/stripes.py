@@ -24,7 +24,6 @@ from dref_django.backends.recipes import Flow, new_idempotency_key
 from dref_django.core.commands import INT_MAX, INT_MIN, Add, Command, Delete, Read, Reply, Status, Write
 from dref_django.core.names import COPIED_SUFFIX, GROUP_SEPARATOR, is_reserved
 from dref_django.exceptions import Conflict, CounterOverflow, OutcomeUnknown, Unavailable, WrongKind
-from dref_django.refs.ref import expected_version
 
 MAX_STRIPES: Final = 1024
 TRIES: Final = 100
@@ -82,7 +81,7 @@ def _move_between_slots(name: str, default: int, stripe: str, read: Reply) -> Fl
     received: Reply = yield Read(received_name)
     sent: Reply = yield Read(sent_name)  # read second, so that it is not older than `received`
     if missing := _number(sent) - _number(received):
-        receipt = Write(received_name, _number(sent), expected_version(received), op=new_idempotency_key())
+        receipt = Write(received_name, _number(sent), received.expected_version, op=new_idempotency_key())
         if (yield from _step(name, receipt, _add(name, missing, default))) is None:
             return
     yield from _step(name, Delete(stripe, version, new_idempotency_key()))

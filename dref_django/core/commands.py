@@ -368,6 +368,11 @@ class Reply(NamedTuple):
     cursor: str = ""
     lease: LeaseInfo | None = None
 
+    @property
+    def expected_version(self) -> int:
+        """The `expect` of a change that must apply only if the entry is still as this reply shows it."""
+        return ABSENT if self.data is None else self.version
+
 
 # --- notices ------------------------------------------------------------------------------------------------------
 

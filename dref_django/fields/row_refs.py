@@ -17,7 +17,7 @@ from dref_django.refs.base import BaseRef
 from dref_django.refs.counter import Counter
 from dref_django.refs.in_templates import Called, last_called, takes_refs
 from dref_django.refs.on_commit import CounterOnCommit, FlagOnCommit, OnCommit
-from dref_django.refs.ref import DRef, expected_version
+from dref_django.refs.ref import DRef
 from dref_django.rollouts.flag import Flag
 
 from . import row_state
@@ -161,7 +161,7 @@ class RowRef(DRef[T]):
         """Returns the write that replaces `shown`, or None if the stored value is no longer `shown`."""
         reply: Reply = yield Read(self.name)
         is_same = self._decode(self.name, reply.data) == shown
-        return Staged(value, expected_version(reply), reply.data) if is_same else None
+        return Staged(value, reply.expected_version, reply.data) if is_same else None
 
     def _change(self, command: Write | Add | Delete, history: int = 0) -> Flow[Reply]:
         if isinstance(self._note_of_row(), Staged):

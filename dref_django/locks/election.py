@@ -23,7 +23,7 @@ from dref_django.core import names as naming
 from dref_django.core.clock import Duration
 from dref_django.core.codecs import get_codec
 from dref_django.core.codecs.errors import TOO_DEEP
-from dref_django.core.commands import ABSENT, Data, Read, Reply, Write, check_name
+from dref_django.core.commands import Data, Read, Reply, Write, check_name
 from dref_django.core.concurrency.user_functions import checked_callback
 from dref_django.core.process.lifecycle import current_pid
 from dref_django.exceptions import DRefError, InvalidValue, LockLost
@@ -221,8 +221,7 @@ class Election:
             reply: Reply = yield Read(self._record)
             before = self._decode(reply.data)
             if before.get("token", 0) <= term.token:
-                expect = ABSENT if reply.data is None else reply.version
-                yield Write(self._record, data, expect, op=new_idempotency_key())
+                yield Write(self._record, data, reply.expected_version, op=new_idempotency_key())
         except DRefError as error:
             logger.warning("dref: election %r: observers will notice late: %s", self.name, error)
             return {}

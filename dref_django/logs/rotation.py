@@ -10,7 +10,7 @@ from functools import lru_cache
 from typing import Final
 
 from dref_django.backends.recipes import Flow, new_idempotency_key
-from dref_django.core.commands import ABSENT, Command, Delete, Reply, Status, Write
+from dref_django.core.commands import Command, Delete, Reply, Status, Write
 from dref_django.exceptions import OutcomeUnknown, Unavailable
 
 from .binding import Binding
@@ -58,7 +58,7 @@ class Turn:
         if new.terms.ttl and (oldest is None or oldest.expires):  # the open page must outlive all others
             ttl = max(2 * (new.terms.ttl + MARGIN), seen.left or 0)
 
-        expect = ABSENT if seen.data is None else seen.version
+        expect = seen.expected_version
         batch: list[Command] = [Write(binding.open, new.stored(), expect, ttl, self._key or new_idempotency_key())]
         batch += [_delete(page_name(binding.name, each.first)) for each in removed if each not in filing]
         batch += self._filing(old, new, [each for each in filing if each not in removed])

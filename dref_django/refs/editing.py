@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar
 from dref_django.backends.recipes import Flow
 from dref_django.core import names as naming
 from dref_django.core.clock import Duration, any_seconds
-from dref_django.core.commands import ABSENT, KEEP, Read, Reply, Status
+from dref_django.core.commands import KEEP, Read, Reply, Status
 from dref_django.core.hooks import call_chain
 from dref_django.exceptions import Conflict, DRefError
 from dref_django.locks.handle import LockHandle, hold
@@ -66,7 +66,7 @@ class Edit(Generic[T]):
         data = ref._encode_new(value, read)
         if data == read.data or (read.data is None and value == ref._decode_or_fail(None)):
             return
-        wrote = yield from ref._write(data, expect=ABSENT if read.data is None else read.version, ttl=KEEP, old=read)
+        wrote = yield from ref._write(data, expect=read.expected_version, ttl=KEEP, old=read)
         if wrote.status is not Status.APPLIED:
             raise Conflict(
                 f"{ref.name!r} was changed by another writer while it was edited (version {wrote.version} instead of "

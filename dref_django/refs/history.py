@@ -146,7 +146,7 @@ def recorded(name: str, command: Write | Add | Delete, limit: int) -> Flow[Reply
             return answer
         record = [time.time_ns() // 1000, current_actor(), _kept(value.data), _kept(tracked.data)]
         data = _with(_unpacked(past.data), record, limit)
-        note = Write(beside, data, ABSENT if past.data is None else past.version, None, new_idempotency_key())
+        note = Write(beside, data, past.expected_version, None, new_idempotency_key())
         batch: list[Command] = [tracked.final_command(), note]
         replies: list[Reply] = yield batch
         if replies[0].status is Status.APPLIED:

@@ -343,7 +343,7 @@ class DRef(BaseRef[T]):
         reply = yield from self._change(command)
         if reply.status is Status.APPLIED:
             self._note(reply.version, data, reply.left)
-        elif old is not None and expected_version(reply) == expect:
+        elif old is not None and reply.expected_version == expect:
             raise DRefError(
                 f"{self.name!r}: version {reply.version} was refused although it is the current one, so the "
                 "stored entry is damaged. Nothing was written; set() or delete() it."
@@ -358,7 +358,7 @@ class DRef(BaseRef[T]):
         known = near or (yield Read(self.name))
         while known is near or self._decode_or_fail(known.data) == old:
             kept = self._bind().schema.keeping(data, known.data)
-            known = yield from self._write(kept, expect=expected_version(known), ttl=KEEP, old=known)
+            known = yield from self._write(kept, expect=known.expected_version, ttl=KEEP, old=known)
             if known.status is Status.APPLIED:
                 return True
         return False
@@ -379,7 +379,7 @@ class DRef(BaseRef[T]):
             while True:
                 result, new = yield Call(function, (self._decode_or_fail(reply.data),))
                 data = self._encode_new(new, reply)
-                wrote = yield from self._write(data, expect=expected_version(reply), ttl=KEEP, old=reply)
+                wrote = yield from self._write(data, expect=reply.expected_version, ttl=KEEP, old=reply)
                 if wrote.status is Status.APPLIED:
                     return cast("R", result)
                 conflicts, reply = conflicts + 1, wrote
@@ -481,10 +481,6 @@ def watch(
 
     name, prefix = naming.parsed_pattern(pattern)
     return Stream(using, decode, name=name, prefix=prefix, every=every, buffer=buffer, timeout=timeout)
-
-
-def expected_version(reply: Reply) -> int:
-    return ABSENT if reply.data is None else reply.version
 
 
 def _microseconds(ref: DRef[Any], ttl: Any) -> int | None:

@@ -13,7 +13,7 @@ import logging
 from typing import Final
 
 from dref_django.backends.recipes import Flow, new_idempotency_key
-from dref_django.core.commands import ABSENT, Data, Read, Reply, Status, Write
+from dref_django.core.commands import Data, Read, Reply, Status, Write
 from dref_django.core.names import GROUP_SEPARATOR
 from dref_django.exceptions import DRefError
 
@@ -42,8 +42,7 @@ def note(name: str, version: int) -> Flow[None]:
         reply: Reply = yield Read(record)
         for _ in range(ATTEMPTS):
             data = json.dumps([*versions_in(reply.data), version][-KEPT:]).encode()
-            expect = ABSENT if reply.data is None else reply.version
-            reply = yield Write(record, data, expect, TTL, new_idempotency_key())
+            reply = yield Write(record, data, reply.expected_version, TTL, new_idempotency_key())
             if reply.status is Status.APPLIED:
                 return
     except DRefError as error:

@@ -7,7 +7,6 @@ from typing import Final
 
 from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core.commands import (
-    ABSENT,
     KEEP,
     MUTATIONS,
     Check,
@@ -74,7 +73,7 @@ class TrackedValue:
 
     @property
     def expected(self) -> int:
-        return ABSENT if self.seen.data is None else self.seen.version
+        return self.seen.expected_version
 
     def is_current(self, reply: Reply) -> bool:
         """Whether a later read found the same value."""

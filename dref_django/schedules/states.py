@@ -20,7 +20,7 @@ from dref_django.core.names import grouped
 from dref_django.exceptions import DRefError, InvalidValue, Unavailable
 from dref_django.refs.base import undeclared
 from dref_django.refs.counter import Counter
-from dref_django.refs.ref import AT_ONCE, DRef, expected_version
+from dref_django.refs.ref import AT_ONCE, DRef
 
 from . import reports
 from .declared import Schedule
@@ -75,7 +75,7 @@ class Entry(Generic[T]):
     def take(self, reply: Reply) -> None:
         if reply.status is Status.UNCHANGED:
             return
-        self.version, self.data = expected_version(reply), reply.data
+        self.version, self.data = reply.expected_version, reply.data
         try:
             self.value = self.ref._decode(self.ref.name, reply.data)
         except InvalidValue as error:

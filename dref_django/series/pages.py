@@ -10,7 +10,7 @@ import msgpack
 
 from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core.codecs import get_codec
-from dref_django.core.commands import ABSENT, Data, Reply, Write
+from dref_django.core.commands import Data, Reply, Write
 from dref_django.core.names import GROUP_SEPARATOR, RESERVED
 from dref_django.core.splices import make_splice
 from dref_django.exceptions import InvalidValue
@@ -113,5 +113,6 @@ def replacement(name: str, read: Reply, value: Any, ttl: int) -> Write:
     except OverflowError:
         data = CODEC.encode(value)
     splice = make_splice(read.data, data) if isinstance(read.data, bytes) else None
-    expect = ABSENT if read.data is None else read.version
-    return Write(name, splice or data, expect, max(ttl * 1_000_000, read.left or 1), new_idempotency_key())
+    return Write(
+        name, splice or data, read.expected_version, max(ttl * 1_000_000, read.left or 1), new_idempotency_key()
+    )

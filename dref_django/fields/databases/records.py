@@ -11,7 +11,6 @@ from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core.commands import Read, Reply, Status, Write
 from dref_django.core.names import GROUP_SEPARATOR, RESERVED
 from dref_django.exceptions import Conflict
-from dref_django.refs.ref import expected_version
 
 RECORDS: Final = RESERVED + "fields" + GROUP_SEPARATOR
 TRIES: Final = 100
@@ -32,7 +31,7 @@ class Record:
         (reply,) = self._backend.execute([Read(self._name)])
         for _ in range(TRIES):
             value = function(self._value(reply))
-            write = Write(self._name, json.dumps(value).encode(), expected_version(reply), op=new_idempotency_key())
+            write = Write(self._name, json.dumps(value).encode(), reply.expected_version, op=new_idempotency_key())
             (reply,) = self._backend.execute([write])
             if reply.status is Status.APPLIED:
                 return value

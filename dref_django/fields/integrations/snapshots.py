@@ -17,7 +17,6 @@ from dref_django.core.commands import Read
 from dref_django.fields import row_state
 from dref_django.fields.lifecycle import saving
 from dref_django.fields.row_state import Drafted, Edited, Restored, Saved, Staged
-from dref_django.refs.ref import expected_version
 
 if TYPE_CHECKING:
     from dref_django.fields.definitions import DRefField
@@ -96,4 +95,4 @@ def _stored(field: DRefField[Any], row: models.Model) -> tuple[str, int, Any]:
     (reply,) = field.ref_class(field, alias, row.pk)._bind().backend.execute([Read(name)])
     task = saving.waiting(field.ref_using, name)
     data = reply.data if task is None else task.data
-    return name, expected_version(reply), field.decode(data)
+    return name, reply.expected_version, field.decode(data)

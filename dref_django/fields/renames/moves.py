@@ -17,7 +17,6 @@ from dref_django.core.commands import ABSENT, RETENTION, Add, Delete, Expire, Re
 from dref_django.core.names import COPIED_SUFFIX, GROUP_SEPARATOR
 from dref_django.exceptions import Conflict
 from dref_django.refs.catalog import checked, label
-from dref_django.refs.ref import expected_version
 from dref_django.streams.hub import get_hub
 
 PAGE: Final = 100
@@ -113,7 +112,7 @@ class Mover:
             if source.data is None and stored.data is not None:
                 self._apply(Delete(old, stored.version), Write(leaving, stored.data, ABSENT, stored.left))
                 return False
-            if not self._apply(*arrival, Write(arrived, source.version, expected_version(receipt))):
+            if not self._apply(*arrival, Write(arrived, source.version, receipt.expected_version)):
                 return False
         self._apply(Delete(leaving, source.version))
         self.backend.execute([Expire(arrived, RETENTION, new_idempotency_key())])
@@ -123,7 +122,7 @@ class Mover:
     def _arrival(self, source: Reply, new: str, target: Reply, start: int | None) -> list[_Change] | None:
         """What brings the value to its new name; None if that would destroy another value."""
         if source.data is not None and (target.data is None or self.keep == "old"):
-            return [Write(new, source.data, expected_version(target), source.left)]
+            return [Write(new, source.data, target.expected_version, source.left)]
         if self.keep is None and start is not None and isinstance(source.data, int) and isinstance(target.data, int):
             return [Add(new, source.data - start, start)]
         return [] if self.keep == "new" or source.data == target.data else None

@@ -195,7 +195,7 @@ class Stored:
         return all(reply.status is Status.APPLIED for reply in replies)
 
     def _take(self, replies: Sequence[Reply]) -> Checkpoint | None:
-        versions = [ABSENT if reply.data is None else reply.version for reply in replies]
+        versions = [reply.expected_version for reply in replies]
         if max(versions) < max(self._versions):
             self.was_set_back = True
         self._versions = versions

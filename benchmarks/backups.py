@@ -91,14 +91,14 @@ def commands(servers: harness.Servers, kind: str, count: int, folder: Path) -> I
 
 
 def write_backup(path: Path, count: int) -> None:
-    from dref_django.backups.file import Entry, Footer, Header, Writer
+    from dref_django.backups.file import BackupEntry, BackupWriter, Footer, Header
 
     with path.open("wb") as file:
-        writer = Writer(file)
+        writer = BackupWriter(file)
         writer.write(Header(1, "default", "msgpack", True, []))
         for number in range(count):
             writer.write(
-                Entry(f"blog.post.{number:08}.value", number if number % 2 else b"\xd9\x62%098d" % number, None)
+                BackupEntry(f"blog.post.{number:08}.value", number if number % 2 else b"\xd9\x62%098d" % number, None)
             )
         writer.finish(Footer(count, 1))
 

@@ -159,11 +159,11 @@ def _check_settings(**kwargs: Any) -> list[checks.CheckMessage]:
 
 def _check_servers(**kwargs: Any) -> list[checks.CheckMessage]:
     from .compat.checks import check_stripes
-    from .fields.renames.unclaimed import check_strays
+    from .fields.renames.unclaimed import check_unclaimed
     from .limits.checks import check_support
     from .monitoring.checks import check_servers
 
     messages = check_servers(**kwargs)
     if any(each.is_serious() for each in messages):
         return messages
-    return messages + check_stripes() + check_strays() + check_support()
+    return messages + check_stripes() + check_unclaimed() + check_support()

@@ -17,11 +17,11 @@ from dref_django.logs.log import Log
 
 from . import rights
 from .audit import NothingDone, recorded
-from .layout import Frame
+from .layout import Layout
 from .logs import EVENTS, asking, log_in, shown
 
 
-class Action(NamedTuple):
+class ConsumerAction(NamedTuple):
     act: Callable[[Log[Any], str, str, str], bool]
     """Takes the log, the consumer's name, the form's position and the user; returns whether anything was changed."""
     done: str
@@ -31,36 +31,36 @@ class Action(NamedTuple):
 
 
 ACTIONS: Final = {
-    "skip": Action(
+    "skip": ConsumerAction(
         lambda log, name, position, user: operations.skip(log, name, position, actor=user),
         gettext_noop("The event %(position)s was set aside."),
     ),
-    "accept_gap": Action(
+    "accept_gap": ConsumerAction(
         lambda log, name, position, user: operations.accept_gap(log, name, actor=user),
         gettext_noop("The consumer goes on after the gap."),
     ),
-    "seek": Action(
+    "seek": ConsumerAction(
         lambda log, name, position, user: operations.seek(log, name, position, actor=user),
         gettext_noop("The consumer was moved to %(position)s."),
         question=gettext_noop("Move the consumer %(name)s to %(position)s?"),
         consequence=gettext_noop("The events between are left out, or handled again."),
     ),
-    "retry": Action(
+    "retry": ConsumerAction(
         lambda log, name, position, user: operations.retry(log, name, [position], actor=user),
         gettext_noop("The event %(position)s will be tried again."),
     ),
-    "retry_all": Action(
+    "retry_all": ConsumerAction(
         lambda log, name, position, user: operations.retry(log, name, actor=user),
         gettext_noop("All events that were set aside will be tried again."),
     ),
-    "discard": Action(
+    "discard": ConsumerAction(
         lambda log, name, position, user: operations.discard(log, name, [position], actor=user),
         gettext_noop("The event %(position)s was discarded."),
         rights.DELETE,
         gettext_noop("Discard the event %(position)s?"),
         gettext_noop("The consumer will never handle it."),
     ),
-    "forget": Action(
+    "forget": ConsumerAction(
         lambda log, name, position, user: operations.forget(log, name, actor=user),
         gettext_noop("The consumer was forgotten."),
         rights.DELETE,
@@ -70,7 +70,7 @@ ACTIONS: Final = {
 }
 
 
-def one(frame: Frame, request: HttpRequest) -> HttpResponse:
+def one(frame: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
     log = log_in(frame, request)
     state = next((each for each in states(log) if each.name == request.GET.get("consumer")), None)
@@ -104,7 +104,7 @@ def _aside(request: HttpRequest, state: ConsumerState) -> list[dict[str, Any]]:
     return [shown(each.event) | {"failure": each.failure} for each in waiting[:EVENTS]]
 
 
-def _act(frame: Frame, request: HttpRequest, state: ConsumerState) -> HttpResponse:
+def _act(frame: Layout, request: HttpRequest, state: ConsumerState) -> HttpResponse:
     action, position = ACTIONS.get(request.POST.get("action", "")), request.POST.get("position", "").strip()
     if action is None:
         raise Http404("there is no such action")

@@ -21,7 +21,7 @@ from dref_django.refs.base import UNSET, BaseRef
 from dref_django.refs.transactions import transaction
 
 from .inputs import Input, form_type, inputs_for, refuse_other_kind, with_edits
-from .layout import Frame
+from .layout import Layout
 
 ATTEMPTS: Final = 3
 """How often a form is compared with the stored values again, if they change while it is saved."""
@@ -137,7 +137,7 @@ class Editor:
 class Sheet:
     """The form of one or more refs of a back end. `refs` has each with the label to use if it has none."""
 
-    def __init__(self, refs: Sequence[tuple[BaseRef[Any], str]], frame: Frame) -> None:
+    def __init__(self, refs: Sequence[tuple[BaseRef[Any], str]], frame: Layout) -> None:
         self._refs = refs
         self._frame = frame
         self._using = frame.using

@@ -26,7 +26,7 @@ from . import rights
 from .audit import NothingDone
 from .flag_form import edited_rules, form_for
 from .labels import in_words, setting_labels
-from .layout import Frame
+from .layout import Layout
 from .sparkline import sparkline
 
 CHANGES: Final = 50
@@ -37,7 +37,7 @@ STATES: Final = {OFF: gettext_lazy("Off"), SOME: gettext_lazy("For some"), ON: g
 class Switch:
     """A flag as it is stored at one moment."""
 
-    def __init__(self, frame: Frame, request: HttpRequest, flag: Flag, labels: dict[str, str]) -> None:
+    def __init__(self, frame: Layout, request: HttpRequest, flag: Flag, labels: dict[str, str]) -> None:
         self.flag = flag
         self.name = catalog.label(flag.name)
         unlabelled = self.name if rights.may_see_refs(request) else in_words(self.name)
@@ -90,7 +90,7 @@ def flag_of(name: str, ref: catalog.StoredRef | None, using: str) -> Flag | None
     return flag if is_flag else None
 
 
-def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
+def listing(frame: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see(request, RefFlag))
     prefix, labels = request.GET.get("q", ""), setting_labels(frame.using)
     switches = [Switch(frame, request, flag, labels) for flag in _switchable(frame.using)]
@@ -99,7 +99,7 @@ def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
     return frame.render("flags.html", {"title": _("Flags"), "prefix": prefix, "rows": rows})
 
 
-def one(frame: Frame, request: HttpRequest, object_id: str) -> HttpResponse:
+def one(frame: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
     rights.demand(rights.may_see(request, RefFlag))
     name = unquote(object_id)
     flag = next((each for each in _switchable(frame.using) if each.name == name), None)
@@ -108,7 +108,7 @@ def one(frame: Frame, request: HttpRequest, object_id: str) -> HttpResponse:
     return page(frame, request, flag)
 
 
-def page(frame: Frame, request: HttpRequest, flag: Flag, ref: catalog.StoredRef | None = None) -> HttpResponse:
+def page(frame: Layout, request: HttpRequest, flag: Flag, ref: catalog.StoredRef | None = None) -> HttpResponse:
     """Shows the control, and takes its form, a click in the list, or a revert. `ref`: for the inspector's facts."""
     switch = Switch(frame, request, flag, setting_labels(frame.using))
     if request.method != "POST":
@@ -135,12 +135,12 @@ def page(frame: Frame, request: HttpRequest, flag: Flag, ref: catalog.StoredRef 
     return _back(frame, request, switch)
 
 
-def _back(frame: Frame, request: HttpRequest, switch: Switch) -> HttpResponse:
+def _back(frame: Layout, request: HttpRequest, switch: Switch) -> HttpResponse:
     is_from_list = "q" in request.POST
     return HttpResponseRedirect(frame.url("changelist", q=request.POST["q"]) if is_from_list else switch.url)
 
 
-def _save(frame: Frame, request: HttpRequest, switch: Switch) -> bool:
+def _save(frame: Layout, request: HttpRequest, switch: Switch) -> bool:
     """Returns whether anything was edited. The form of an earlier release has only rules."""
     state = request.POST.get("state", switch.state if switch.problem else SOME)
     has_rules = state == SOME and "q" not in request.POST
@@ -161,7 +161,7 @@ def _save(frame: Frame, request: HttpRequest, switch: Switch) -> bool:
     return True
 
 
-def _write(frame: Frame, switch: Switch, value: Any) -> None:
+def _write(frame: Layout, switch: Switch, value: Any) -> None:
     """Sets the value for everybody; UNSET deletes it. Raises `NothingDone` if somebody else was first."""
     name, using = switch.flag.name, frame.using
     message = f"Changed from version {switch.version}" if switch.version else "Set for the first time"
@@ -175,7 +175,7 @@ def _write(frame: Frame, switch: Switch, value: Any) -> None:
             raise NothingDone
 
 
-def _revert(frame: Frame, switch: Switch, moment: str) -> None:
+def _revert(frame: Layout, switch: Switch, moment: str) -> None:
     change = next((each for each in _changes(switch) if each["revert"] == moment), None)
     if change is None:
         raise Http404("there is no such change")
@@ -202,7 +202,7 @@ def _sentence(rollout: Rollout | None) -> str:
     return _("With these rules it is on for %(rules)s.") % {"rules": rollout.describe(_)}
 
 
-def _show(frame: Frame, switch: Switch, ref: catalog.StoredRef | None, chosen: str, **more: Any) -> HttpResponse:
+def _show(frame: Layout, switch: Switch, ref: catalog.StoredRef | None, chosen: str, **more: Any) -> HttpResponse:
     rollout, changes = switch.rollout, _changes(switch)
     users = () if rollout is None else rollout.users | rollout.exclude_users
     context = {

@@ -19,18 +19,18 @@ from dref_django.streams.hub import FeedStatus, get_hub
 
 from . import rights
 from .audit import NothingDone, recorded
-from .layout import Frame
+from .layout import Layout
 
 RAFT: Final = "raft"
 LEVELS = {checks.INFO: "note", checks.WARNING: "warning", checks.ERROR: "error"}
 
 
-def health(frame: Frame, request: HttpRequest) -> HttpResponse:
+def health(frame: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
     return frame.render("health.html", {"title": _("Health"), "rows": [_row(each) for each in check_all()]})
 
 
-def accept_store(frame: Frame, request: HttpRequest) -> HttpResponse:
+def accept_store(frame: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may(request, rights.CHANGE))
     if request.method != "POST":
         return HttpResponseNotAllowed(["POST"])

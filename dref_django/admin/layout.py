@@ -31,7 +31,7 @@ from . import rights, tabs
 from .audit import logger, recorded
 
 
-class Frame:
+class Layout:
     """One request: the site it came through, the back end it is about, and its entry of the admin's index."""
 
     def __init__(self, model_admin: ModelAdmin[Any], request: HttpRequest, using: str, entry: type[Ref] = Ref) -> None:

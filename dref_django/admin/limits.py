@@ -13,12 +13,12 @@ from dref_django.limits.limit import Limit
 
 from . import rights
 from .audit import NothingDone, recorded
-from .layout import Frame
+from .layout import Layout
 
 PAGE: Final = 100
 
 
-def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
+def listing(frame: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
     declared = catalog.limits(frame.using)
     if "name" in request.GET:
@@ -36,7 +36,7 @@ def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
     return frame.render("limits.html", context)
 
 
-def _one(frame: Frame, request: HttpRequest, alike: list[Limit]) -> HttpResponse:
+def _one(frame: Layout, request: HttpRequest, alike: list[Limit]) -> HttpResponse:
     """`alike`: the limits of one name, which share their counts. Keys are posted, to keep them out of access logs."""
     if not alike:
         raise Http404("this process declares no such limit")

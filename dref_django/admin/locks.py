@@ -16,7 +16,7 @@ from dref_django.refs.catalog import label
 
 from . import rights
 from .audit import NothingDone, recorded
-from .layout import Frame
+from .layout import Layout
 
 PAGE: Final = 100
 ELECTION: Final = "election"
@@ -30,18 +30,18 @@ KINDS: Final = tuple(TITLES)
 """The kinds on the page of locks. "ref" is a ref's own lock, which `edit()` and queued updates take."""
 
 
-def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
+def listing(frame: Layout, request: HttpRequest) -> HttpResponse:
     kind = request.GET.get("kind", KINDS[0])
     if kind not in KINDS:
         raise Http404(f"there is no kind of lock {kind!r}")
     return _listing(frame, request, kind, "locks", "locks.html", _("Locks"))
 
 
-def elections(frame: Frame, request: HttpRequest) -> HttpResponse:
+def elections(frame: Layout, request: HttpRequest) -> HttpResponse:
     return _listing(frame, request, ELECTION, "elections", "elections.html", _("Elections"))
 
 
-def _listing(frame: Frame, request: HttpRequest, kind: str, page: str, template: str, title: str) -> HttpResponse:
+def _listing(frame: Layout, request: HttpRequest, kind: str, page: str, template: str, title: str) -> HttpResponse:
     rights.demand(rights.may_see_locks(request))
     prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
     found, following = inspection.lock_page(prefix, after, kind=kind, limit=PAGE, using=frame.using)
@@ -58,12 +58,12 @@ def _listing(frame: Frame, request: HttpRequest, kind: str, page: str, template:
     return frame.render(template, context)
 
 
-def _row(frame: Frame, info: LockInfo) -> dict[str, Any]:
+def _row(frame: Layout, info: LockInfo) -> dict[str, Any]:
     breaking = frame.url("break", kind=info.kind, name=info.name, token=info.token) if info.held else ""
     return {"info": info, "label": label(info.name), "break": breaking}
 
 
-def breaking(frame: Frame, request: HttpRequest) -> HttpResponse:
+def breaking(frame: Layout, request: HttpRequest) -> HttpResponse:
     """Asks for confirmation, then breaks the lock only if it still has the holder that the user saw."""
     rights.demand(rights.may(request, rights.BREAK))
     kind, name, token = _named(request)

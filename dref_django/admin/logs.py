@@ -19,7 +19,7 @@ from dref_django.logs.log import Log, known_log
 
 from . import rights
 from .audit import recorded
-from .layout import Frame
+from .layout import Layout
 
 LOGS: Final = 25
 EVENTS: Final = 50
@@ -30,7 +30,7 @@ SHOWN: Final = 2000
 """Characters of its text."""
 
 
-def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
+def listing(frame: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
     prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
     names = [name for name in catalog.names(prefix, frame.using) if name > after]
@@ -44,7 +44,7 @@ def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
     return frame.render("logs.html", context)
 
 
-def _row(frame: Frame, log: Log[Any]) -> dict[str, Any]:
+def _row(frame: Layout, log: Log[Any]) -> dict[str, Any]:
     row = {"name": log.name, "url": frame.url("log", name=log.name)}
     try:
         return {**row, "info": log.info(), "consumers": _consumers(frame, log)}
@@ -52,11 +52,11 @@ def _row(frame: Frame, log: Log[Any]) -> dict[str, Any]:
         return {**row, "problem": str(error)}
 
 
-def _consumers(frame: Frame, log: Log[Any]) -> list[dict[str, Any]]:
+def _consumers(frame: Layout, log: Log[Any]) -> list[dict[str, Any]]:
     return [{"state": each, "url": frame.url("consumer", name=log.name, consumer=each.name)} for each in states(log)]
 
 
-def one(frame: Frame, request: HttpRequest) -> HttpResponse:
+def one(frame: Layout, request: HttpRequest) -> HttpResponse:
     """Shows the events before the number `before`, the newest first. It reads only their pages."""
     rights.demand(rights.may_see_refs(request))
     log = log_in(frame, request)
@@ -82,7 +82,7 @@ def one(frame: Frame, request: HttpRequest) -> HttpResponse:
     return frame.render("log.html", context)
 
 
-def _clear(frame: Frame, request: HttpRequest, log: Log[Any]) -> HttpResponse:
+def _clear(frame: Layout, request: HttpRequest, log: Log[Any]) -> HttpResponse:
     if request.POST.get("action") != "clear":
         raise Http404("there is no such action")
     back = frame.url("log", name=log.name)
@@ -95,7 +95,7 @@ def _clear(frame: Frame, request: HttpRequest, log: Log[Any]) -> HttpResponse:
     return HttpResponseRedirect(back)
 
 
-def log_in(frame: Frame, request: HttpRequest) -> Log[Any]:
+def log_in(frame: Layout, request: HttpRequest) -> Log[Any]:
     """The log that the address names. Its consumers may have outlived it."""
     try:
         log = catalog.log_for(request.GET.get("name", ""), frame.using)
@@ -106,7 +106,7 @@ def log_in(frame: Frame, request: HttpRequest) -> Log[Any]:
     return log
 
 
-def asking(frame: Frame, request: HttpRequest, question: str, consequence: str, back: str) -> HttpResponse:
+def asking(frame: Layout, request: HttpRequest, question: str, consequence: str, back: str) -> HttpResponse:
     """A page that sends the same form again, with `sure`."""
     fields = [(name, request.POST[name]) for name in ("action", "position") if name in request.POST]
     context = {"title": _("Are you sure?"), "question": question, "consequence": consequence}

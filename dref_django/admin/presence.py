@@ -16,7 +16,7 @@ from dref_django.locks.presence import Presence
 from dref_django.locks.presence_publisher import GROUP
 
 from . import rights
-from .layout import Frame
+from .layout import Layout
 
 PAGE: Final = 25
 """Rooms per page; the members of each room are read."""
@@ -25,7 +25,7 @@ NAMED: Final = 20
 _LAST: Final = "\U0010ffff"
 
 
-def presence(frame: Frame, request: HttpRequest) -> HttpResponse:
+def presence(frame: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
     prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
     rooms, more = _rooms(prefix, after, frame.using)

@@ -28,14 +28,14 @@ from .editor import Sheet
 from .history import changes_of
 from .inputs import MOST_ROWS, refuse_other_kind
 from .labels import setting_labels
-from .layout import Frame
+from .layout import Layout
 from .sparkline import sparkline
 
 LEAST_ROWS: Final = 4
 """Lines of the text area in which a value is changed as JSON."""
 
 
-def one(frame: Frame, request: HttpRequest, object_id: str) -> HttpResponse:
+def one(frame: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
     """Shows one ref. Users with the change permission get the form of its type, or a text area of JSON.
 
     A declared ref that was never set shows its default, and can be set here.
@@ -59,7 +59,7 @@ def one(frame: Frame, request: HttpRequest, object_id: str) -> HttpResponse:
     return _show(frame, ref, name, sheet=sheet, conflict=sheet is not None and sheet.is_contested)
 
 
-def _permitted_name(frame: Frame, request: HttpRequest, object_id: str) -> str:
+def _permitted_name(frame: Layout, request: HttpRequest, object_id: str) -> str:
     """The pages of settings reach only the refs of settings forms, and of those no flags."""
     rights.demand(rights.may_see(request, frame.entry))
     name = unquote(object_id)
@@ -68,14 +68,14 @@ def _permitted_name(frame: Frame, request: HttpRequest, object_id: str) -> str:
     return name
 
 
-def _find(frame: Frame, name: str) -> catalog.StoredRef | None:
+def _find(frame: Layout, name: str) -> catalog.StoredRef | None:
     try:
         return catalog.find(name, using=frame.using)
     except InvalidName as error:
         raise Http404(str(error)) from error
 
 
-def _sheet(frame: Frame, name: str) -> Sheet | None:
+def _sheet(frame: Layout, name: str) -> Sheet | None:
     """None where the type gives the inspector no better form than JSON."""
     declared = known_ref(name, frame.using)
     sheet = None if declared is None or is_reserved(name) else Sheet([(declared, _title(frame, name))], frame)
@@ -85,19 +85,19 @@ def _sheet(frame: Frame, name: str) -> Sheet | None:
     return None if editor.inputs[0].is_json and not editor.is_record else sheet
 
 
-def _title(frame: Frame, name: str) -> str:
+def _title(frame: Layout, name: str) -> str:
     if not frame.is_inspector:
         return setting_labels(frame.using)[name]
     declared = known_ref(name, frame.using)
     return ("" if declared is None else str(declared._label)) or catalog.label(name)
 
 
-def _has_default(frame: Frame, name: str) -> bool:
+def _has_default(frame: Layout, name: str) -> bool:
     declared = known_ref(name, frame.using)
     return declared is not None and declared._default is not UNSET
 
 
-def _show(frame: Frame, ref: catalog.StoredRef | None, name: str, **more: Any) -> HttpResponse:
+def _show(frame: Layout, ref: catalog.StoredRef | None, name: str, **more: Any) -> HttpResponse:
     text = None if ref is None else ref.text()
     changes = changes_of(name, frame.using)
     declared = known_ref(name, frame.using)
@@ -136,7 +136,7 @@ def _seen_version(request: HttpRequest) -> int:
     return int(seen)
 
 
-def _change(frame: Frame, request: HttpRequest, name: str, before: catalog.StoredRef | None) -> HttpResponse:
+def _change(frame: Layout, request: HttpRequest, name: str, before: catalog.StoredRef | None) -> HttpResponse:
     """Saves a whole value, only if the version is unchanged."""
     entered, seen = request.POST.get("value", ""), _seen_version(request)
     is_current = before is not None and before.version == seen and not running_rollout(name, frame.using)
@@ -164,12 +164,12 @@ def _change(frame: Frame, request: HttpRequest, name: str, before: catalog.Store
     return HttpResponseRedirect(frame.url("change", object_id=name))
 
 
-def _unchanged(frame: Frame, request: HttpRequest, name: str) -> HttpResponse:
+def _unchanged(frame: Layout, request: HttpRequest, name: str) -> HttpResponse:
     messages.info(request, _("Nothing was changed."))
     return HttpResponseRedirect(frame.url("change", object_id=name))
 
 
-def remove(frame: Frame, request: HttpRequest, object_id: str) -> HttpResponse:
+def remove(frame: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
     """Asks, then deletes the stored value. For a ref with a declared default that is a change: a reset."""
     name = _permitted_name(frame, request, object_id)
     ref, resets, title = _find(frame, name), _has_default(frame, name), _title(frame, name)

@@ -18,7 +18,7 @@ from dref_django.rollouts.flag import ROLLOUTS, running_rollout
 from dref_django.tags.elements import carried
 
 from . import rights
-from .layout import Frame
+from .layout import Layout
 
 PAGE: Final = 50
 SHOWN: Final = 2048
@@ -27,7 +27,7 @@ FOUND: Final = 50
 """Declared refs that a search lists besides those with the prefix."""
 
 
-def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
+def listing(frame: Layout, request: HttpRequest) -> HttpResponse:
     """Shows one page of refs, sorted by name. Reads only the values that it shows."""
     rights.demand(rights.may_see_refs(request))
     prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
@@ -51,7 +51,7 @@ def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
     return frame.render("refs.html", context)
 
 
-def _row(frame: Frame, ref: catalog.StoredRef) -> dict[str, Any]:
+def _row(frame: Layout, ref: catalog.StoredRef) -> dict[str, Any]:
     is_large = ref.size > SHOWN
     shown, attributes = ("", {}) if is_large else _shown(frame, ref)
     is_live = not is_large and not ref.group
@@ -73,7 +73,7 @@ def _row(frame: Frame, ref: catalog.StoredRef) -> dict[str, Any]:
     }
 
 
-def _shown(frame: Frame, ref: catalog.StoredRef) -> tuple[str, dict[str, str]]:
+def _shown(frame: Layout, ref: catalog.StoredRef) -> tuple[str, dict[str, str]]:
     declared = known_ref(ref.name, frame.using)
     classes = {object} if declared is None else classes_at(declared, "")
     try:
@@ -84,7 +84,7 @@ def _shown(frame: Frame, ref: catalog.StoredRef) -> tuple[str, dict[str, str]]:
         return str(error), {}
 
 
-def _crumbs(frame: Frame, prefix: str) -> list[tuple[str, str]]:
+def _crumbs(frame: Layout, prefix: str) -> list[tuple[str, str]]:
     """The shorter prefixes, longest last, each with its address."""
     crumbs, start = [(_("all"), frame.url("changelist"))], 0
     for place, character in enumerate(prefix, 1):

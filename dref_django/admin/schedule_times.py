@@ -22,7 +22,7 @@ from dref_django.schedules.timetable import Timetable
 
 from . import rights
 from .audit import NothingDone, recorded
-from .layout import Frame
+from .layout import Layout
 
 PREVIEWED: Final = 5
 """How many of the next runs are shown."""
@@ -51,7 +51,7 @@ class TimesForm(forms.Form):
                 raise forms.ValidationError(f"{error}.") from error
 
 
-def form(frame: Frame, request: HttpRequest) -> HttpResponse:
+def form(frame: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may(request, rights.CHANGE))
     schedule = find_schedule(request.GET.get("name", ""))
     if schedule is None or schedule.using != frame.using:
@@ -104,7 +104,7 @@ def _preview(timetable: Timetable, now: datetime) -> dict[str, Any]:
     }
 
 
-def _save(frame: Frame, request: HttpRequest, schedule: Schedule, entered: TimesForm) -> HttpResponse:
+def _save(frame: Layout, request: HttpRequest, schedule: Schedule, entered: TimesForm) -> HttpResponse:
     name = schedule.name
     try:
         with recorded(request, f"schedule {name}", f"It was given the times: {entered.timetable.words}."):

@@ -15,10 +15,10 @@ from dref_django.schedules.rules import Run
 
 from . import rights
 from .audit import NothingDone, recorded
-from .layout import Frame
+from .layout import Layout
 
 
-class Action(NamedTuple):
+class ScheduleAction(NamedTuple):
     act: Callable[[str, str], bool]
     """Takes the names of the schedule and of the user; returns whether anything was changed."""
     trace: str
@@ -27,25 +27,25 @@ class Action(NamedTuple):
 
 
 ACTIONS: Final = {
-    "pause": Action(
+    "pause": ScheduleAction(
         records.pause,
         "It was paused.",
         gettext_noop("The schedule %(name)s was paused."),
         gettext_noop("The schedule %(name)s is paused already. Nothing was done."),
     ),
-    "resume": Action(
+    "resume": ScheduleAction(
         records.resume,
         "It was resumed.",
         gettext_noop("The schedule %(name)s was resumed."),
         gettext_noop("The schedule %(name)s is not paused. Nothing was done."),
     ),
-    "run": Action(
+    "run": ScheduleAction(
         records.run_now,
         "It will run as soon as a scheduler is free.",
         gettext_noop("The schedule %(name)s will run as soon as a scheduler is free."),
         gettext_noop("The schedule %(name)s is paused, or about to run already. Nothing was done."),
     ),
-    "reset": Action(
+    "reset": ScheduleAction(
         records.reset_times,
         "It was given its declared times.",
         gettext_noop("The schedule %(name)s has its declared times again."),
@@ -54,7 +54,7 @@ ACTIONS: Final = {
 }
 
 
-def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
+def listing(frame: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
     if request.method == "POST" and request.POST.get("action") == "forget":
         rights.demand(rights.may(request, rights.DELETE))
@@ -73,7 +73,7 @@ def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
     return frame.render("schedules.html", context)
 
 
-def _row(frame: Frame, status: records.Status) -> dict[str, Any]:
+def _row(frame: Layout, status: records.ScheduleStatus) -> dict[str, Any]:
     last = status.last
     return {
         "status": status,
@@ -88,7 +88,7 @@ def _seconds(run: Run) -> float | None:
     return None if run.ended is None else (run.ended - run.started).total_seconds()
 
 
-def _act(frame: Frame, request: HttpRequest) -> HttpResponse:
+def _act(frame: Layout, request: HttpRequest) -> HttpResponse:
     name, action = request.POST.get("name", ""), ACTIONS.get(request.POST.get("action", ""))
     if action is None:
         raise Http404("there is no such action")
@@ -106,7 +106,7 @@ def _act(frame: Frame, request: HttpRequest) -> HttpResponse:
     return HttpResponseRedirect(frame.url("schedules", q=request.GET.get("q", "")))
 
 
-def _forget(frame: Frame, request: HttpRequest) -> HttpResponse:
+def _forget(frame: Layout, request: HttpRequest) -> HttpResponse:
     name = request.POST.get("name", "")
     try:
         with recorded(request, f"schedule {name}", "It was forgotten."):

@@ -19,7 +19,7 @@ from dref_django.series.reading import Query, Reading
 from dref_django.series.spans import DAY, span, spelt
 
 from . import rights
-from .layout import Frame
+from .layout import Layout
 from .sparkline import Sparkline, line_of
 
 PAGE: Final = 25
@@ -28,7 +28,7 @@ POINTS: Final = 100
 WINDOWS: Final = (3600, DAY, 7 * DAY, 30 * DAY, 90 * DAY, 365 * DAY)
 
 
-def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
+def listing(frame: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
     prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
     sizes = [(name, size) for name, size in catalog.sizes(prefix, frame.using).items() if name > after]
@@ -42,7 +42,7 @@ def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
     return frame.render("series_list.html", context)
 
 
-def _row(frame: Frame, name: str, size: int) -> dict[str, Any]:
+def _row(frame: Layout, name: str, size: int) -> dict[str, Any]:
     row: dict[str, Any] = {"name": name, "size": size, "url": frame.url("one_series", name=name)}
     try:
         listed = catalog.listed(name, frame.using)
@@ -53,7 +53,7 @@ def _row(frame: Frame, name: str, size: int) -> dict[str, Any]:
     return row | figures | {"keep": listed.keep, "line": _line(found.values("sum"))}
 
 
-def one(frame: Frame, request: HttpRequest) -> HttpResponse:
+def one(frame: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
     name = request.GET.get("name", "")
     of: Statistic = next((each for each in STATISTICS if each == request.GET.get("of")), "sum")

@@ -17,10 +17,10 @@ from dref_django.rollouts.flag import Flag, running_rollout
 from . import rights
 from .editor import Editor, Sheet
 from .labels import refs_of, title_of
-from .layout import Frame
+from .layout import Layout
 
 
-def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
+def listing(frame: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see(request, RefSettings))
     prefix = request.GET.get("q", "")
     rows = []
@@ -33,7 +33,7 @@ def listing(frame: Frame, request: HttpRequest) -> HttpResponse:
     return frame.render("settings_list.html", {"title": _("Settings"), "prefix": prefix, "rows": rows})
 
 
-def form(frame: Frame, request: HttpRequest, object_id: str) -> HttpResponse:
+def form(frame: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
     rights.demand(rights.may_see(request, RefSettings))
     path = unquote(object_id)
     owner = declared_classes().get(path)
@@ -54,7 +54,7 @@ def form(frame: Frame, request: HttpRequest, object_id: str) -> HttpResponse:
     return frame.render("settings.html", context, HTTPStatus.CONFLICT if sheet.is_contested else HTTPStatus.OK)
 
 
-def _row(frame: Frame, request: HttpRequest, editor: Editor) -> dict[str, Any]:
+def _row(frame: Layout, request: HttpRequest, editor: Editor) -> dict[str, Any]:
     """A flag keeps the permissions of flags. One that is on for some has no checkbox, which would say "off"."""
     name = editor.stored.name
     entry = RefFlag if isinstance(editor.ref, Flag) else RefSettings

@@ -89,14 +89,14 @@ class RefAdmin(EntryAdmin):
 
         Not at its first request either: threads that import one package at the same time may get it half loaded.
         """
-        from .layout import Frame
+        from .layout import Layout
 
         view: View = import_string(f"{__package__}.{dotted}")
 
         def framed(request: HttpRequest, **kwargs: Any) -> HttpResponse:
             if dotted == "ref_list.listing" and rights.may_see_locks(request) and not rights.may_see_refs(request):
                 return HttpResponseRedirect(reverse("admin:dref_django_ref_locks", current_app=self.admin_site.name))
-            frame = Frame(self, request, _alias(request), entry)
+            frame = Layout(self, request, _alias(request), entry)
             try:
                 return view(frame, request, **kwargs)
             except DRefError as error:

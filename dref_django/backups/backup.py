@@ -13,7 +13,7 @@ from dref_django.core.commands import Data
 
 from .clocks import highest_token
 from .entries import EmptySource, Progress, Refused, portable_contents
-from .file import Entry, Footer, Header, Reader, Writer, replacing
+from .file import BackupEntry, BackupWriter, Footer, Header, Reader, replacing
 from .source import Source
 
 
@@ -25,7 +25,7 @@ def back_up(
     if not allow_empty and not source.has_refs():
         raise EmptySource(f"{params.setting} holds no refs. If that is as it should be, add --allow-empty.")
     with replacing(path) as file:
-        writer, count, highest = Writer(file), 0, 0
+        writer, count, highest = BackupWriter(file), 0, 0
         with portable_contents(backend) as contents:
             header = Header(
                 contents.time, params.alias, params.codec, contents.is_one_moment, source.lineage, source.tally
@@ -33,7 +33,7 @@ def back_up(
             writer.write(header)
             for count, row in enumerate(contents.rows, 1):
                 deadline = None if row.left is None else contents.time + row.left
-                writer.write(Entry(row.name, cast("Data", row.data), deadline))
+                writer.write(BackupEntry(row.name, cast("Data", row.data), deadline))
                 highest = max(highest, row.version)
                 progress("saved", count)
         source.check()

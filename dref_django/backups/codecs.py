@@ -12,7 +12,7 @@ from dref_django.core.names import HISTORY_SUFFIX
 from dref_django.core.reserved import group_of
 from dref_django.exceptions import InvalidValue
 from dref_django.logs.log import known_log
-from dref_django.logs.pages import CODECS, Page, entry_name, log_of, open_name
+from dref_django.logs.pages import CODECS, LogPage, entry_name, log_of, open_name
 from dref_django.refs.catalog import label
 
 from .entries import Refused, declaration
@@ -53,7 +53,7 @@ def _has_unnamed_codec(log: str, name: str, data: bytes) -> bool:
     if name != open_name(log) and not name.startswith(entry_name(log, "page:")):
         return False
     try:
-        return any(codec not in CODECS for _, _, codec, _ in Page.of(log, data).records())
+        return any(codec not in CODECS for _, _, codec, _ in LogPage.of(log, data).records())
     except InvalidValue:
         return True
 

@@ -15,7 +15,7 @@ from dref_django.core.names import grouped, is_reserved
 from dref_django.exceptions import CounterOverflow, OutcomeUnknown
 from dref_django.logs.backup import by_log, is_filed, whole
 from dref_django.logs.pages import log_of, open_name
-from dref_django.logs.restore import LeftOut, Replacement
+from dref_django.logs.restore import LeftOut, LogRestore
 from dref_django.refs.counter import BufferedCounter, Counter
 from dref_django.schedules import states
 from dref_django.series import copy
@@ -203,10 +203,10 @@ class Copier:
         self._receipts.send([], {name: Copied(version, None, None)})
         return True
 
-    def _replacement(self, log: str, rows: list[Row], read_at: float) -> Replacement:
+    def _replacement(self, log: str, rows: list[Row], read_at: float) -> LogRestore:
         for row in rows:
             self._codecs.check(row.name, row.data)
-        return Replacement(self._target, log, rows, lambda row: self._ttl(row, read_at))
+        return LogRestore(self._target, log, rows, lambda row: self._ttl(row, read_at))
 
     def _send(
         self, batch: list[Add | Write], after: dict[str, Copied | None], rows: dict[str, Row], read_at: float

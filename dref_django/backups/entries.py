@@ -17,7 +17,7 @@ from dref_django.core.names import COPIED_SUFFIX, GROUP_SEPARATOR, grouped
 from dref_django.core.reserved import Kind, group_of
 from dref_django.exceptions import DRefError, InvalidValue
 from dref_django.logs import backup
-from dref_django.logs.pages import Page, log_of, open_name
+from dref_django.logs.pages import LogPage, log_of, open_name
 from dref_django.logs.restore import is_record_of_move
 from dref_django.refs.base import BaseRef
 from dref_django.refs.declared import known_ref
@@ -83,7 +83,7 @@ def _is_of_unused_log(backend: Backend, row: Row) -> bool:
 def is_unused_log(backend: Backend, log: str) -> bool:
     (reply,) = backend.execute([Read(open_name(log))])
     try:
-        return reply.data is None or not Page.of(log, reply.data).last
+        return reply.data is None or not LogPage.of(log, reply.data).last
     except InvalidValue:
         return False
 

@@ -36,7 +36,7 @@ class Header(NamedTuple):
     """Of the source. If it is lower later on, the source was set back."""
 
 
-class Entry(NamedTuple):
+class BackupEntry(NamedTuple):
     name: str
     data: Data
     deadline: int | None
@@ -48,15 +48,15 @@ class Footer(NamedTuple):
     """No version or fencing token of the source was higher."""
 
 
-class Writer:
+class BackupWriter:
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
         self._packer = msgpack.Packer()
         self._checksum = hashlib.sha256(FIRST_LINE)
         file.write(FIRST_LINE)
 
-    def write(self, record: Header | Entry | Footer) -> None:
-        packed = self._packer.pack(record if isinstance(record, Entry) else record._asdict())
+    def write(self, record: Header | BackupEntry | Footer) -> None:
+        packed = self._packer.pack(record if isinstance(record, BackupEntry) else record._asdict())
         self._checksum.update(packed)
         self._file.write(packed)
 
@@ -78,7 +78,7 @@ class Reader:
         with self._records() as records:
             self.header = _header(records.unpack())
 
-    def entries(self) -> Iterator[Entry]:
+    def entries(self) -> Iterator[BackupEntry]:
         """In the order of their names. Only one of these iterators may be in use at a time."""
         count, last = 0, ""
         with self._records() as records:
@@ -89,7 +89,7 @@ class Reader:
                 if name <= last or not is_data or not (deadline is None or type(deadline) is int):
                     raise ValueError(f"entry {count + 1} is invalid or out of order")
                 count, last = count + 1, name
-                yield Entry(name, data, deadline)
+                yield BackupEntry(name, data, deadline)
             self.footer = _footer(record)
             if self.footer.entries != count:
                 raise ValueError(f"{count} entries instead of {self.footer.entries}")

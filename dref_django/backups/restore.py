@@ -18,7 +18,7 @@ from dref_django.core.commands import ABSENT, Check, Data, Delete, Read, Row, St
 from dref_django.exceptions import Conflict, DRefError, OutcomeUnknown
 from dref_django.logs.backup import by_log
 from dref_django.logs.pages import entry_name, log_of
-from dref_django.logs.restore import COPIED, Replacement
+from dref_django.logs.restore import COPIED, LogRestore
 
 from . import clocks
 from .codecs import CodecCheck
@@ -33,12 +33,12 @@ from .entries import (
     portable_rows,
     wake_schedulers,
 )
-from .file import Entry, Reader
+from .file import BackupEntry, Reader
 from .receipts import end_move
 from .unfinished import HINT, MARKER, PROBLEM, unfinished_restore
 
 
-class Restored(NamedTuple):
+class RestoreResult(NamedTuple):
     written: int
     expired: int
     """Entries of the file whose time to live has ended since."""
@@ -60,7 +60,7 @@ class Restore:
 
     def run(
         self, *, replace: bool = False, missing: bool = False, wait: float = clocks.WAIT, ignore_clock: bool = False
-    ) -> Restored:
+    ) -> RestoreResult:
         """Raises `Refused` or `Unavailable` before the first change, and `OutcomeUnknown` after it."""
         self.check_file()
         adding = self._file.checksum.hex().encode()
@@ -101,15 +101,15 @@ class Restore:
             raise Refused(f"{problem} Set the clock right, or add --wait {behind + 2:.0f}, or --ignore-clock.")
         self._warn(problem)
 
-    def _change_all(self, ours: Check, replace: bool, missing: bool) -> Restored:
+    def _change_all(self, ours: Check, replace: bool, missing: bool) -> RestoreResult:
         began = max(self._file.header.time, *self._target.server_times())
         offset = began - time.monotonic_ns() // 1000
 
-        def live() -> Iterator[Entry]:
+        def live() -> Iterator[BackupEntry]:
             entries = (entry for entry in self._file.entries() if is_portable(entry.name))
             return (entry for entry in entries if entry.deadline is None or entry.deadline > began)
 
-        def as_row(entry: Entry) -> Row:
+        def as_row(entry: BackupEntry) -> Row:
             return Row(entry.name, 0, 0, None if entry.deadline is None else entry.deadline - began, entry.data)
 
         def ttl_of(row: Row) -> int | None:
@@ -133,7 +133,7 @@ class Restore:
                     self._progress("restored", written)
                 continue
             self._execute([ours])
-            replacement = Replacement(self._target, log, entries := list(rows), ttl_of)
+            replacement = LogRestore(self._target, log, entries := list(rows), ttl_of)
             if not missing:
                 replacement.replace()
             elif not self._add_missing_log(log, replacement):
@@ -146,7 +146,7 @@ class Restore:
         wake_schedulers(self._target)
         store_id.inherit(self._target, [] if missing else self._file.header.stores)
         self._execute([Delete(MARKER, ours.expect, new_idempotency_key())])
-        return Restored(written, self._file.footer.entries - written - kept, deleted, kept)
+        return RestoreResult(written, self._file.footer.entries - written - kept, deleted, kept)
 
     def _add_missing(self, batch: list[Write]) -> int:
         """Writes the names that have no value, also if the site sets one meanwhile, and returns their number."""
@@ -161,25 +161,25 @@ class Restore:
                 return len(lacking)
             batch = lacking
 
-    def _add_missing_log(self, log: str, replacement: Replacement) -> bool:
+    def _add_missing_log(self, log: str, replacement: LogRestore) -> bool:
         """Two logs are never mixed, so one that has any event stays as it is."""
         if not is_unused_log(self._target, log) or replacement.follow(overwrite=False) is not None:
             return False
         self._execute([Delete(entry_name(log, COPIED), op=new_idempotency_key())])
         return True
 
-    def _delete_others(self, kept: Callable[[], Iterator[Entry]], ours: Check) -> int:
+    def _delete_others(self, kept: Callable[[], Iterator[BackupEntry]], ours: Check) -> int:
         """Deletes the refs and the logs that are not among `kept()`, and returns the number of their entries."""
         logs: Counter[str] = Counter()
         count = self._send(self._deletions(kept(), logs), ours, "deleted")
         if logs:
             for log in sorted(logs.keys() - {log_of(entry.name) for entry in kept()}):
                 self._execute([ours])
-                Replacement(self._target, log, [], lambda row: None).replace()
+                LogRestore(self._target, log, [], lambda row: None).replace()
                 count += logs[log]
         return count
 
-    def _deletions(self, kept: Iterator[Entry], logs: Counter[str]) -> Iterator[Delete]:
+    def _deletions(self, kept: Iterator[BackupEntry], logs: Counter[str]) -> Iterator[Delete]:
         """For all refs that are not among `kept`; both come in the order of their names. Counts the entries of logs."""
         entry = next(kept, None)
         for count, row in enumerate(portable_rows(self._target, values=False), 1):

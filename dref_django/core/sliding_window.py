@@ -27,7 +27,7 @@ _TRIPLE: Final = rb"[1-9][0-9]{0,11},[1-9][0-9]{0,12},[1-9][0-9]{0,14}"  # short
 _STORED: Final = re.compile(rb"\[%b(?:,%b)*\]" % (_TRIPLE, _TRIPLE))
 
 
-class Tally(NamedTuple):
+class WindowTally(NamedTuple):
     """One triple of the stored form. Times are in milliseconds."""
 
     period: int
@@ -43,7 +43,7 @@ class Room(NamedTuple):
     """Microseconds until the cost fits; 0 if it fits now."""
 
 
-class Decision(NamedTuple):
+class TakeResult(NamedTuple):
     remaining: int
     """In the tightest window, after this decision."""
     wait: int = 0
@@ -52,30 +52,30 @@ class Decision(NamedTuple):
     deadline: int = 0
 
 
-def take(data: Data | None, cost: int, windows: Sequence[Window], now: int) -> Decision:
+def take(data: Data | None, cost: int, windows: Sequence[Window], now: int) -> TakeResult:
     """Applies the rule to an entry's data at `now` (microseconds). Raises ValueError if `take` did not write it."""
     tallies = read_tallies(data, now)
     rooms = [room_in(window, tallies, now, cost) for window in windows]
     remaining = min(room.remaining for room in rooms)
     if remaining < cost:
-        return Decision(remaining, max(room.wait for room in rooms))
+        return TakeResult(remaining, max(room.wait for room in rooms))
     for window in windows:
         tallies = _counted(tallies, window.period // 1000, cost, now // 1000)
     stored = b"[%b]" % b",".join([b"%d,%d,%d" % tally for tally in tallies])
-    return Decision(remaining - cost, 0, stored, max(map(_slice_end, tallies)) * 1000)
+    return TakeResult(remaining - cost, 0, stored, max(map(_slice_end, tallies)) * 1000)
 
 
-def read_tallies(data: Data | None, now: int) -> list[Tally]:
+def read_tallies(data: Data | None, now: int) -> list[WindowTally]:
     """The triples that still count at `now` (microseconds). Raises ValueError if `take` did not write the data."""
     if data is None:
         return []
     if isinstance(data, int) or not _STORED.fullmatch(data):
         raise ValueError(f"not the counts of a limit: {data!r:.50}")
     numbers = map(int, data[1:-1].split(b","))
-    return [Tally(*triple) for triple in zip(numbers, numbers, numbers, strict=True) if triple[1] * 1000 > now]
+    return [WindowTally(*triple) for triple in zip(numbers, numbers, numbers, strict=True) if triple[1] * 1000 > now]
 
 
-def room_in(window: Window, tallies: Sequence[Tally], now: int, cost: int = 1) -> Room:
+def room_in(window: Window, tallies: Sequence[WindowTally], now: int, cost: int = 1) -> Room:
     """What the window has left, and when `cost` fits: when the newest triple has ended that leaves no room for it."""
     remaining, wait, period = window.limit, 0, window.period // 1000
     for tally in reversed(tallies):
@@ -86,7 +86,7 @@ def room_in(window: Window, tallies: Sequence[Tally], now: int, cost: int = 1) -
     return Room(max(remaining, 0), wait)
 
 
-def _counted(tallies: Sequence[Tally], period: int, cost: int, now: int) -> list[Tally]:
+def _counted(tallies: Sequence[WindowTally], period: int, cost: int, now: int) -> list[WindowTally]:
     end = now + period + 1
     newest = end * SLICES // period
     kept = []
@@ -95,10 +95,10 @@ def _counted(tallies: Sequence[Tally], period: int, cost: int, now: int) -> list
             cost += tally.taken
         else:
             kept.append(tally)
-    return [*kept, Tally(period, end, cost)]
+    return [*kept, WindowTally(period, end, cost)]
 
 
-def _slice_end(tally: Tally) -> int:
+def _slice_end(tally: WindowTally) -> int:
     """The end, rounded up to the next sixteenth. A deadline that seldom moves spares PostgreSQL its index updates."""
     following = tally.end * SLICES // tally.period + 1
     return (following * tally.period + SLICES - 1) // SLICES

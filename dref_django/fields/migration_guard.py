@@ -30,12 +30,12 @@ from .mirror.columns import pages
 from .mirror.comparison import falls_short
 from .names import Label
 from .operations import COPIED, CopyToRefs, Destination, FinishCopyToRefs, column_names, late_changes
-from .renames.history import History, Rename, all_operations
+from .renames.history import FieldHistory, Rename, all_operations
 
 Plan: TypeAlias = Sequence[tuple[migrations.Migration, bool]]
 
 
-class Step(Operation):
+class GuardOperation(Operation):
     """Calls a function with the state. Not `RunPython`, which a router may skip, and which renders all models."""
 
     def __init__(self, function: Callable[[ProjectState], None]) -> None:
@@ -50,7 +50,7 @@ class Step(Operation):
     database_backwards = database_forwards
 
 
-class Planned:
+class PlannedMigrations:
     """A plan of `migrate`, and the database before it. `state` has the models of that moment."""
 
     def __init__(self, plan: Plan, state: Apps, alias: str) -> None:
@@ -61,8 +61,8 @@ class Planned:
         self._state = state
 
     @cached_property
-    def history(self) -> History:
-        return History(MigrationLoader(connections[self.alias]))
+    def history(self) -> FieldHistory:
+        return FieldHistory(MigrationLoader(connections[self.alias]))
 
     @cached_property
     def _migrated_apps(self) -> set[str]:
@@ -155,7 +155,7 @@ class Planned:
                     check(model._base_manager.using(self.alias), label.field)
 
             at = migration.operations.index(operation)
-            migration.operations = [*migration.operations[:at], Step(check_late), *migration.operations[at:]]
+            migration.operations = [*migration.operations[:at], GuardOperation(check_late), *migration.operations[at:]]
 
     def _present(self, label: Label, operation: Operation, later: list[Rename]) -> Label:
         """What the operation's model is called before the plan."""

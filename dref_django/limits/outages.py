@@ -36,7 +36,7 @@ class _Away(NamedTuple):
     asking: Future[None]
 
 
-class Failure(NamedTuple):
+class LastFailure(NamedTuple):
     """The last of the failures since the back end has counted something."""
 
     cause: str
@@ -52,7 +52,7 @@ class Outages:
         self._logged_at = -math.inf
         self._awaits_recovery = False
         self._is_closed = False
-        self.failure: Failure | None = None
+        self.failure: LastFailure | None = None
         self.uncounted = 0
         """All calls of this process that the back end has not decided."""
 
@@ -65,7 +65,7 @@ class Outages:
         """Notes that a call for the entry `name` has failed after `seconds`. `choice` is the limit's `unavailable`."""
         now = clock()
         with self._mutex:
-            self.failure = Failure(str(error), now)
+            self.failure = LastFailure(str(error), now)
             self.uncounted += 1
             if is_due := now - self._logged_at >= LOG_EVERY:
                 self._logged_at, self._awaits_recovery = now, True

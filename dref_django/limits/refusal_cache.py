@@ -21,7 +21,7 @@ class Refusal(NamedTuple):
     forget_at: int
 
 
-class Refusals:
+class RefusalCache:
     """Needs no mutex: each step is one operation of a dict. Times are microseconds of the back end's `clock`."""
 
     def __init__(self, backend: Backend) -> None:
@@ -57,4 +57,4 @@ class Refusals:
         return round(self._backend.clock.monotonic() * 1e6)
 
 
-refusals_of: Final = PerBackend(Stage.REFS, Refusals, on_discard=Refusals.clear)
+refusals_of: Final = PerBackend(Stage.REFS, RefusalCache, on_discard=RefusalCache.clear)

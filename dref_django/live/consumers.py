@@ -9,8 +9,8 @@ from dref_django.backends import settings as conf
 
 from . import policy, settings
 from .access import origin
-from .access.sessions import Session, login_of
-from .page.connection import Connection
+from .access.sessions import UserSession, login_of
+from .page.connection import PageConnection
 from .protocol import wire
 
 try:
@@ -37,7 +37,7 @@ class DRefConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
     def __init__(self, using: str = conf.DEFAULT_ALIAS) -> None:
         super().__init__()
         self.using = using
-        self._connection: Connection | None = None
+        self._connection: PageConnection | None = None
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
         try:
@@ -63,10 +63,10 @@ class DRefConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             return
         session = self.scope.get("session")
         login, user = await login_of(session, self.scope.get("user"))
-        self._connection = Connection(
+        self._connection = PageConnection(
             self.using, bounds, policy.configured(), user, self.send, self.close, self.scope, session
         )
-        self._session = Session.join(self._connection, login, bounds.recheck)
+        self._session = UserSession.join(self._connection, login, bounds.recheck)
         await self._connection.open()
 
     async def receive(self, text_data: str | None = None, bytes_data: bytes | None = None) -> None:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from dref_django.core.process import lifecycle
 
 if TYPE_CHECKING:
-    from .page.connection import Connection
+    from .page.connection import PageConnection
 
 
 class Counts(NamedTuple):
@@ -35,7 +35,7 @@ class Counts(NamedTuple):
 class Tally:
     """The running counts for one alias. Each field is changed and copied atomically, so threads need no lock."""
 
-    pages: set[Connection] = field(default_factory=set)
+    pages: set[PageConnection] = field(default_factory=set)
     dropped: Counter[str] = field(default_factory=Counter)
     lag: float | None = None
 

@@ -22,9 +22,9 @@ from dref_django.core.hooks.view_exemptions import V, endpoint
 
 from . import policy, settings
 from .access import origin
-from .access.sessions import Session, login_of
+from .access.sessions import UserSession, login_of
 from .delivery.event_stream import event_stream
-from .page.connection import Connection
+from .page.connection import PageConnection
 from .protocol import wire
 from .protocol.json_view import to_json
 
@@ -85,7 +85,7 @@ class _Stream:
 
     async def run(self) -> AsyncIterator[str]:
         login, user = await login_of(getattr(self._request, "session", None), getattr(self._request, "user", None))
-        connection = Connection(
+        connection = PageConnection(
             self._using,
             self._bounds,
             policy.configured(),
@@ -95,7 +95,7 @@ class _Stream:
             self._request.scope,
             getattr(self._request, "session", None),
         )
-        session = Session.join(connection, login, self._bounds.recheck)
+        session = UserSession.join(connection, login, self._bounds.recheck)
         try:
             yield f"retry: {RETRY}\n\n"
             await connection.open()

@@ -32,8 +32,8 @@ from .decorator import decorated, is_name_function
 from .handle import LockHandle, hold, notify_lost
 from .inspection import this_holder_json
 from .lease import DEFAULT_TTL, MIN_TTL, Grant, acquire_lease, release_all_soon
-from .scope import Blocks, Scope
-from .until_commit import Keeper, check_at_commit, current_keeper, keeper_of
+from .scope import Blocks, LockScope
+from .until_commit import KeptLocks, check_at_commit, current_keeper, keeper_of
 
 logger = logging.getLogger("dref_django")
 
@@ -126,7 +126,7 @@ class Lock(Generic[OtherwiseT]):
         if otherwise not in ("raise", "skip"):
             raise ValueError(f'otherwise must be "raise" or "skip", not {otherwise!r}')
         self.otherwise: OtherwiseT = otherwise
-        self._blocks: Blocks[Scope] = Blocks()
+        self._blocks: Blocks[LockScope] = Blocks()
         self._identity = object()  # for scopes, which must not keep this object alive
 
     def __repr__(self) -> str:
@@ -320,8 +320,8 @@ class Lock(Generic[OtherwiseT]):
             raise loss from error
         _report(loss, error)
 
-    def _enter(self) -> Flow[Scope]:
-        scope = Scope(self._identity)
+    def _enter(self) -> Flow[LockScope]:
+        scope = LockScope(self._identity)
         scope.keys = tuple((self.using, self.lease(name)) for name in self._names())
         keeper = current_keeper()
         if keeper is None:
@@ -335,7 +335,7 @@ class Lock(Generic[OtherwiseT]):
             raise
         return scope
 
-    def _reentered(self) -> Scope | None:
+    def _reentered(self) -> LockScope | None:
         """For a reentrant lock, a scope that shares the handles of the block that surrounds the caller."""
         if not self.reentrant:
             return None
@@ -343,11 +343,13 @@ class Lock(Generic[OtherwiseT]):
         outer = self._blocks.innermost() or next(ours, None)
         if outer is None or outer.loss() is not None:
             return None
-        scope = Scope(self._identity)
+        scope = LockScope(self._identity)
         scope.keys, scope.handles, scope.is_reentered = outer.keys, outer.handles, True
         return scope
 
-    def _leave(self, scope: Scope, error: BaseException | None, transactions: call_chain.Transactions | None) -> bool:
+    def _leave(
+        self, scope: LockScope, error: BaseException | None, transactions: call_chain.Transactions | None
+    ) -> bool:
         """Ends the block. Returns whether the caller must release now; else that is done when its work is over."""
         scope.close(error)
         calls = list(scope.calls)
@@ -362,7 +364,7 @@ class Lock(Generic[OtherwiseT]):
 
     # --- transactions -------------------------------------------------------------------------------------------
 
-    def _adopt(self, scope: Scope, keeper: Keeper) -> Flow[None]:
+    def _adopt(self, scope: LockScope, keeper: KeptLocks) -> Flow[None]:
         """Reuses the locks that the transaction keeps, once `at_least` is over, and acquires the others."""
         deadline = clock() + self._limit()
         for key in scope.keys:
@@ -445,9 +447,9 @@ def lock(*names: Any, **options: Any) -> Any:
     return Lock(*names, **options)
 
 
-def _surrounding() -> list[Scope]:
+def _surrounding() -> list[LockScope]:
     """The blocks of locks that the caller is part of."""
-    scopes = [block for block in call_chain.blocks() if isinstance(block, Scope)]
+    scopes = [block for block in call_chain.blocks() if isinstance(block, LockScope)]
     chain = call_chain.call_chain() if scopes else ()
     return [scope for scope in scopes if scope.covers(chain)]
 

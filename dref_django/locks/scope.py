@@ -103,7 +103,7 @@ class LockHandles:
         return min(handle.remaining() for handle in self.members)
 
 
-class Scope(Block):
+class LockScope(Block):
     """One `with` block. It holds all `handles`, one for each of `keys`, and releases those that are in `owned`."""
 
     def __init__(self, identity: object) -> None:
@@ -113,7 +113,7 @@ class Scope(Block):
         self.keys: tuple[Key, ...] = ()
         self.handles: tuple[LockHandle, ...] = ()
         self.owned: tuple[LockHandle, ...] = ()
-        self.end_turn: Callable[[Scope], None] | None = None
+        self.end_turn: Callable[[LockScope], None] | None = None
         """Lets the next task of the same transaction in, see `until_commit.py`."""
         self.is_reentered = False
         self._pid = current_pid()

@@ -21,7 +21,7 @@ from dref_django.core.names import GROUP_SEPARATOR
 from dref_django.exceptions import LockLost, LockTimeout
 
 from .handle import LockHandle
-from .scope import Key, Scope, refuse_commit_if_lost
+from .scope import Key, LockScope, refuse_commit_if_lost
 
 
 def rivals(lease: str) -> tuple[str, ...]:
@@ -33,14 +33,14 @@ def rivals(lease: str) -> tuple[str, ...]:
 class _Ticket:
     """A block's place in the queue for one lock."""
 
-    def __init__(self, scope: Scope, key: Key) -> None:
+    def __init__(self, scope: LockScope, key: Key) -> None:
         self.scope = weakref.ref(scope)
         self.key = key
         self.waker: Waker | None = None
         """None unless the block waits for its turn."""
 
 
-class Keeper:
+class KeptLocks:
     """The kept locks of one thread. As in `renewal.py`, each change is one atomic operation, so there is no mutex."""
 
     def __init__(self) -> None:
@@ -54,7 +54,7 @@ class Keeper:
         handles = [held for held in self.handles.get(key, ()) if held.remaining() > 0 and held not in used]
         return min(handles, key=LockHandle.kept_for, default=None)
 
-    def keep(self, scope: Scope, transactions: call_chain.Transactions, release: Callable[[bool], None]) -> None:
+    def keep(self, scope: LockScope, transactions: call_chain.Transactions, release: Callable[[bool], None]) -> None:
         """Keeps what the block owns. Calls `release(may_block)` when the transactions and all its work are over."""
         if not scope.owned:
             return
@@ -77,7 +77,7 @@ class Keeper:
 
     # --- turns ----------------------------------------------------------------------------------------------------
 
-    def take_turn(self, scope: Scope, key: Key, holders: int, deadline: float) -> Flow[None]:
+    def take_turn(self, scope: LockScope, key: Key, holders: int, deadline: float) -> Flow[None]:
         """Waits until fewer than `holders` blocks of other tasks are ahead. `end_turn` must follow, also on errors."""
         ticket, (using, lease) = _Ticket(scope, key), key
         keys = [(using, rival) for rival in rivals(lease)]
@@ -94,7 +94,7 @@ class Keeper:
         ticket.waker = None
         self._wake()
 
-    def end_turn(self, scope: Scope) -> None:
+    def end_turn(self, scope: LockScope) -> None:
         for ticket in list(self._queue):
             if ticket.scope() is scope:
                 self._queue.remove(ticket)
@@ -105,13 +105,13 @@ class Keeper:
         for waker in {ticket.key: waker for ticket in self._queue[::-1] if (waker := ticket.waker)}.values():
             waker.set()
 
-    def _others(self, tickets: list[_Ticket]) -> list[Scope]:
+    def _others(self, tickets: list[_Ticket]) -> list[LockScope]:
         """The blocks of these tickets, without those that surround the caller."""
         chain = call_chain.call_chain()
         return [scope for ticket in tickets if (scope := ticket.scope()) is not None and not scope.covers(chain)]
 
 
-def check_at_commit(scope: Scope, error: BaseException | None, transactions: call_chain.Transactions) -> None:
+def check_at_commit(scope: LockScope, error: BaseException | None, transactions: call_chain.Transactions) -> None:
     """Stops the transactions around a block that has ended from committing, if its locks are lost by then."""
     if scope.loss() is not None and (error is None or isinstance(error, LockLost | CancelledError)):
         return  # the block raises `LockLost`, so its caller decides about the transactions
@@ -119,14 +119,14 @@ def check_at_commit(scope: Scope, error: BaseException | None, transactions: cal
     transactions.in_own_thread(partial(transaction_end.before_commit, transactions.connections, check))
 
 
-_keepers: Final[weakref.WeakKeyDictionary[threading.Thread, Keeper]] = weakref.WeakKeyDictionary()
+_keepers: Final[weakref.WeakKeyDictionary[threading.Thread, KeptLocks]] = weakref.WeakKeyDictionary()
 
 
-def keeper_of(thread: threading.Thread) -> Keeper:
-    return _keepers.get(thread) or _keepers.setdefault(thread, Keeper())
+def keeper_of(thread: threading.Thread) -> KeptLocks:
+    return _keepers.get(thread) or _keepers.setdefault(thread, KeptLocks())
 
 
-def current_keeper() -> Keeper | None:
+def current_keeper() -> KeptLocks | None:
     """The keeper that a block must ask before it asks the server, if any."""
     if (lent := call_chain.lent_transactions()) is not None:
         return keeper_of(lent.thread)

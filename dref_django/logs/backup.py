@@ -14,7 +14,7 @@ from dref_django.core.commands import Command, Read, Reply, Row, Scan, in_batche
 from dref_django.exceptions import InvalidValue
 
 from . import index
-from .pages import Page, entry_name, filed_prefix, index_name, log_of, open_name, page_name
+from .pages import LogPage, entry_name, filed_prefix, index_name, log_of, open_name, page_name
 
 Execute: TypeAlias = Callable[[Sequence[Command]], list[Reply]]
 Entries: TypeAlias = dict[str, Row]
@@ -36,10 +36,10 @@ def is_filed(log: str, name: str) -> bool:
     return name.startswith(filed_prefix(log))
 
 
-def head_of(log: str, entries: Entries) -> Page:
+def head_of(log: str, entries: Entries) -> LogPage:
     """The open page. Raises `InvalidValue` if it is damaged."""
     row = entries.get(open_name(log))
-    return Page.of(log, None if row is None else row.data)
+    return LogPage.of(log, None if row is None else row.data)
 
 
 def scanned(execute: Execute, prefix: str, *, values: bool) -> Entries:
@@ -63,7 +63,7 @@ def whole(execute: Execute, log: str, rows: Iterable[Row]) -> list[Row]:
     return sorted([*(row for row in entries.values() if not is_filed(log, row.name)), *filed])
 
 
-def _filed_pages(execute: Execute, log: str, entries: Entries) -> list[Page]:
+def _filed_pages(execute: Execute, log: str, entries: Entries) -> list[LogPage]:
     """Brings `entries` up to date until they have all pages before the open one, and returns these."""
     checkpoints = [name for name in entries if name != open_name(log) and not is_filed(log, name)]
     for _ in range(ROUNDS):
@@ -75,20 +75,20 @@ def _filed_pages(execute: Execute, log: str, entries: Entries) -> list[Page]:
             pages, is_complete = _chain(log, entries)
         if is_complete:
             break
-        head, now = head_of(log, entries), Page.of(log, execute([Read(open_name(log))])[0].data)
+        head, now = head_of(log, entries), LogPage.of(log, execute([Read(open_name(log))])[0].data)
         if now._replace(last=head.last, body=head.body) == head:  # no turn has removed them: they have expired
-            living = (Page.of(log, entries[name].data) for name in stored if name in entries)
+            living = (LogPage.of(log, entries[name].data) for name in stored if name in entries)
             return sorted((page for page in living if head.oldest <= page.first < head.first), key=lambda p: p.first)
     return pages
 
 
-def _chain(log: str, entries: Entries) -> tuple[list[Page], bool]:
+def _chain(log: str, entries: Entries) -> tuple[list[LogPage], bool]:
     """The pages that lead up to the open one, the oldest first, and whether they are all that the log keeps."""
     page = head_of(log, entries)
     oldest = max(page.oldest, page.cleared + 1)
-    pages: list[Page] = []
+    pages: list[LogPage] = []
     while page.first > oldest and (row := entries.get(page_name(log, page.previous))) is not None:
-        before = Page.of(log, row.data)
+        before = LogPage.of(log, row.data)
         if not before.body or (before.last + 1, before.last_key) != (page.first, page.key_before):
             break
         pages.append(page := before)
@@ -114,7 +114,7 @@ def _read_again(execute: Execute, names: list[str], entries: Entries) -> None:
             entries[name] = Row(name, reply.version, size, reply.left, reply.data)
 
 
-def _index(log: str, pages: list[Page], entries: Entries) -> Iterator[Row]:
+def _index(log: str, pages: list[LogPage], entries: Entries) -> Iterator[Row]:
     """Lists exactly these pages. A part lives as long as the last of its pages."""
     for part, together in groupby(pages, lambda page: page.last // index.SPAN):
         lives = [(page, entries[page_name(log, page.first)].left) for page in together]

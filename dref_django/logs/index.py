@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from dref_django.backends.recipes import Flow
 from dref_django.core.commands import Read, Reply
 
-from .pages import Page, damaged, index_name
+from .pages import LogPage, damaged, index_name
 
 SPAN: Final = 512
 AT_ONCE: Final = 8
@@ -37,7 +37,7 @@ class Filed(NamedTuple):
     """Whether its entry has a time to live."""
 
     @classmethod
-    def of(cls, page: Page, expires: bool) -> Filed:
+    def of(cls, page: LogPage, expires: bool) -> Filed:
         newest = max(time for _, time, _, _ in page.records())
         return cls(page.first, page.last, page.offset, len(page.body), newest, expires)
 
@@ -52,7 +52,7 @@ def unpacked(items: bytes) -> Iterator[Filed]:
 class Index:
     """The pages that were filed before an open page. Each part is read once."""
 
-    def __init__(self, open_page: Page) -> None:
+    def __init__(self, open_page: LogPage) -> None:
         self._log, self._end = open_page.log, open_page.first
         self._top = (self._end - 1) // SPAN
         self.parts: dict[int, Reply] = {}

@@ -38,7 +38,7 @@ _declared: Final[weakref.WeakValueDictionary[tuple[str, str], weakref.WeakValueD
 _numbers: Final = itertools.count()
 
 
-class Options(TypedDict, total=False):
+class LogOptions(TypedDict, total=False):
     keep: int | None
     max_bytes: int | None
     ttl: Duration | None
@@ -68,11 +68,11 @@ class Log(Generic[T]):
     _bound: Binding | None = None
 
     @overload
-    def __init__(self, name: str, *, type: type[T], **options: Unpack[Options]) -> None: ...
+    def __init__(self, name: str, *, type: type[T], **options: Unpack[LogOptions]) -> None: ...
     @overload  # a union does not tell a type checker which type it is: `log: Log[Paid | None] = Log(...)` does
-    def __init__(self, name: str, *, type: UnionType, **options: Unpack[Options]) -> None: ...
+    def __init__(self, name: str, *, type: UnionType, **options: Unpack[LogOptions]) -> None: ...
     @overload
-    def __init__(self: Log[Any], name: str, *, type: None = None, **options: Unpack[Options]) -> None: ...
+    def __init__(self: Log[Any], name: str, *, type: None = None, **options: Unpack[LogOptions]) -> None: ...
     def __init__(
         self,
         name: str,

@@ -88,7 +88,7 @@ def may_have_expired(ttl: int, earlier: bytes, later: bytes) -> bool:
     return earlier != NO_KEY and 0 < 2 * ttl < minutes * MARGIN - MARGIN
 
 
-class Page(NamedTuple):
+class LogPage(NamedTuple):
     """The events `first` to `last`, and the state of the log when the page was begun. The defaults: an absent log."""
 
     log: str
@@ -109,7 +109,7 @@ class Page(NamedTuple):
     terms: Terms = Terms()
 
     @classmethod
-    def of(cls, log: str, data: Data | None) -> Page:
+    def of(cls, log: str, data: Data | None) -> LogPage:
         if data is None:
             return cls(log)
         if isinstance(data, int) or len(data) < EMPTY_SIZE or data[-1] != FORMAT:

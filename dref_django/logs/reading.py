@@ -13,7 +13,7 @@ from .binding import Binding
 from .bounds import Bounds
 from .events import Event, Position, as_datetime
 from .index import AT_ONCE, SPAN, Index
-from .pages import Page, key_of_start, may_have_expired, page_name
+from .pages import LogPage, key_of_start, may_have_expired, page_name
 
 T = TypeVar("T")
 
@@ -66,7 +66,7 @@ class Cursor(Generic[T]):
         If it raises, the cursor has not moved.
         """
         reply: Reply = yield Read(self.binding.open)
-        page = Page.of(self.binding.name, reply.data)
+        page = LogPage.of(self.binding.name, reply.data)
         first = self._first if self.last is None else max(self._first, page.last - self.last + 1)
         walk = _Walk(self.binding, page, self.position, first)
         yield from walk.run(min(limit, MOST_EVENTS))
@@ -78,7 +78,7 @@ class Cursor(Generic[T]):
 
         A copy may be out of date, so it never proves a gap.
         """
-        page, position = Page.of(self.binding.name, data), self.position
+        page, position = LogPage.of(self.binding.name, data), self.position
         if position is None or not page.first - 1 <= position.number <= page.last:
             return None
         walk = _Walk(self.binding, page, position)
@@ -95,7 +95,7 @@ class Cursor(Generic[T]):
 class _Walk:
     """One pass over the pages of a log, as far as one state of its open page."""
 
-    def __init__(self, binding: Binding, open_page: Page, after: Position | None, first: int = 1) -> None:
+    def __init__(self, binding: Binding, open_page: LogPage, after: Position | None, first: int = 1) -> None:
         self.events: list[Event[Any]] = []
         self.end: Position | None = None
         """Set when the open page is read, too."""
@@ -103,7 +103,7 @@ class _Walk:
         self._binding, self._now = binding, binding.now()
 
         keep, _, ttl = binding.bounds or open_page.terms.bounds
-        if ttl and open_page == Page(binding.name):
+        if ttl and open_page == LogPage(binding.name):
             open_page = open_page._replace(key_before=key_of_start(self._now))
         self._open, self._ttl = open_page, ttl
         self._since = self._now - ttl + 1 if ttl else 0
@@ -127,7 +127,7 @@ class _Walk:
                 wanted = [each for each in filed if each.first < max(self._next, filed[0].first) + count]
                 batch = next(in_batches(wanted, MOST_PAGES, lambda each: each.size))
                 replies: list[Reply] = yield [Read(page_name(self._binding.name, each.first)) for each in batch]
-                pages = [Page.of(self._binding.name, reply.data) for reply in replies if reply.data is not None]
+                pages = [LogPage.of(self._binding.name, reply.data) for reply in replies if reply.data is not None]
                 if not all(map(self._add, pages)):
                     continue
                 self._next = batch[-1].last + 1
@@ -142,7 +142,7 @@ class _Walk:
             if self._expected not in (None, page.last + 1):
                 self._add_gap(page.last, self.end.key)
 
-    def _add(self, page: Page) -> bool:
+    def _add(self, page: LogPage) -> bool:
         """Takes the events of a page. False if the walk must begin again at the oldest event."""
         start = max(self._next, page.first)
         if start > page.last + 1:
@@ -181,7 +181,7 @@ def read(cursor: Cursor[T], limit: int | None) -> Flow[list[Event[T]]]:
 
 def info(binding: Binding) -> Flow[Info]:
     reply: Reply = yield Read(binding.open)
-    page = Page.of(binding.name, reply.data)
+    page = LogPage.of(binding.name, reply.data)
     walk = _Walk(binding, page, None)
     yield from walk.run(1)
     stored = yield from walk.index.following(max(page.oldest, page.cleared + 1))

@@ -25,7 +25,7 @@ from .backup import AT_ONCE, Entries, head_of, is_filed, scanned
 from .consumers.checkpoints import _schema, checkpoint_name
 from .events import Position, checksum
 from .index import SPAN
-from .pages import FORMAT, REGISTER, Page, entry_name, filed_prefix, log_of, open_name
+from .pages import FORMAT, REGISTER, LogPage, entry_name, filed_prefix, log_of, open_name
 
 COPIED: Final = "to-copy"
 """During a move, this entry of the target has the log's last position as it was copied."""
@@ -46,7 +46,7 @@ def is_record_of_move(name: str) -> bool:
     return (log := log_of(name)) is not None and name == entry_name(log, COPIED)
 
 
-class Replacement:
+class LogRestore:
     """`rows`: all entries of the log, or none to delete it. `ttl_of` gives what is left of a row's life by now."""
 
     def __init__(self, target: Backend, log: str, rows: Iterable[Row], ttl_of: Callable[[Row], int | None]) -> None:
@@ -61,7 +61,7 @@ class Replacement:
             if self._switch(present := self._present(), self._copy, may_be_large=False):
                 return
         start = max(self._head.last, self._head_of(present).last) + FAR
-        parked = Page(self._log, start - 1, b"", new_idempotency_key(), start, oldest=start, terms=self._head.terms)
+        parked = LogPage(self._log, start - 1, b"", new_idempotency_key(), start, oldest=start, terms=self._head.terms)
         self._target.execute([Write(self._open, parked.stored(), op=new_idempotency_key())])
         self._switch(self._present(), self._copy, is_guarded=False)
         filed = scanned(self._target.execute, filed_prefix(self._log), values=False)
@@ -157,13 +157,13 @@ class Replacement:
     def _present(self) -> Entries:
         return scanned(self._target.execute, entry_name(self._log, ""), values=True)
 
-    def _head_of(self, entries: Entries) -> Page:
+    def _head_of(self, entries: Entries) -> LogPage:
         """A damaged open page leads to no other entry."""
         with suppress(InvalidValue):
             return head_of(self._log, entries)
-        return Page(self._log)
+        return LogPage(self._log)
 
-    def _end(self, head: Page) -> Position:
+    def _end(self, head: LogPage) -> Position:
         return Position(head.last, head.last_key, checksum(self._log))
 
     def _write(self, row: Row) -> Write:
@@ -189,7 +189,7 @@ def _numbers(name: str) -> range:
     return range(number * span, (number + 1) * span)
 
 
-def _leads_to(head: Page, name: str) -> bool:
+def _leads_to(head: LogPage, name: str) -> bool:
     """Whether the readers or writers of a log with this open page may use the filed entry."""
     numbers = _numbers(name)
     return numbers.start < head.first and numbers.stop > min(head.oldest, head.first - 1)

@@ -16,7 +16,7 @@ from dref_django.exceptions import OutcomeUnknown, Unavailable
 from .binding import Binding
 from .bounds import DEFAULT, GRACE, MARGIN, SECOND, Bounds, Terms
 from .index import SPAN, Filed, Index, unpacked
-from .pages import EMPTY_SIZE, FORMAT, REGISTER, Page, index_name, key_of_start, page_name
+from .pages import EMPTY_SIZE, FORMAT, REGISTER, LogPage, index_name, key_of_start, page_name
 
 logger = logging.getLogger("dref_django")
 
@@ -24,7 +24,7 @@ MOST_REMOVED: Final = 200
 """Pages that one batch deletes. The next turns remove the rest."""
 
 
-class Turn:
+class Rotation:
     """One wish to turn the page, for as many attempts as it takes.
 
     `record`, whose idempotency key is `key`, becomes the first event of the new page. `clear` removes all events.
@@ -38,13 +38,13 @@ class Turn:
         """Whether the last attempt has left pages that are to be removed."""
         self._binding, self._record, self._key = binding, record, key
         self._clear, self._at_once = clear, at_once
-        self._index = Index(Page(binding.name))
-        self._indexed: Page | None = None
+        self._index = Index(LogPage(binding.name))
+        self._indexed: LogPage | None = None
 
     def attempt(self, seen: Reply) -> Flow[Reply]:
         """`seen` has the open page. The reply is APPLIED with the new last number, or CONFLICT with the newer page."""
         binding = self._binding
-        old = Page.of(binding.name, seen.data)
+        old = LogPage.of(binding.name, seen.data)
         new = self._successor(old, is_first=seen.data is None)
         filing = [Filed.of(old, bool(new.terms.ttl))] if old.body else []
         if (state := old._replace(last=0, body=b"")) != self._indexed:  # a retry is faster than its rivals, and wins
@@ -75,7 +75,7 @@ class Turn:
             _warn_of_less(binding.name, new.terms.former, new.terms.bounds)
         return reply._replace(data=new.last)
 
-    def _successor(self, old: Page, *, is_first: bool) -> Page:
+    def _successor(self, old: LogPage, *, is_first: bool) -> LogPage:
         binding = self._binding
         terms = Terms(binding.bounds or DEFAULT) if is_first else old.terms.under(binding.bounds, binding.now())
         key = old.last_key
@@ -83,7 +83,7 @@ class Turn:
             key = key_of_start(binding.now())
         elif self._clear and old.last:
             key = new_idempotency_key()  # so that no position from before fits
-        return Page(
+        return LogPage(
             log=old.log,
             last=old.last + bool(self._record),
             body=self._record,
@@ -95,7 +95,9 @@ class Turn:
             terms=Terms(terms.bounds) if self._at_once else terms,
         )
 
-    def _outdated(self, old: Page, new: Page, filing: list[Filed], now: int) -> Flow[tuple[list[Filed], Filed | None]]:
+    def _outdated(
+        self, old: LogPage, new: LogPage, filing: list[Filed], now: int
+    ) -> Flow[tuple[list[Filed], Filed | None]]:
         """The pages to remove, and the oldest that stays."""
         end = new.offset + max(self._binding.page_size - EMPTY_SIZE, len(new.body))  # when the new page is full
 
@@ -116,7 +118,7 @@ class Turn:
             start = pages[-1].last + 1
         return removed, None
 
-    def _filing(self, old: Page, new: Page, filing: list[Filed]) -> list[Command]:
+    def _filing(self, old: LogPage, new: LogPage, filing: list[Filed]) -> list[Command]:
         """Writes the old page, if it stays, and brings the index up to date."""
         log, ttl = old.log, new.terms.ttl or None
         commands: list[Command] = []

@@ -17,8 +17,8 @@ from dref_django.refs import refresh_writes
 from .binding import Binding
 from .bounds import MARGIN, SECOND
 from .events import Position
-from .pages import REGISTER, Page, filed_prefix, packed, page_name
-from .rotation import MOST_REMOVED, Turn
+from .pages import REGISTER, LogPage, filed_prefix, packed, page_name
+from .rotation import MOST_REMOVED, Rotation
 
 logger = logging.getLogger("dref_django")
 
@@ -50,7 +50,7 @@ def append(binding: Binding, codec: int, value: bytes) -> Flow[Position]:
 
 def _make_room(binding: Binding, command: Append, reply: Reply) -> Flow[Reply]:
     """The open page is full or absent. Begins the next one with the event, unless another writer has done that."""
-    turn, attempts = Turn(binding, command.record, command.op), _attempts(binding)
+    turn, attempts = Rotation(binding, command.record, command.op), _attempts(binding)
     while reply.status is not Status.APPLIED:
         next(attempts)
         has_room = isinstance(reply.data, bytes) and len(reply.data) + len(command.record) <= command.max_size
@@ -76,7 +76,7 @@ def _settle(binding: Binding, key: bytes, time: int, error: OutcomeUnknown) -> F
     name = binding.open
     with suppress(DRefError):
         for _ in range(MOST_SEARCHED):
-            page = Page.of(binding.name, (yield Read(name)).data)
+            page = LogPage.of(binding.name, (yield Read(name)).data)
             records = page.records()
             for number, record in enumerate(records, page.first):
                 if record[0] == key:
@@ -100,7 +100,7 @@ def keep_alive(binding: Binding, *, create: bool = True) -> Flow[None]:
     asked = binding.backend.clock.monotonic()
     if asked < binding.lives_until:
         return
-    turn = Turn(binding)
+    turn = Rotation(binding)
     for _ in _attempts(binding):
         reply: Reply = yield Read(binding.open)
         if reply.data is None and not create:
@@ -116,7 +116,7 @@ def keep_alive(binding: Binding, *, create: bool = True) -> Flow[None]:
 
 def _spare_time(binding: Binding, reply: Reply) -> int:
     """Microseconds for which the open page can stay as it is."""
-    terms = Page.of(binding.name, reply.data).terms
+    terms = LogPage.of(binding.name, reply.data).terms
     if reply.data is None or terms != terms.under(binding.bounds, binding.now()):
         return 0
     if reply.left is None:
@@ -141,14 +141,14 @@ def _outlive(binding: Binding, left: int) -> Flow[None]:
 def trim(binding: Binding, *, clear: bool = False) -> Flow[None]:
     """Removes the pages beyond the declared bounds now; with `clear`, all of them."""
     reply: Reply = yield Read(binding.open)
-    turn, attempts = Turn(binding, clear=clear, at_once=not clear), _attempts(binding)
+    turn, attempts = Rotation(binding, clear=clear, at_once=not clear), _attempts(binding)
     while reply.data is not None:
         next(attempts)
         reply = yield from turn.attempt(reply)
         if reply.status is Status.APPLIED:
             if not turn.has_more:
                 return
-            turn, attempts = Turn(binding), _attempts(binding)
+            turn, attempts = Rotation(binding), _attempts(binding)
             reply = yield Read(binding.open)
 
 

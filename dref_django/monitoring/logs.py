@@ -12,7 +12,7 @@ from dref_django.core.commands import Append, Command, Write
 from dref_django.exceptions import DRefError, InvalidValue
 from dref_django.logs.consumers.declared import consumers
 from dref_django.logs.consumers.states import ConsumerState, declared_states
-from dref_django.logs.pages import PREFIX, Page, log_of, open_name
+from dref_django.logs.pages import PREFIX, LogPage, log_of, open_name
 
 from .health import ping
 
@@ -35,7 +35,7 @@ def is_event(command: Command) -> bool:
     if log is None or command.name != open_name(log) or not isinstance(command.data, bytes):
         return False
     try:
-        return Page.of(log, command.data).last_key == command.op
+        return LogPage.of(log, command.data).last_key == command.op
     except InvalidValue:  # a restore writes whatever the backup has
         return False
 

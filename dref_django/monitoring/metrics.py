@@ -37,7 +37,7 @@ from dref_django.streams.hub import FeedStatus, get_hub
 from . import probes
 from .health import State, check_all, ping
 from .logs import consumer_metrics, is_event
-from .workers import Workers
+from .workers import MultiprocessMetrics
 
 LATENCIES: Final = (0.0001, 0.0003, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0)
 WAITS: Final = (0.001, 0.01, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 1800.0)
@@ -75,7 +75,7 @@ class Metrics:
         self._waiting: dict[str, float] = {}
         self._holding: dict[str, float] = {}
         directory = os.environ.get("PROMETHEUS_MULTIPROC_DIR")
-        self.workers = Workers(directory, registry, self._of_process) if directory else None
+        self.workers = MultiprocessMetrics(directory, registry, self._of_process) if directory else None
         registry.register(self)
 
     def close(self) -> None:

@@ -43,7 +43,7 @@ GAUGES: Final[dict[str, Callable[[list[float]], float]]] = {
 """How the workers' values of a gauge are combined. The others are delays, or describe the host: the highest counts."""
 
 
-class Workers:
+class MultiprocessMetrics:
     """Publishes what `of_process` computes, and collects the metrics of all workers that share `directory`."""
 
     def __init__(self, directory: str, registry: Collector, of_process: Callable[[], Iterable[Metric]]) -> None:

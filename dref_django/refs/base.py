@@ -71,7 +71,7 @@ class FormOptions(TypedDict, total=False):
     validators: Iterable[Callable[[Any], object]]
 
 
-class Options(FormOptions, total=False):
+class RefOptions(FormOptions, total=False):
     """The options of a ref that do not bear on its type."""
 
     using: str
@@ -89,23 +89,28 @@ class BaseRef(Generic[T]):
 
     @overload
     def __init__(
-        self, name: str | None = None, default: Callable[[], T] = ..., *, type: type[T], **options: Unpack[Options]
+        self, name: str | None = None, default: Callable[[], T] = ..., *, type: type[T], **options: Unpack[RefOptions]
     ) -> None: ...
     @overload
     def __init__(
-        self, name: str | None = None, default: T | Unset = UNSET, *, type: type[T], **options: Unpack[Options]
+        self, name: str | None = None, default: T | Unset = UNSET, *, type: type[T], **options: Unpack[RefOptions]
     ) -> None: ...
     @overload  # a union does not tell a type checker which type it is: `limits: DRef[Limits | None] = DRef(...)` does
     def __init__(
-        self, name: str | None = None, default: Any = UNSET, *, type: UnionType, **options: Unpack[Options]
+        self, name: str | None = None, default: Any = UNSET, *, type: UnionType, **options: Unpack[RefOptions]
     ) -> None: ...
     @overload
     def __init__(
-        self, name: str | None = None, default: Callable[[], T] = ..., *, type: None = None, **options: Unpack[Options]
+        self,
+        name: str | None = None,
+        default: Callable[[], T] = ...,
+        *,
+        type: None = None,
+        **options: Unpack[RefOptions],
     ) -> None: ...
     @overload
     def __init__(
-        self, name: str | None = None, default: T | Unset = UNSET, *, type: None = None, **options: Unpack[Options]
+        self, name: str | None = None, default: T | Unset = UNSET, *, type: None = None, **options: Unpack[RefOptions]
     ) -> None: ...
     def __init__(
         self,

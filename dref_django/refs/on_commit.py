@@ -23,7 +23,7 @@ from dref_django.exceptions import Conflict, OutcomeUnknown, Unavailable
 
 from . import unit_of_work
 from .base import checked_amount
-from .savepoints import Scope
+from .savepoints import Savepoint
 
 if TYPE_CHECKING:
     from .counter import BufferedCounter, Counter
@@ -67,7 +67,7 @@ def reporting_failure(change: str, *, robust: bool = False, committed: str = "Th
 class Deferred(NamedTuple):
     """A change that waits for the end of a `transaction()` of refs."""
 
-    scope: Scope
+    scope: Savepoint
     ref: Runs
     flow: Flow[Any]
     robust: bool

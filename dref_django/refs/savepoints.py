@@ -19,11 +19,11 @@ if TYPE_CHECKING:
 
 
 @dataclass(eq=False, slots=True)
-class Scope:
+class Savepoint:
     """One `with transaction()` block: `outer` is None for the outermost; inner ones share its unit of work."""
 
     unit: UnitOfWork
-    outer: Scope | None = None
+    outer: Savepoint | None = None
     failed: bool = False
     is_open: bool = False
     """Of an inner block: it has not been left yet."""
@@ -37,8 +37,8 @@ class Scope:
         return self.failed or (self.outer is not None and self.outer.is_undone)
 
 
-class Step(NamedTuple):
-    scope: Scope
+class JournalStep(NamedTuple):
+    scope: Savepoint
     effect: Command
     """The command without its condition: a replay gives other provisional versions."""
     found: Data | None
@@ -46,14 +46,14 @@ class Step(NamedTuple):
     """A `set()`, which does not depend on what it found."""
 
 
-class Journal:
+class UndoJournal:
     """The uses of one ref, from its first change by an inner block."""
 
     def __init__(self, tracked: TrackedValue) -> None:
         self._start = tracked.copy()
-        self._steps: list[Step] = []
+        self._steps: list[JournalStep] = []
 
-    def apply(self, tracked: TrackedValue, command: Command, scope: Scope) -> Reply:
+    def apply(self, tracked: TrackedValue, command: Command, scope: Savepoint) -> Reply:
         found = tracked.data
         reply = tracked.apply(command)
         effect: Command = Read(tracked.name)
@@ -63,7 +63,7 @@ class Journal:
                 effect = replace(command, data=data, expect=None)
             elif isinstance(command, Delete):
                 effect = replace(command, expect=None)
-        self._steps.append(Step(scope, effect, found, isinstance(command, Write) and command.expect is None))
+        self._steps.append(JournalStep(scope, effect, found, isinstance(command, Write) and command.expect is None))
         return reply
 
     def has_undone_steps(self) -> bool:
@@ -72,7 +72,7 @@ class Journal:
     def has_unfinished_changes(self) -> bool:
         return any(step.scope.is_unfinished and not isinstance(step.effect, Read) for step in self._steps)
 
-    def replay(self) -> tuple[TrackedValue, list[Scope]]:
+    def replay(self) -> tuple[TrackedValue, list[Savepoint]]:
         """Returns the value without the steps of undone blocks, and the other blocks that relied on such a step."""
         tracked, misled = self._start.copy(), []
         steps, self._steps = self._steps, []

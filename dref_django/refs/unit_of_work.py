@@ -33,11 +33,11 @@ from dref_django.core.commands import (
 from dref_django.core.hooks import call_chain
 from dref_django.core.hooks.current_request import is_refresh
 from dref_django.exceptions import Conflict, DRefError
-from dref_django.locks.scope import Scope as LockScope
+from dref_django.locks.scope import LockScope
 from dref_django.streams.hub import get_hub
 
 from . import refresh_writes
-from .savepoints import Journal, Scope
+from .savepoints import Savepoint, UndoJournal
 from .tracked_value import UNREAD, TrackedValue
 
 if TYPE_CHECKING:
@@ -54,13 +54,13 @@ class UnitOfWork:
         self.ended = False
         self.conflict = ""
         """The name that another writer has changed: the transaction can only fail."""
-        self.outermost = Scope(self)
+        self.outermost = Savepoint(self)
         self.deferred: list[Deferred] = []
         """Changes of `on_commit()` that wait for the end."""
         self._values: dict[str, TrackedValue] = {}
         self._open_blocks = 0  # inner ones
-        self._journals: dict[str, Journal] = {}
-        self._misled: dict[Scope, str] = {}  # blocks that used a change that was then undone, and its name
+        self._journals: dict[str, UndoJournal] = {}
+        self._misled: dict[Savepoint, str] = {}  # blocks that used a change that was then undone, and its name
         self._mutex = threading.Lock()
         self._overlapped = False
         """Two reads ran at the same time, so neither has checked the other."""
@@ -94,10 +94,10 @@ class UnitOfWork:
                     replies.append(self._apply(tracked, command, scope))
         return replies
 
-    def _apply(self, tracked: TrackedValue, command: Command, scope: Scope) -> Reply:
+    def _apply(self, tracked: TrackedValue, command: Command, scope: Savepoint) -> Reply:
         journal = self._journals.get(tracked.name)
         if journal is None and self._open_blocks and isinstance(command, MUTATIONS):
-            journal = self._journals[tracked.name] = Journal(tracked)
+            journal = self._journals[tracked.name] = UndoJournal(tracked)
         return tracked.apply(command) if journal is None else journal.apply(tracked, command, scope)
 
     def _warn_inside_once(self, name: str) -> None:
@@ -114,7 +114,7 @@ class UnitOfWork:
                         name,
                     )
 
-    def _refuse_if_ended(self, scope: Scope) -> None:
+    def _refuse_if_ended(self, scope: Savepoint) -> None:
         if self.ended or scope.is_undone:
             raise DRefError(
                 "A task or thread that was started inside a transaction() uses a ref after its end. Await it inside "
@@ -176,12 +176,12 @@ class UnitOfWork:
 
     # --- inner blocks -------------------------------------------------------------------------------------------
 
-    def open_block(self, outer: Scope) -> Scope:
+    def open_block(self, outer: Savepoint) -> Savepoint:
         with self._mutex:
             self._open_blocks += 1
-        return Scope(self, outer, is_open=True)
+        return Savepoint(self, outer, is_open=True)
 
-    def close_block(self, scope: Scope, *, failed: bool) -> None:
+    def close_block(self, scope: Savepoint, *, failed: bool) -> None:
         """Undoes the changes of a failed block. What it has read is still checked at the end."""
         with self._mutex:
             scope.failed, scope.is_open = failed, False
@@ -264,7 +264,7 @@ def _rereads(values: Sequence[TrackedValue]) -> list[Command]:
     return [Read(tracked.name, tracked.seen.version) for tracked in values]
 
 
-current: Final[ContextVar[Scope | None]] = ContextVar("dref_django.transaction", default=None)
+current: Final[ContextVar[Savepoint | None]] = ContextVar("dref_django.transaction", default=None)
 """The innermost transaction block that the caller is in."""
 
 

@@ -32,7 +32,7 @@ logger = logging.getLogger("dref_django")
 
 
 @dataclass(slots=True)
-class Pending:
+class PendingIncrements:
     """What one counter has not written yet. `interval` and `due` are seconds, `due` on the monotonic clock."""
 
     default: int
@@ -131,7 +131,7 @@ class WriteBehind(ABC, Generic[P]):
         """Writes the batch, keeps what is to be tried again, and returns what went wrong."""
 
 
-class PendingCounters(WriteBehind[Pending]):
+class PendingCounters(WriteBehind[PendingIncrements]):
     what = "counters"
 
     def add(self, backend: Backend, name: str, amount: int, default: int, interval: float) -> None:
@@ -139,14 +139,14 @@ class PendingCounters(WriteBehind[Pending]):
         if key not in self._pending:
             backend.warm_up()  # the first write may be at exit, when Python 3.12.0 and 3.12.1 start no thread
         with self._mutex:
-            pending = self._pending.get(key) or Pending(default, interval, time.monotonic() + interval)
+            pending = self._pending.get(key) or PendingIncrements(default, interval, time.monotonic() + interval)
             total = pending.amount + amount
             if not INT_MIN <= total <= INT_MAX:
                 raise CounterOverflow(f"{name!r}: {amount} more is beyond what one flush can add; it was not counted")
             pending.amount = total
             self._keep(key, pending)
 
-    def _write(self, backend: Backend, batch: Mapping[str, Pending]) -> list[DRefError]:
+    def _write(self, backend: Backend, batch: Mapping[str, PendingIncrements]) -> list[DRefError]:
         """Writes one atomic batch. If one counter makes it fail, writes each counter separately."""
         batch = {name: pending for name, pending in batch.items() if pending.amount}
         if not batch:
@@ -174,7 +174,7 @@ class PendingCounters(WriteBehind[Pending]):
         why = "would not fit in 64 bits" if replies[0].status is Status.OVERFLOW else "what is stored is not an integer"
         return [DRefError(f"{names}: {adds[0].amount} could not be added and is lost: {why}.")]
 
-    def _write_each(self, backend: Backend, batch: Mapping[str, Pending]) -> list[DRefError]:
+    def _write_each(self, backend: Backend, batch: Mapping[str, PendingIncrements]) -> list[DRefError]:
         return [error for name, pending in batch.items() for error in self._write(backend, {name: pending})]
 
 

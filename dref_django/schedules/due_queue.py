@@ -11,7 +11,7 @@ from dref_django.core.concurrency.jitter import chance
 from .timetable import EPOCH
 
 
-class Look(NamedTuple):
+class DueCheck(NamedTuple):
     at: datetime
     rank: float
     """Random, because hosts that claim in different orders rarely conflict."""
@@ -22,15 +22,15 @@ class Looks:
     """A time for each name. The earliest ones are found without walking the others."""
 
     def __init__(self) -> None:
-        self._by_name: dict[str, Look] = {}
-        self._heap: list[Look] = []
+        self._by_name: dict[str, DueCheck] = {}
+        self._heap: list[DueCheck] = []
         """Also has replaced looks, until they come first or outnumber the others."""
 
     def __getitem__(self, name: str) -> datetime:
         return self._by_name[name].at if name in self._by_name else EPOCH
 
     def __setitem__(self, name: str, at: datetime) -> None:
-        look = self._by_name[name] = Look(at, chance.random(), name)
+        look = self._by_name[name] = DueCheck(at, chance.random(), name)
         heappush(self._heap, look)
         if len(self._heap) > 2 * len(self._by_name):
             self._heap = sorted(self._by_name.values())
@@ -42,7 +42,7 @@ class Looks:
 
     def due(self, now: datetime, most: int) -> list[str]:
         """The names that have been due longest. They stay due until they are given a later time."""
-        found: list[Look] = []
+        found: list[DueCheck] = []
         while len(found) < most and (at := self.first()) is not None and at <= now:
             found.append(heappop(self._heap))
         for look in found:

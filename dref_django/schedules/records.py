@@ -16,7 +16,7 @@ from .clock import BackendClock
 from .cron_line import read_line
 from .declared import Schedule, find_schedule, schedules
 from .overrides import Times, read_times, times_of, with_times, zone_of
-from .rules import Outcome, Request, Run, State, is_late, stuck_run, wake_at
+from .rules import Outcome, Run, RunRequest, State, is_late, stuck_run, wake_at
 from .sessions import SESSION as SESSION
 from .sessions import older_schedulers
 from .sessions import schedulers as schedulers
@@ -28,7 +28,7 @@ logger = logging.getLogger("dref_django")
 
 
 @dataclass(frozen=True)
-class Status:
+class ScheduleStatus:
     """A schedule's status, for display."""
 
     schedule: Schedule
@@ -64,7 +64,7 @@ class Status:
         return self.times is not None and self.schedule.declared is None
 
 
-def statuses(using: str | None = None) -> list[Status]:
+def statuses(using: str | None = None) -> list[ScheduleStatus]:
     """Returns the status of each declared schedule, sorted by name."""
     found = []
     for alias in {schedule.using for schedule in schedules(using)}:
@@ -79,11 +79,11 @@ def statuses(using: str | None = None) -> list[Status]:
     return sorted(found, key=lambda status: status.schedule.name)
 
 
-def _status(schedule: Schedule, state: State, times: Times | None, now: datetime) -> Status:
+def _status(schedule: Schedule, state: State, times: Times | None, now: datetime) -> ScheduleStatus:
     if not state.timetable:  # no scheduler has adopted it yet
-        return Status(schedule, state, None, is_late=False, times=times)
+        return ScheduleStatus(schedule, state, None, is_late=False, times=times)
     late, stuck = is_late(schedule, state, now), stuck_run(schedule, state, now)
-    return Status(schedule, state, wake_at(schedule, state), late, stuck, times)
+    return ScheduleStatus(schedule, state, wake_at(schedule, state), late, stuck, times)
 
 
 def _stored(schedule: Schedule) -> State:
@@ -105,7 +105,7 @@ def run_now(name: str, actor: str) -> bool:
     ended. Returns False if a request is already pending, or the schedule is paused."""
 
     def ask(state: State, now: datetime) -> State | None:
-        return None if state.requests or state.paused_by else replace(state, requests=(Request(now, actor),))
+        return None if state.requests or state.paused_by else replace(state, requests=(RunRequest(now, actor),))
 
     return _act(name, actor, "asked to run", ask)
 

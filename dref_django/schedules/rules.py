@@ -75,7 +75,7 @@ class Run:
 
 
 @dataclass(frozen=True)
-class Request:
+class RunRequest:
     """A run to start regardless of the timetable: somebody requested it, or an earlier attempt did not finish."""
 
     planned: datetime
@@ -101,7 +101,7 @@ class State:
     token: int = 0
     paused_by: str = ""
     """Who paused it; "" while it is not paused."""
-    requests: tuple[Request, ...] = ()
+    requests: tuple[RunRequest, ...] = ()
     runs: tuple[Run, ...] = ()
     """The newest last."""
     queued: Queued | None = None
@@ -143,12 +143,12 @@ def _declared_key(schedule: Schedule) -> str:
 
 def leave_times(schedule: Schedule, state: State, now: datetime) -> State:
     """Prepares for other times, which apply from now on. What is due by the present times will still be started."""
-    due: list[Request] = []
+    due: list[RunRequest] = []
     first = first_due(schedule, state) if state.timetable and not state.paused_by else None
     while first is not None and first <= now:
         planned = _decided(schedule, first, now)
         if not _is_missed(schedule, planned, now) and not _is_overlapped(schedule, state, planned):
-            due.append(Request(planned))
+            due.append(RunRequest(planned))
         first = schedule.timetable.next(planned)
     return replace(state, after=max(now, state.after), requests=(*state.requests, *due))
 
@@ -222,7 +222,7 @@ def _without_lost_runs(schedule: Schedule, state: State, now: datetime, ended: C
             again = schedule.retry and run.attempt < MOST_ATTEMPTS
             state = _replaced(state, replace(run, outcome=Outcome.RETRIED if again else Outcome.LOST, ended=now))
             if again:
-                request = Request(run.planned, run.actor, run.attempt + 1)
+                request = RunRequest(run.planned, run.actor, run.attempt + 1)
                 state = replace(state, requests=(*state.requests, request))
     return state
 
@@ -240,7 +240,7 @@ def _next_step(schedule: Schedule, state: State, now: datetime, claimant: Claima
         return Step(_left_out(decided, planned, now, Outcome.OVERLAPPED))
     if _is_missed(schedule, planned, now):
         return Step(_left_out(decided, planned, now, Outcome.MISSED))
-    return _started(decided, Request(planned), now, claimant)
+    return _started(decided, RunRequest(planned), now, claimant)
 
 
 def _is_overlapped(schedule: Schedule, state: State, planned: datetime) -> bool:
@@ -273,7 +273,7 @@ def _decided(schedule: Schedule, first: datetime, now: datetime) -> datetime:
     return newest
 
 
-def _started(state: State, what: Request, now: datetime, claimant: Claimant) -> Step:
+def _started(state: State, what: RunRequest, now: datetime, claimant: Claimant) -> Step:
     token = max(state.token + 1, (now - EPOCH) // INSTANT)
     run = Run(what.planned, token, now, **claimant._asdict(), attempt=what.attempt, actor=what.actor)
     return Step(replace(state, token=token, runs=_kept((*state.runs, run))), run)
@@ -311,7 +311,7 @@ def give_back(state: State, run: Run) -> State | None:
     if not any(each.key == run.key and each.outcome in (Outcome.RUNNING, Outcome.LOST) for each in state.runs):
         return None
     runs = tuple(each for each in state.runs if each.key != run.key)
-    return replace(state, runs=runs, requests=(*state.requests, Request(run.planned, run.actor, run.attempt)))
+    return replace(state, runs=runs, requests=(*state.requests, RunRequest(run.planned, run.actor, run.attempt)))
 
 
 def is_late(schedule: Schedule, state: State, now: datetime) -> bool:

@@ -61,7 +61,7 @@ def changed_times(using: str) -> DRef[AllTimes]:
     return undeclared(DRef[AllTimes](None, {}, type=AllTimes, using=using), grouped(TIMES, GROUP))
 
 
-class Entry(Generic[T]):
+class CachedEntry(Generic[T]):
     """What this process has last read or written under one name."""
 
     def __init__(self, ref: DRef[T], if_unreadable: str) -> None:
@@ -96,7 +96,7 @@ class KnownTimes:
     """What this process knows of the changed times on one back end."""
 
     def __init__(self, using: str) -> None:
-        self.entry = Entry(changed_times(using), "the changed times of schedules cannot be read")
+        self.entry = CachedEntry(changed_times(using), "the changed times of schedules cannot be read")
         self.all: AllTimes = {}
 
     def keep(self) -> None:
@@ -116,7 +116,7 @@ class KnownState:
         """With the times that count."""
         self.times = times or KnownTimes(schedule.using)
         if_unreadable = f"schedule {schedule.name!r} is not started, its state cannot be read"
-        self.copies = [Entry(ref, if_unreadable) for ref in copies_of(schedule)]
+        self.copies = [CachedEntry(ref, if_unreadable) for ref in copies_of(schedule)]
         self.ref = self.copies[0].ref
         self.earlier = State()
         """The state after the read before, to notice that the back end has lost it."""
@@ -152,7 +152,7 @@ def read(some: Sequence[KnownState]) -> None:
     some[0].times.keep()
 
 
-def read_entries(entries: Sequence[Entry[Any]]) -> None:
+def read_entries(entries: Sequence[CachedEntry[Any]]) -> None:
     """A damaged entry does not prevent reading the others."""
     commands = [Read(entry.ref.name, entry.version or None) for entry in entries]
     try:

@@ -26,7 +26,7 @@ PREFIX: Final = grouped("", GROUP)
 
 
 @dataclass(frozen=True)
-class Leftover:
+class UndeclaredSchedule:
     name: str
     using: str
     paused_by: str
@@ -41,20 +41,20 @@ class Leftover:
         )
 
 
-def find(using: str) -> list[Leftover]:
+def find(using: str) -> list[UndeclaredSchedule]:
     """Sorted by name."""
     known = {GROUP, TIMES, RECENT, *(name for schedule in schedules(using) for name in schedule.names)}
     stored = pages(backends.get_backend(using), Scan(PREFIX, limit=PAGE, values=False))
     names = {row.name.removeprefix(PREFIX) for page in stored for row in page}
-    return [_leftover(name, using) for name in sorted(names - known)]
+    return [_describe(name, using) for name in sorted(names - known)]
 
 
-def _leftover(name: str, using: str) -> Leftover:
+def _describe(name: str, using: str) -> UndeclaredSchedule:
     try:
         state = stored_under(name, using).get()
     except InvalidValue:
         state = State()
-    return Leftover(name, using, state.paused_by, state.runs[-1].started if state.runs else None)
+    return UndeclaredSchedule(name, using, state.paused_by, state.runs[-1].started if state.runs else None)
 
 
 def report(using: str) -> None:

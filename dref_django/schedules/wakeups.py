@@ -17,7 +17,7 @@ from dref_django.refs.base import undeclared
 from dref_django.refs.ref import DRef
 
 from .declared import Schedule
-from .states import GROUP, Entry, interventions, read_entries
+from .states import GROUP, CachedEntry, interventions, read_entries
 
 RECENT: Final = f"{GROUP}.recent"
 KEPT: Final = 16
@@ -54,8 +54,10 @@ class Wakeups:
 
     def __init__(self, using: str) -> None:
         self.counter = interventions(using)
-        self._count = Entry(self.counter, "the count of changes to schedules cannot be read")
-        self._recent = Entry(recent(using), "all schedules are read again, since the recent changes cannot be read")
+        self._count = CachedEntry(self.counter, "the count of changes to schedules cannot be read")
+        self._recent = CachedEntry(
+            recent(using), "all schedules are read again, since the recent changes cannot be read"
+        )
         self._seen: tuple[int, int] | None = None
         """The counter's value and version."""
 

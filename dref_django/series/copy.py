@@ -14,8 +14,8 @@ from dref_django.core.names import GROUP_SEPARATOR
 
 from .buckets import growth, merged
 from .head import Head
-from .pages import Page, packed, page_named, replacement, series_of, slots_of, unpacked
-from .writing import Attempts, change_head
+from .pages import SeriesPage, packed, page_named, replacement, series_of, slots_of, unpacked
+from .writing import AttemptLimit, change_head
 
 COPIED: Final = GROUP_SEPARATOR + "copied"
 """Ends the name of the entry that holds a page as it was copied last."""
@@ -42,8 +42,8 @@ def merge(series: str, row: Row, *, overwrite: bool) -> Flow[None]:
     yield from change_head(series, unite)
 
 
-def _merge_page(page: Page, row: Row, overwrite: bool) -> Flow[None]:
-    now, attempts = slots_of(page, row.data), Attempts(page.series)
+def _merge_page(page: SeriesPage, row: Row, overwrite: bool) -> Flow[None]:
+    now, attempts = slots_of(page, row.data), AttemptLimit(page.series)
     ttl = -(-(row.left or 0) // 1_000_000)
     while True:
         yield from attempts.next()

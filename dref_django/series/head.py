@@ -21,7 +21,7 @@ GRACE: Final = 7 * DAY
 MOST_RECEIPTS: Final = 512
 
 
-class Kept(NamedTuple):
+class ListedResolution(NamedTuple):
     """A resolution as the head lists it. Times are seconds since 1970."""
 
     step: int
@@ -57,7 +57,7 @@ class Head:
     """The serial of the newest receipt that was dropped to make room."""
     first: int | None = None
     """The time of the oldest value that was ever added."""
-    kept: list[Kept] = field(default_factory=list)
+    kept: list[ListedResolution] = field(default_factory=list)
     receipts: list[Any] = field(default_factory=list)
     """The fields of one `Receipt` per writer, the newest first."""
 
@@ -67,7 +67,7 @@ class Head:
             case None:
                 return cls()
             case [number, int(serial), int(forgotten), first, list(kept), list(receipts)] if number == FORMAT:
-                return cls(serial, forgotten, first, [Kept(*each) for each in kept], receipts)
+                return cls(serial, forgotten, first, [ListedResolution(*each) for each in kept], receipts)
         raise damaged(head_name(series))
 
     def stored(self) -> list[Any]:
@@ -87,7 +87,7 @@ class Head:
         ready = {(each.step, each.keep) for each in self.kept if each.is_filled and each.declared + GRACE // 2 > now}
         return ready.issuperset(resolutions)
 
-    def sources_of(self, step: int) -> list[Kept]:
+    def sources_of(self, step: int) -> list[ListedResolution]:
         """The resolutions whose buckets add up to those of `step`."""
         return [each for each in self.kept if each.is_filled and step % each.step == 0]
 
@@ -97,7 +97,9 @@ class Head:
         kept = {(each.step, each.keep): each for each in self.kept}
         for resolution in resolutions:
             if (known := kept.get(resolution)) is None:
-                kept[resolution] = Kept(*resolution, today, self._since(resolution.step, now), self.first is None)
+                kept[resolution] = ListedResolution(
+                    *resolution, today, self._since(resolution.step, now), self.first is None
+                )
             elif known.declared < today:
                 kept[resolution] = known._replace(declared=today)
         wanted = [each for each in kept.values() if each.declared + GRACE >= today]
@@ -117,7 +119,7 @@ class Head:
             self.forgotten = Receipt(*self.receipts.pop()).serial
 
 
-def _has_more(old: Kept, wanted: list[Kept], now: int) -> bool:
+def _has_more(old: ListedResolution, wanted: list[ListedResolution], now: int) -> bool:
     """Whether `old` has a part of the past that is still wanted, and that no wanted resolution has."""
     needed = max(old.complete_from(now), now - max((each.keep for each in wanted), default=old.keep))
     return not any(each.is_filled and each.complete_from(now) <= needed for each in wanted)

@@ -28,7 +28,7 @@ Slots: TypeAlias = list[Any]
 """The buckets of a page as they are stored, None where there is none. Only those that are needed get unpacked."""
 
 
-class Page(NamedTuple):
+class SeriesPage(NamedTuple):
     series: str
     step: int
     number: int
@@ -56,15 +56,15 @@ def series_of(name: str) -> str | None:
     return group.removeprefix(PREFIX) if separator and group.startswith(PREFIX) else None
 
 
-def page_named(name: str) -> Page | None:
+def page_named(name: str) -> SeriesPage | None:
     match = _NAME.fullmatch(name)
-    return match and Page(match[1], int(match[2]), int(match[3]))
+    return match and SeriesPage(match[1], int(match[2]), int(match[3]))
 
 
-def pages_between(series: str, step: int, start: int, end: int) -> list[Page]:
+def pages_between(series: str, step: int, start: int, end: int) -> list[SeriesPage]:
     """The pages for the times from `start` up to, but without, `end`."""
     length = SIZE * step
-    return [Page(series, step, number) for number in range(max(start, 0) // length, (end - 1) // length + 1)]
+    return [SeriesPage(series, step, number) for number in range(max(start, 0) // length, (end - 1) // length + 1)]
 
 
 def decoded(name: str, data: Data) -> Any:
@@ -81,7 +81,7 @@ def damaged(name: str) -> InvalidValue:
     )
 
 
-def slots_of(page: Page, data: Data | None) -> Slots:
+def slots_of(page: SeriesPage, data: Data | None) -> Slots:
     slots = [None] * SIZE if data is None else decoded(page.name, data)
     if not isinstance(slots, list) or len(slots) != SIZE:
         raise damaged(page.name)

@@ -44,14 +44,14 @@ def now_of(backend: Backend) -> int:
 
 
 @dataclass(slots=True)
-class Unwritten:
+class UnwrittenValues:
     """What one series has not written yet."""
 
     declared: frozenset[Resolution]
     interval: float
     due: float
     buckets: dict[int, Bucket] = field(default_factory=dict)
-    parcel: writing.Parcel | None = None
+    parcel: writing.BucketBatch | None = None
     """Taken out of `buckets`. It may have been written, so it is never mixed with other values."""
     room: int = ROOM
     slowdown: int = 1
@@ -77,7 +77,7 @@ def _described(bucket: Bucket | None) -> str:
     return f"{count:,} {'value' if count == 1 else 'values'} with the sum {total}"
 
 
-class PendingSeries(WriteBehind[Unwritten]):
+class PendingSeries(WriteBehind[UnwrittenValues]):
     what = "series"
     writes_together = False  # each has its own, random time, so that processes seldom meet
 
@@ -96,7 +96,7 @@ class PendingSeries(WriteBehind[Unwritten]):
         with self._mutex:
             pending = self._pending.get(key)
             if pending is None:
-                pending = Unwritten(declared, interval, _due(interval))
+                pending = UnwrittenValues(declared, interval, _due(interval))
             elif pending.declared is not declared:
                 pending.declared = declared if pending.declared <= declared else pending.declared | declared
             buckets = pending.buckets
@@ -123,7 +123,7 @@ class PendingSeries(WriteBehind[Unwritten]):
     def _batch_of(self, backend: Backend, name: str) -> object:
         return None
 
-    def _write(self, backend: Backend, batch: Mapping[str, Unwritten]) -> list[DRefError]:
+    def _write(self, backend: Backend, batch: Mapping[str, UnwrittenValues]) -> list[DRefError]:
         errors: list[DRefError] = []
         away: dict[object, DRefError] = {}  # one timeout for all series of a server, not one for each
         try:
@@ -144,14 +144,14 @@ class PendingSeries(WriteBehind[Unwritten]):
                 self._put_back(backend, name, pending)
         return errors
 
-    def _write_one(self, backend: Backend, name: str, pending: Unwritten, errors: list[DRefError]) -> None:
+    def _write_one(self, backend: Backend, name: str, pending: UnwrittenValues, errors: list[DRefError]) -> None:
         attempts = BACKGROUND_ATTEMPTS if self._is_background() else writing.ATTEMPTS
         head, too_old = None, 0
         seconds = iter(sorted(pending.buckets))
         while pending.parcel or pending.buckets:
             if pending.parcel is None:
                 taken = {second: pending.buckets.pop(second) for second in itertools.islice(seconds, PER_PARCEL)}
-                pending.parcel = writing.Parcel(self._writer, next(self._parcels), taken)
+                pending.parcel = writing.BucketBatch(self._writer, next(self._parcels), taken)
             flow = writing.write(name, pending.declared, pending.parcel, now_of(backend), attempts)
             try:
                 head = drive(backend, flow, in_loop=True)
@@ -165,7 +165,7 @@ class PendingSeries(WriteBehind[Unwritten]):
         if head is not None and not head.is_ready_for(pending.declared, now_of(backend)):
             drive(backend, writing.adopt(name, pending.declared, now_of(backend)), in_loop=True)
 
-    def _put_back(self, backend: Backend, name: str, pending: Unwritten) -> None:
+    def _put_back(self, backend: Backend, name: str, pending: UnwrittenValues) -> None:
         if not (pending.parcel or pending.buckets):
             return
         pending.slowdown = min(2 * pending.slowdown, SLOWEST)
@@ -187,7 +187,7 @@ def _due(interval: float) -> float:
     return time.monotonic() + interval * chance.uniform(0.5, 1)
 
 
-def _explained(name: str, pending: Unwritten, error: DRefError) -> DRefError:
+def _explained(name: str, pending: UnwrittenValues, error: DRefError) -> DRefError:
     if not (pending.parcel or pending.buckets):
         return type(error)(f"the series {name!r} is written, but its changed keep is not applied yet. {error}")
     fate = "may be lost, since the process ends" if lifecycle.is_exiting() else "will be written later"

@@ -15,8 +15,8 @@ from dref_django.backends.recipes import Flow
 from dref_django.core.commands import Read, Reply
 
 from .buckets import Bucket, Statistic, all_merged, values_of
-from .head import Head, Kept, head_name
-from .pages import Page, pages_between, slots_of, unpacked
+from .head import Head, ListedResolution, head_name
+from .pages import SeriesPage, pages_between, slots_of, unpacked
 from .spans import DAY, Resolution, spelt
 from .writing import PAGES_PER_READ, adopt, read_pages
 
@@ -36,15 +36,15 @@ class Query(NamedTuple):
     """The number of stored buckets that may be read."""
 
 
-class Plan(NamedTuple):
-    source: Kept
+class ReadPlan(NamedTuple):
+    source: ListedResolution
     step: int
     edges: Sequence[int]
     """The start of each point, and the end of the last one."""
 
 
 class Reading(NamedTuple):
-    plan: Plan
+    plan: ReadPlan
     buckets: list[Bucket | None]
 
     def times(self) -> list[datetime]:
@@ -72,7 +72,7 @@ def read(series: str, declared: Collection[Resolution], query: Query, now: int) 
         head, pages, replies = (yield from adopt(series, declared, now)), [], []
     if head.kept or plan is None:
         plan = plan_for(series, [each for each in head.kept if each.is_filled] or expected, declared, query, now)
-    found: dict[Page, Reply] = dict(zip(pages, replies, strict=True))
+    found: dict[SeriesPage, Reply] = dict(zip(pages, replies, strict=True))
     pages = _pages(series, plan)
     missing = [page for page in pages if page not in found]
     found.update(zip(missing, (yield from read_pages(missing)), strict=True))
@@ -85,16 +85,18 @@ def read(series: str, declared: Collection[Resolution], query: Query, now: int) 
     return Reading(plan, buckets)
 
 
-def as_declared(declared: Collection[Resolution]) -> list[Kept]:
+def as_declared(declared: Collection[Resolution]) -> list[ListedResolution]:
     """What the head lists if `keep` has never changed."""
-    return [Kept(*each, declared=0, since=0, is_filled=True) for each in sorted(declared)]
+    return [ListedResolution(*each, declared=0, since=0, is_filled=True) for each in sorted(declared)]
 
 
-def _pages(series: str, plan: Plan) -> list[Page]:
+def _pages(series: str, plan: ReadPlan) -> list[SeriesPage]:
     return pages_between(series, plan.source.step, plan.edges[0], plan.edges[-1])
 
 
-def plan_for(series: str, kept: Sequence[Kept], declared: Collection[Resolution], query: Query, now: int) -> Plan:
+def plan_for(
+    series: str, kept: Sequence[ListedResolution], declared: Collection[Resolution], query: Query, now: int
+) -> ReadPlan:
     """Prefers a resolution that has the whole window, then a declared one. Raises ValueError if none fits."""
     if not kept:
         raise ValueError(f"the series {series!r} is neither declared nor stored")
@@ -104,7 +106,7 @@ def plan_for(series: str, kept: Sequence[Kept], declared: Collection[Resolution]
         steps = "" if query.step is None else f" in steps of {spelt(query.step)}"
         raise ValueError(f"the series {series!r} cannot show {spelt(query.window)}{steps}: it keeps {has}")
 
-    def lack(each: Kept) -> tuple[int, bool]:
+    def lack(each: ListedResolution) -> tuple[int, bool]:
         return max(each.since, now - query.window), (each.step, each.keep) not in declared
 
     step = query.step or _step_for(min(fitting, key=lambda each: (lack(each), each.step)).step, query)
@@ -126,7 +128,7 @@ def plan_for(series: str, kept: Sequence[Kept], declared: Collection[Resolution]
         end = now - now % step + step
         edges = range(end - count * step, end + 1, step)
     is_partly_gone = edges[0] < max(now - source.keep, 0) and count > 1
-    return Plan(source, step, edges[1:] if is_partly_gone else edges)
+    return ReadPlan(source, step, edges[1:] if is_partly_gone else edges)
 
 
 def _step_for(finest: int, query: Query) -> int:

@@ -17,8 +17,8 @@ from dref_django.core.concurrency.waker import Waker
 from dref_django.exceptions import Conflict, OutcomeUnknown
 
 from .buckets import Bucket, merged
-from .head import Head, Kept, head_name
-from .pages import SIZE, Page, packed, pages_between, replacement, slots_of, unpacked
+from .head import Head, ListedResolution, head_name
+from .pages import SIZE, SeriesPage, packed, pages_between, replacement, slots_of, unpacked
 from .spans import Resolution
 
 ATTEMPTS: Final = 200
@@ -31,7 +31,7 @@ class Unprovable(OutcomeUnknown):
 
 
 @dataclass(slots=True)
-class Parcel:
+class BucketBatch:
     """Buckets, by their second, that are written together and exactly once."""
 
     writer: bytes
@@ -43,13 +43,13 @@ class Parcel:
     """How many of its values no resolution keeps any more."""
 
 
-def write(series: str, declared: Collection[Resolution], parcel: Parcel, now: int, most: int) -> Flow[Head]:
+def write(series: str, declared: Collection[Resolution], parcel: BucketBatch, now: int, most: int) -> Flow[Head]:
     """Adds the parcel unless the series has it already. After an error, call it again with the same parcel.
 
     `most`: the number of attempts.
     """
     steps = dict(sorted(declared))
-    attempts = Attempts(series, most)
+    attempts = AttemptLimit(series, most)
     while True:
         yield from attempts.next()
         changes = _by_page(series, steps, parcel, now)
@@ -80,21 +80,21 @@ def write(series: str, declared: Collection[Resolution], parcel: Parcel, now: in
         parcel.sent_as = before
 
 
-def _by_page(series: str, steps: dict[int, int], parcel: Parcel, now: int) -> dict[Page, dict[int, Bucket]]:
-    changes: dict[Page, dict[int, Bucket]] = {}
+def _by_page(series: str, steps: dict[int, int], parcel: BucketBatch, now: int) -> dict[SeriesPage, dict[int, Bucket]]:
+    changes: dict[SeriesPage, dict[int, Bucket]] = {}
     parcel.too_old = 0
     for second, bucket in parcel.buckets.items():
         is_kept = False
         for step, keep in steps.items():
             number, place = divmod(second // step, SIZE)
-            if (page := Page(series, step, number)).end + keep > now:
+            if (page := SeriesPage(series, step, number)).end + keep > now:
                 buckets = changes.setdefault(page, {})
                 buckets[place], is_kept = merged(buckets.get(place), bucket), True
         parcel.too_old += 0 if is_kept else bucket[0]
     return changes
 
 
-def _has_arrived(parcel: Parcel, head: Head) -> bool:
+def _has_arrived(parcel: BucketBatch, head: Head) -> bool:
     if parcel.sent_as is None:
         return False
     receipt = head.receipt_of(parcel.writer)
@@ -118,14 +118,14 @@ def adopt(series: str, declared: Collection[Resolution], now: int) -> Flow[Head]
     return (yield from change_head(series, mark))
 
 
-def fill(page: Page, kept: Kept, sources: Sequence[Kept], now: int) -> Flow[None]:
+def fill(page: SeriesPage, kept: ListedResolution, sources: Sequence[ListedResolution], now: int) -> Flow[None]:
     """Gives a page the longer time to live of `kept`, and the values that only finer resolutions have.
 
     Writers already add to this page, too. It is read before its sources, so if it is unchanged at the end, they had no
     value that was written later. Of two sums for one bucket, the one of more values is the complete one.
     """
     ttl = page.end + kept.keep - now
-    attempts = Attempts(page.series)
+    attempts = AttemptLimit(page.series)
     while True:
         yield from attempts.next()
         read: Reply = yield Read(page.name)
@@ -148,7 +148,7 @@ def fill(page: Page, kept: Kept, sources: Sequence[Kept], now: int) -> Flow[None
 
 
 def change_head(series: str, change: Callable[[Head], None]) -> Flow[Head]:
-    attempts = Attempts(series)
+    attempts = AttemptLimit(series)
     while True:
         yield from attempts.next()
         read: Reply = yield Read(head_name(series))
@@ -162,7 +162,7 @@ def change_head(series: str, change: Callable[[Head], None]) -> Flow[Head]:
             return head
 
 
-def read_pages(pages: Sequence[Page]) -> Flow[list[Reply]]:
+def read_pages(pages: Sequence[SeriesPage]) -> Flow[list[Reply]]:
     replies: list[Reply] = []
     for start in range(0, len(pages), PAGES_PER_READ):
         replies += yield [Read(page.name) for page in pages[start : start + PAGES_PER_READ]]
@@ -185,7 +185,7 @@ def _is_applied(batch: list[Write]) -> Flow[bool]:
     return all(reply.status is Status.APPLIED for reply in replies)
 
 
-class Attempts:
+class AttemptLimit:
     """Bounds a loop of compare-and-set."""
 
     def __init__(self, series: str, most: int = ATTEMPTS) -> None:

@@ -19,7 +19,7 @@ from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
 from dref_django.core.clock import clock
-from dref_django.core.hooks.current_request import Served, served
+from dref_django.core.hooks.current_request import CurrentRequest, served
 from dref_django.live.sources import changed
 from dref_django.logs.log import Log
 from dref_django.logs.pages import log_of, open_name
@@ -145,14 +145,14 @@ def _checked(url: object) -> str:
     return url
 
 
-def _url_of(request: Any, serving: Served | None) -> str | None:
+def _url_of(request: Any, serving: CurrentRequest | None) -> str | None:
     """None for the answer to a POST: it must not be sent again, and a GET may show something else."""
     if hasattr(request, "get_full_path"):
         return str(request.get_full_path()) if request.method in {"GET", "HEAD"} else None
     return "" if serving is None or serving.is_get else None
 
 
-def _version_before(ref: DRef[Any], serving: Served | None) -> int | None:
+def _version_before(ref: DRef[Any], serving: CurrentRequest | None) -> int | None:
     """A version that the ref had before the request began. None if this process knows none: the page then refreshes.
 
     The current version would not do. The view may have read its rows before a commit that has raised it since.

@@ -340,7 +340,7 @@ class TestMove:
 
     def test_the_command_says_which_events_stay_behind(self, sides, monkeypatch):
         monkeypatch.setattr(
-            "dref_django.management.dref.copy.Copy._backend", lambda _, side, *__: sides[side == "--to"]
+            "dref_django.management.dref.copy.CopyCommand._backend", lambda _, side, *__: sides[side == "--to"]
         )
         here, there = Log("orders"), Log("orders", using="new")
         copied = add(here, 2)[-1]

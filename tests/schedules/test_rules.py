@@ -13,8 +13,8 @@ from dref_django.schedules.rules import (
     MOST_MISSED,
     Claimant,
     Outcome,
-    Request,
     Run,
+    RunRequest,
     State,
     adopt,
     claim,
@@ -99,7 +99,7 @@ def test_overlap_skip_leaves_out() -> None:
 def test_overlap_skip_leaves_out_what_was_due_while_an_asked_run_went_on() -> None:
     world = World()
     planned = world.claim(START + MINUTE)
-    world.state = replace(world.state, requests=(Request(START + 1.5 * MINUTE, "ann"),))
+    world.state = replace(world.state, requests=(RunRequest(START + 1.5 * MINUTE, "ann"),))
     world.finish(planned, START + 3.5 * MINUTE)
     asked = world.claim(START + 3.5 * MINUTE)
     assert world.claim(START + 5 * MINUTE) is None

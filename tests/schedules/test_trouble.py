@@ -140,7 +140,7 @@ def test_failure_is_not_hidden_by_what_it_has_held_up():
     run = world.claim(START + MINUTE)
     world.claim(START + 2 * MINUTE)
     state = records.rules.finish(world.state, run, START + 2.5 * MINUTE, Outcome.FAILED)
-    status = records.Status(world.schedule, state, None, is_late=False)
+    status = records.ScheduleStatus(world.schedule, state, None, is_late=False)
     assert (status.has_failed, status.last.outcome) == (True, Outcome.FAILED)
 
 

@@ -42,16 +42,16 @@ class Change(NamedTuple):
     version: int
 
 
-class Tally(NamedTuple):
+class StoreTally(NamedTuple):
     number: int
     version: int
 
 
-def tally(backend: Backend) -> Tally:
+def tally(backend: Backend) -> StoreTally:
     return _as_tally(*backend.execute([Read(TALLY)]))
 
 
-def raise_tally(backend: Backend) -> Tally:
+def raise_tally(backend: Backend) -> StoreTally:
     return _as_tally(*backend.execute([Add(TALLY, 1, op=_key())]))
 
 
@@ -114,8 +114,8 @@ def _has_new_evictions(backend: Backend) -> bool:
     return [reply.data for reply in accepted] != list(counts.values())
 
 
-def _as_tally(reply: Reply) -> Tally:
-    return Tally(reply.data if isinstance(reply.data, int) else 0, reply.version)
+def _as_tally(reply: Reply) -> StoreTally:
+    return StoreTally(reply.data if isinstance(reply.data, int) else 0, reply.version)
 
 
 def _key() -> bytes:

@@ -30,9 +30,9 @@ from .connections import MISSING, Unusable, missing_for
 from .engine import is_connecting
 from .feed import PostgresFeed
 from .join_transaction import Joining
-from .listener import Listener
+from .listener import PostgresListener
 from .pool import DEFAULT_SIZE
-from .statements import ADD, WRITE, Request, Session, announcing, requests
+from .statements import ADD, WRITE, BatchStatement, LeaseSession, announcing, requests
 
 if TYPE_CHECKING:
     from django.core.checks import CheckMessage
@@ -77,7 +77,7 @@ class PostgresBackend(Backend):
         self._written_at = 0.0
         self.has_sessions = options.get("LOCKS", "advisory") == "advisory"
         """Whether locks end with their process."""
-        self.listener = Listener(self)
+        self.listener = PostgresListener(self)
         self._joining = Joining(self.address.alias, params, self.announce)
         create_and_drop.close_before(self)
 
@@ -149,7 +149,9 @@ class PostgresBackend(Backend):
             raise self._translate_error(error, commands, session) from error
         return self._finish(commands, session, *request.read(rows))
 
-    def _requests(self, commands: Sequence[Command], now: int | None, session: Session | None) -> Iterator[Request]:
+    def _requests(
+        self, commands: Sequence[Command], now: int | None, session: LeaseSession | None
+    ) -> Iterator[BatchStatement]:
         """A rare write or increment is announced by its own statement. That saves a thread and a round trip."""
         for request in requests(self.params.key_prefix, commands, now, session):
             outline = None
@@ -172,12 +174,12 @@ class PostgresBackend(Backend):
             and not is_connecting()  # the listener may be waiting for this caller, which gets a plain lease
         )
 
-    def _session(self) -> Session:
+    def _session(self) -> LeaseSession:
         number = self.listener.number if self.has_sessions else 0
-        return Session(number, f"{self._node_id}/", self.channels.nodes, self.listener.woken)
+        return LeaseSession(number, f"{self._node_id}/", self.channels.nodes, self.listener.woken)
 
     def _finish(
-        self, commands: Sequence[Command], session: Session | None, replies: list[Reply], events: list[Event]
+        self, commands: Sequence[Command], session: LeaseSession | None, replies: list[Reply], events: list[Event]
     ) -> list[Reply]:
         """Announces what the batch has changed, and returns its replies."""
         if session is not None and session.number not in (0, self.listener.number) and _has_grant(commands, replies):
@@ -201,7 +203,9 @@ class PostgresBackend(Backend):
         if notices:
             self.background.post(notices)
 
-    def _translate_error(self, error: psycopg.Error, commands: Sequence[Command], session: Session | None) -> Exception:
+    def _translate_error(
+        self, error: psycopg.Error, commands: Sequence[Command], session: LeaseSession | None
+    ) -> Exception:
         """Translates a psycopg error. An ordinary server error proves that nothing was changed. So does a shutdown
         message, which the server sends instead of committing. After any other disconnect the outcome is unknown."""
         state = error.sqlstate

@@ -29,7 +29,7 @@ from dref_django.exceptions import DRefError
 from . import create_and_drop
 from .address import Address
 from .channels import RAW_LIMIT, Channels
-from .pool import Pool
+from .pool import PostgresPool
 
 logger = logging.getLogger("dref_django")
 
@@ -58,7 +58,7 @@ SWEEP_TAKES: Final = "SELECT * FROM dref_sweep_takes($1::bigint, $2::integer)"
 
 class Background:
     def __init__(self, address: Address, channels: Channels, timeout: float, pool_size: int) -> None:
-        self.pool = Pool(address, pool_size, timeout, self.wake)
+        self.pool = PostgresPool(address, pool_size, timeout, self.wake)
         self._address = address
         self._channels = channels
         self._timeout = timeout

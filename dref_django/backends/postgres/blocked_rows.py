@@ -20,10 +20,10 @@ from psycopg.errors import LockNotAvailable
 from dref_django.core.commands import Command, named
 
 from .connections import PATIENCE
-from .statements import READ, READS, SCAN, SCAN_LEASES, Request, Rows
+from .statements import READ, READS, SCAN, SCAN_LEASES, BatchStatement, Rows
 
 if TYPE_CHECKING:
-    from .pool import Pool
+    from .pool import PostgresPool
 
 FIRST: Final = 0.25
 """Seconds that a statement waits for a row that is not known to be blocked."""
@@ -39,7 +39,7 @@ NEVER_WAIT: Final = frozenset((READ, READS, SCAN, SCAN_LEASES))
 class BlockedRows:
     """Its state is a hint: it needs no mutex, and what an interrupted caller leaves in it expires."""
 
-    def __init__(self, pool: Pool, timeout: float) -> None:
+    def __init__(self, pool: PostgresPool, timeout: float) -> None:
         self._pool = pool
         self.timeout = timeout
         self.turns: dict[str, float] = {}
@@ -47,9 +47,9 @@ class BlockedRows:
         self.long_until = 0.0 if pool.size > 1 else float("inf")
         """Until when a statement may be in the long wait."""
 
-    def execute(self, request: Request, commands: Sequence[Command], deadline: float, *, reserve: int) -> Rows:
-        """As `Pool.execute`. Raises LockNotAvailable if the row stays locked."""
-        attempts = None if request.sql in NEVER_WAIT else Attempts(self, commands, deadline)
+    def execute(self, request: BatchStatement, commands: Sequence[Command], deadline: float, *, reserve: int) -> Rows:
+        """As `PostgresPool.execute`. Raises LockNotAvailable if the row stays locked."""
+        attempts = None if request.sql in NEVER_WAIT else StatementAttempts(self, commands, deadline)
         while True:
             try:
                 rows = self._pool.execute(request.sql, request.params, deadline, reserve=reserve, attempts=attempts)
@@ -63,9 +63,11 @@ class BlockedRows:
                     attempts.succeed()
                 return rows
 
-    async def aexecute(self, request: Request, commands: Sequence[Command], deadline: float, *, reserve: int) -> Rows:
+    async def aexecute(
+        self, request: BatchStatement, commands: Sequence[Command], deadline: float, *, reserve: int
+    ) -> Rows:
         """`execute` on the running loop."""
-        attempts = None if request.sql in NEVER_WAIT else Attempts(self, commands, deadline)
+        attempts = None if request.sql in NEVER_WAIT else StatementAttempts(self, commands, deadline)
         while True:
             try:
                 rows = await self._pool.aexecute(
@@ -82,7 +84,7 @@ class BlockedRows:
                 return rows
 
 
-class Attempts:
+class StatementAttempts:
     """The attempts of one statement."""
 
     is_long = False

@@ -32,7 +32,7 @@ def is_still_good(error: BaseException, age: float) -> bool:
     return error.sqlstate in WAITED or (age < YOUNG and error.sqlstate not in STALE)
 
 
-class Refusals:
+class ConnectBackoff:
     def __init__(self) -> None:
         self._backoff = Backoff(FIRST_PAUSE, LONGEST_PAUSE)
         self._count = 0

@@ -12,13 +12,13 @@ from dref_django.core import event_loop
 from dref_django.core.names import prefixes_of
 
 from .channels import Channels
-from .listener import Listener
+from .listener import PostgresListener
 
 T = TypeVar("T")
 
 
 class PostgresFeed:
-    def __init__(self, listener: Listener, channels: Channels, sink: Sink) -> None:
+    def __init__(self, listener: PostgresListener, channels: Channels, sink: Sink) -> None:
         self.sink = sink
         self.names: set[str] = set()
         self.prefixes: set[str] = set()

@@ -27,7 +27,7 @@ from dref_django.core.store import Event
 from dref_django.exceptions import Conflict, DRefError, Unavailable
 
 from .connections import MISSING, PATIENCE, Unusable, missing_for
-from .statements import Request, Rows, requests
+from .statements import BatchStatement, Rows, requests
 
 SERIALIZATION: Final = ("40001", "40P01")
 CANCELLED: Final = ("57014", "55P03")
@@ -168,7 +168,7 @@ class Joining:
             transaction.on_commit(_Announcement(names, events, self._announce), using=self._alias)
         return replies
 
-    def _execute(self, django: Any, request: Request, *, waits: bool) -> Rows:
+    def _execute(self, django: Any, request: BatchStatement, *, waits: bool) -> Rows:
         """Runs the statement. With `waits`, it limits the wait for a locked row to less than TIMEOUT."""
         django.ensure_connection()
         cursor = psycopg.RawCursor(django.connection)

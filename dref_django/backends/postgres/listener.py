@@ -52,7 +52,7 @@ WOKEN: Final = 16
 LOOK: Final = load("look")
 
 
-class Listener:
+class PostgresListener:
     def __init__(self, backend: PostgresBackend) -> None:
         self._backend = backend
         self._channels = backend.channels

@@ -29,8 +29,8 @@ from dref_django.core.concurrency.jitter import chance
 from dref_django.core.concurrency.waker import Waker
 
 from .address import Address
-from .blocked_rows import Attempts
-from .connect_backoff import Refusals, is_still_good
+from .blocked_rows import StatementAttempts
+from .connect_backoff import ConnectBackoff, is_still_good
 from .connections import HIGH_USAGE, SHARE_IN_USE, aopen_connection, open_connection
 from .engine import is_connecting
 from .place import Place
@@ -67,7 +67,7 @@ class _Waiter(Waker):
         self.overtaken_until = time.monotonic() + OVERTAKING
 
 
-class Pool:
+class PostgresPool:
     """`take` and `atake` lend a place. Return it with `give` if its connection is healthy, else with `drop`."""
 
     def __init__(self, address: Address, size: int, timeout: float, request_maintenance: Callable[[], None]) -> None:
@@ -93,7 +93,7 @@ class Pool:
         self._moved_at = 0.0
         """When a connection was taken or given back last."""
         self._closed_at = 0.0
-        self._refusals = Refusals()
+        self._refusals = ConnectBackoff()
 
     # --- taking and giving --------------------------------------------------------------------------------------
 
@@ -149,7 +149,13 @@ class Pool:
         self._wake_first()
 
     def execute(
-        self, sql: str, params: tuple[Any, ...], deadline: float, *, reserve: int = 0, attempts: Attempts | None = None
+        self,
+        sql: str,
+        params: tuple[Any, ...],
+        deadline: float,
+        *,
+        reserve: int = 0,
+        attempts: StatementAttempts | None = None,
     ) -> Rows:
         """The rows of one statement. Raises psycopg.Error when it failed, NotSent when it was not sent.
 
@@ -166,7 +172,13 @@ class Pool:
         return rows
 
     async def aexecute(
-        self, sql: str, params: tuple[Any, ...], deadline: float, *, reserve: int = 0, attempts: Attempts | None = None
+        self,
+        sql: str,
+        params: tuple[Any, ...],
+        deadline: float,
+        *,
+        reserve: int = 0,
+        attempts: StatementAttempts | None = None,
     ) -> Rows:
         """`execute` on the running loop."""
         place = await self.atake(deadline, reserve=reserve)
@@ -179,7 +191,9 @@ class Pool:
         self.give(place)
         return rows
 
-    def _steps(self, place: Place, sql: str, params: tuple[Any, ...], attempts: Attempts | None) -> PQGen[Rows]:
+    def _steps(
+        self, place: Place, sql: str, params: tuple[Any, ...], attempts: StatementAttempts | None
+    ) -> PQGen[Rows]:
         if attempts is not None:
             sql, params = attempts.limited(sql, params)
             if attempts.is_long:

@@ -55,7 +55,7 @@ Answer: TypeAlias = tuple[list[Reply], list[Event]]
 
 
 @dataclass(slots=True)
-class Request:
+class BatchStatement:
     """A statement that runs a batch, and the function that turns its rows into the answer."""
 
     sql: str
@@ -64,7 +64,7 @@ class Request:
 
 
 @dataclass(slots=True)
-class Session:
+class LeaseSession:
     """Identifies the caller's process in lease commands."""
 
     number: int
@@ -122,8 +122,8 @@ _mark = struct.Struct("!8sqq")
 
 
 def requests(
-    space: str, commands: Sequence[Command], now: int | None, session: Session | None = None
-) -> Iterator[Request]:
+    space: str, commands: Sequence[Command], now: int | None, session: LeaseSession | None = None
+) -> Iterator[BatchStatement]:
     """Yields alternative statements for this batch. The caller tries them in order until one returns a row.
 
     Commands on leases need the session.
@@ -139,14 +139,14 @@ def requests(
     yield _request(space, commands, now, session)
 
 
-def _request(space: str, commands: Sequence[Command], now: int | None, session: Session | None) -> Request:
+def _request(space: str, commands: Sequence[Command], now: int | None, session: LeaseSession | None) -> BatchStatement:
     first = commands[0]
     if isinstance(first, ScanLeases):
-        return Request(SCAN_LEASES, (*_page(space, first), now), lambda rows: _read_lease_scan(rows, first))
+        return BatchStatement(SCAN_LEASES, (*_page(space, first), now), lambda rows: _read_lease_scan(rows, first))
     if session is not None:
         return _leases(space, commands, now, session)
     if isinstance(first, Scan):
-        return Request(
+        return BatchStatement(
             SCAN, (*_page(space, first), first.values, now, BATCH_BYTES), lambda rows: _read_scan(rows, first)
         )
     if isinstance(first, Take):
@@ -159,13 +159,13 @@ def _request(space: str, commands: Sequence[Command], now: int | None, session: 
 # --- reads --------------------------------------------------------------------------------------------------------
 
 
-def _reads(space: str, commands: Sequence[Command], now: int | None) -> Request:
+def _reads(space: str, commands: Sequence[Command], now: int | None) -> BatchStatement:
     if len(commands) == 1 and isinstance(read := commands[0], Read):
-        return Request(READ, (space, read.name, now, read.known), lambda rows: _read_entries(rows, commands))
+        return BatchStatement(READ, (space, read.name, now, read.known), lambda rows: _read_entries(rows, commands))
     names = [command.name for command in commands if isinstance(command, (Read, Find))]
     known = [command.known if isinstance(command, Read) else None for command in commands]
     finds = [isinstance(command, Find) for command in commands]
-    return Request(READS, (space, names, now, known, finds), lambda rows: _read_entries(rows, commands))
+    return BatchStatement(READS, (space, names, now, known, finds), lambda rows: _read_entries(rows, commands))
 
 
 def _read_entries(rows: Rows, commands: Sequence[Command]) -> Answer:
@@ -241,7 +241,7 @@ def _read_lease_scan(rows: Rows, command: ScanLeases) -> Answer:
 # --- changes ------------------------------------------------------------------------------------------------------
 
 
-def _usual_change(space: str, command: Command, now: int | None) -> Request | None:
+def _usual_change(space: str, command: Command, now: int | None) -> BatchStatement | None:
     """The fast statement for an Add, an Append or an unconditional Write; None if it does not apply."""
     params: tuple[Any, ...]
     if isinstance(command, Add) and command.op and INT_MIN <= command.initial + command.amount <= INT_MAX:
@@ -254,10 +254,10 @@ def _usual_change(space: str, command: Command, now: int | None) -> Request | No
         sql, params = WRITE, (space, command.name, number, blob, span, command.ttl is KEEP, _checked(command.op), now)
     else:
         return None
-    return Request(sql, params, lambda rows: _read_usual_change(rows[0], command))
+    return BatchStatement(sql, params, lambda rows: _read_usual_change(rows[0], command))
 
 
-def announcing(change: Request, outline: tuple[str, bytes, bytes], quiet: int) -> Request:
+def announcing(change: BatchStatement, outline: tuple[str, bytes, bytes], quiet: int) -> BatchStatement:
     """Makes the fast statement of a Write or an Add send its own notice, if the row was quiet for `quiet` µs."""
 
     def read(rows: Rows) -> Answer:
@@ -265,7 +265,7 @@ def announcing(change: Request, outline: tuple[str, bytes, bytes], quiet: int) -
         replies, events = change.read([tuple(row)])
         return replies, [] if is_announced else events
 
-    return Request(_with_announcement(change.sql, len(change.params)), (*change.params, *outline, quiet), read)
+    return BatchStatement(_with_announcement(change.sql, len(change.params)), (*change.params, *outline, quiet), read)
 
 
 @cache
@@ -279,16 +279,16 @@ def _read_usual_change(row: tuple[Any, ...], command: Add | Append | Write) -> A
     return [reply], [notice_of(command, reply, base, number)]
 
 
-def _changes(space: str, commands: Sequence[Command], now: int | None) -> Request:
+def _changes(space: str, commands: Sequence[Command], now: int | None) -> BatchStatement:
     if len(commands) == 1:
         if isinstance(only := commands[0], Append):
             sql, params = ONE_APPEND, (space, now, only.name, only.record, only.max_size, _checked(only.op))
         else:
             sql, params = ONE, (space, now, *_arguments(only))
-        return Request(sql, params, lambda rows: _read_changes([(1, *rows[0])], commands))
+        return BatchStatement(sql, params, lambda rows: _read_changes([(1, *rows[0])], commands))
     sql = BATCH_WITH_APPENDS if any(isinstance(command, Append) for command in commands) else BATCH
     columns = map(list, zip(*map(_arguments, commands), strict=True))
-    return Request(sql, (space, now, *columns), lambda rows: _read_changes(rows, commands))
+    return BatchStatement(sql, (space, now, *columns), lambda rows: _read_changes(rows, commands))
 
 
 def _arguments(command: Command) -> tuple[Any, ...]:
@@ -355,28 +355,32 @@ def _change_reply(row: tuple[Any, ...], command: Command) -> Reply:
     return Reply(status, data if number is None else number, version, left, existed)
 
 
-def _take(space: str, command: Take, now: int | None) -> Request:
+def _take(space: str, command: Take, now: int | None) -> BatchStatement:
     def read(rows: Rows) -> Answer:
         code, _, _, version, left, existed = rows[0]
         return [Reply(_STATUS[code], _data(rows[0]), version, left, existed)], []
 
     periods, limits = [each.period // 1000 for each in command.windows], [each.limit for each in command.windows]
-    return Request(TAKE, (space, now, command.name, command.cost, periods, limits), read)
+    return BatchStatement(TAKE, (space, now, command.name, command.cost, periods, limits), read)
 
 
 # --- leases -------------------------------------------------------------------------------------------------------
 
 
-def _usual_lease(space: str, command: Command, now: int | None, session: Session) -> Request | None:
+def _usual_lease(space: str, command: Command, now: int | None, session: LeaseSession) -> BatchStatement | None:
     """The fast statement that acquires or releases a lease in the usual case; None if it cannot apply."""
     params: tuple[Any, ...]
     if isinstance(command, Acquire) and (not command.wait or Wake(command.name, command.owner) in session.woken):
         sql = TAKE_TURN if command.wait else ACQUIRE
         params = (space, command.name, command.owner, command.ttl, command.meta, now, session.number)
-        return Request(sql, params, lambda rows: ([Reply(Status.APPLIED, left=command.ttl, token=rows[0][0])], []))
+        return BatchStatement(
+            sql, params, lambda rows: ([Reply(Status.APPLIED, left=command.ttl, token=rows[0][0])], [])
+        )
     if isinstance(command, Release) and command.owner and not command.keep:
         params = (space, command.name, command.owner, command.token, now, session.number)
-        return Request(RELEASE, (*params, session.node, session.channels), lambda rows: _read_release(rows[0], command))
+        return BatchStatement(
+            RELEASE, (*params, session.node, session.channels), lambda rows: _read_release(rows[0], command)
+        )
     return None
 
 
@@ -385,13 +389,13 @@ def _read_release(row: tuple[Any, ...], command: Release) -> Answer:
     return [Reply(Status.APPLIED, existed=True, token=token)], [Wake(command.name, woken)] if woken else []
 
 
-def _leases(space: str, commands: Sequence[Command], now: int | None, session: Session) -> Request:
+def _leases(space: str, commands: Sequence[Command], now: int | None, session: LeaseSession) -> BatchStatement:
     caller = (space, now, session.number, session.node, session.channels)
     if len(commands) == 1:
         params = (*caller, *_lease_arguments(commands[0]))
-        return Request(LEASE, params, lambda rows: _read_leases([(1, *rows[0])], commands))
+        return BatchStatement(LEASE, params, lambda rows: _read_leases([(1, *rows[0])], commands))
     columns = map(list, zip(*map(_lease_arguments, commands), strict=True))
-    return Request(LEASES, (*caller, *columns), lambda rows: _read_leases(rows, commands))
+    return BatchStatement(LEASES, (*caller, *columns), lambda rows: _read_leases(rows, commands))
 
 
 def _lease_arguments(command: Command) -> tuple[int, str, str, int, int, int, str]:

@@ -26,7 +26,7 @@ from dref_django.exceptions import Unavailable, ValueTooLarge
 from . import contents
 from .client import attachment
 from .client.awaiting import Awaited
-from .client.caller import Call, Caller, ReplyTooLarge, Stopped
+from .client.caller import Caller, PendingBatch, ReplyTooLarge, Stopped
 from .cluster import diagnosis
 from .encoding import MAX_BATCH, MAX_TEXT, decode_replies
 from .feeds import RaftFeed
@@ -87,14 +87,14 @@ class RaftBackend(Backend):
 
     def _submit(
         self, commands: Sequence[Command], now: int | None, timeout: float, awaited: Awaited | None = None
-    ) -> tuple[Caller, Call]:
+    ) -> tuple[Caller, PendingBatch]:
         if commands and isinstance(first := commands[0], Acquire) and len(first.meta) > MAX_TEXT:
             raise ValueTooLarge(
                 f"The identity and metadata of {first.name!r} have {len(first.meta):,} characters as JSON; the Raft "
                 f"back end takes up to {MAX_TEXT:,}. Nothing was changed. Keep large values in a ref."
             )
         caller = self.attach().caller
-        call = Call(self.params.key_prefix, commands, now, time.monotonic() + timeout, awaited)
+        call = PendingBatch(self.params.key_prefix, commands, now, time.monotonic() + timeout, awaited)
         if len(call.commands) > MAX_BATCH:
             raise ValueTooLarge(
                 f"A batch of {len(commands)} changes has {len(call.commands):,} bytes; the Raft back end takes up to "
@@ -111,7 +111,7 @@ class RaftBackend(Backend):
             raise
         return caller, call
 
-    def _trouble(self, call: Call) -> NotSent:
+    def _trouble(self, call: PendingBatch) -> NotSent:
         found = self._attachment
         return NotSent((found is not None and found.trouble) or call.delay or "no leader answered in time")
 
@@ -169,5 +169,5 @@ def _halves(commands: Sequence[Command]) -> tuple[Sequence[Command], Sequence[Co
     return commands[:middle], commands[middle:]
 
 
-def _time_left(call: Call) -> float:
+def _time_left(call: PendingBatch) -> float:
     return max(0.0, call.deadline - time.monotonic())

@@ -35,7 +35,7 @@ from dref_django.core.commands import (
 )
 
 from .core import messages
-from .core.messages import Entry, EntryKind, Members, Message
+from .core.messages import EntryKind, LogEntry, Members, Message
 
 MAX_SIZE: Final = 64 * 1024 * 1024
 """Maximum bytes of any input to be decoded."""
@@ -141,7 +141,7 @@ def _members(value: Any) -> Members:
 # --- the fields of each kind ---------------------------------------------------------------------------------------
 
 _ENTRY = (_number, _one_of(EntryKind), _blob)
-"""An entry in an Append. It needs no index, because the entries follow `prev_index`."""
+"""An entry in AppendEntries. It needs no index, because the entries follow `prev_index`."""
 
 # The order of both tables is part of the format: only ever add at the end. The fields of a message begin with its term,
 # because the connection identifies sender and receiver.
@@ -150,8 +150,8 @@ _MESSAGES: Final[dict[type[Message], tuple[Check, ...]]] = {
     messages.PreVoteReply: (_number, _flag),
     messages.Vote: (_number, _number, _number, _flag),
     messages.VoteReply: (_number, _flag),
-    messages.Append: (_number, _number, _number, _number, _several(lambda value: _fields(value, _ENTRY))),
-    messages.AppendReply: (_number, _flag, _number, _number, _number),
+    messages.AppendEntries: (_number, _number, _number, _number, _several(lambda value: _fields(value, _ENTRY))),
+    messages.AppendEntriesReply: (_number, _flag, _number, _number, _number),
     messages.Heartbeat: (_number, _number, _number),
     messages.HeartbeatReply: (_number, _number),
     messages.SnapshotChunk: (_number, _number, _number, _members, _number, _number, _blob),
@@ -224,10 +224,10 @@ def decode_message(data: bytes, sender: str, to: str) -> Message:
     """Decodes a message that this node (`to`) received from the node `sender`. Raises `WireError`."""
     kind, shape, values = _kind(_unpacked(data), _MESSAGE_KINDS)
     checked = _fields(values, shape)
-    if kind is messages.Append:
+    if kind is messages.AppendEntries:
         first, entries = checked[1] + 1, checked[-1]
         _number(first + len(entries))
-        checked[-1] = tuple(Entry(index, *entry) for index, entry in enumerate(entries, first))
+        checked[-1] = tuple(LogEntry(index, *entry) for index, entry in enumerate(entries, first))
     return kind(sender, to, *checked)
 
 
@@ -279,7 +279,7 @@ def _reply(value: Any) -> Reply:
 
 def _plain(value: object) -> object:
     """Converts the types that msgpack cannot encode."""
-    if type(value) is Entry:
+    if type(value) is LogEntry:
         return value.term, value.kind, value.data
     if type(value) is Members:
         return value.encode()

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 import msgpack
 
 
-class Request(NamedTuple):
+class BatchRequest(NamedTuple):
     """A batch of commands as its client sends it, to be put into an entry by the leader."""
 
     session: int
@@ -31,7 +31,7 @@ class Request(NamedTuple):
 
 class Ask(IntEnum):
     BATCH = 0
-    """body: a `Request`."""
+    """body: a `BatchRequest`."""
     QUERY = 1
     """body: (space, now or None, commands, term of the follower that relays it; 0 from a client)."""
     OPEN = 2

@@ -73,12 +73,12 @@ class RedisFeed:
         self._sink = sink
         self._names: set[str] = set()
         self._prefixes: set[str] = set()
-        self._session: Session | None = None
+        self._session: FeedSession | None = None
 
     async def run(self) -> None:
         backoff, refused = Backoff(), ""
         while True:
-            self._session = session = Session(self._backend, self._sink, self._names, self._prefixes)
+            self._session = session = FeedSession(self._backend, self._sink, self._names, self._prefixes)
             try:
                 reason = await session.run()
             except errors.TROUBLE as error:
@@ -107,14 +107,14 @@ class RedisFeed:
             self._session.unsubscribe(names, prefixes)
 
 
-class Pending(NamedTuple):
+class PendingCommand(NamedTuple):
     """A command of the listener, followed by a PING. The server answers in order, so the PONG confirms the command."""
 
     verb: bytes
     confirmed: asyncio.Future[None]
 
 
-class Session:
+class FeedSession:
     """One connection of a feed, from connecting to its loss."""
 
     def __init__(self, backend: RedisBackend, sink: Sink, names: set[str], prefixes: set[str]) -> None:
@@ -127,7 +127,7 @@ class Session:
         self._wakes = keys.wake_channels + backend.node_id().encode()
         self._probe = keys.probe_channels + f"{backend.node_id()}-{id(self):x}".encode()
         self._connection: LoopConnection | None = None
-        self._waiting: deque[Pending] = deque()
+        self._waiting: deque[PendingCommand] = deque()
         self._latest: OrderedDict[tuple[bytes, bytes], None] = OrderedDict()
         self._remembered = 1
         self._shards: ShardListener | None = None
@@ -239,7 +239,7 @@ class Session:
 
     def _send(self, connection: LoopConnection, verb: bytes, targets: list[bytes]) -> asyncio.Future[None]:
         connection.send((pack(verb, *targets) if targets else b"") + pack(b"PING"))
-        self._waiting.append(Pending(verb, asyncio.get_running_loop().create_future()))
+        self._waiting.append(PendingCommand(verb, asyncio.get_running_loop().create_future()))
         return self._waiting[-1].confirmed
 
     def _confirm(self) -> None:

@@ -42,9 +42,9 @@ from .exchanges import Exchange, Operation, parse_info
 from .keys import Keys
 from .listing import INDEX_STEP, Lister
 from .nodes import REDIRECTS, Nodes
-from .options import Options
+from .options import RedisOptions
 from .resp import pack
-from .scripts import ENTRIES, LEASES, SHARDED_ENTRIES, TAKE, Call, Encodable, Encoder, RowRead, Script, decode
+from .scripts import ENTRIES, LEASES, SHARDED_ENTRIES, TAKE, Encodable, Encoder, RowRead, Script, ScriptCall, decode
 from .topology import Node, Topology
 
 LAYOUT: Final = 1
@@ -81,7 +81,7 @@ class Evictions(NamedTuple):
 class Operations:
     """The operations of one back end."""
 
-    def __init__(self, keys: Keys, options: Options, topology: Topology) -> None:
+    def __init__(self, keys: Keys, options: RedisOptions, topology: Topology) -> None:
         self._keys = keys
         self._where = options.server.where
         self.nodes = Nodes(options.server, keys, topology)
@@ -124,14 +124,14 @@ class Operations:
         (answer,) = yield Exchange(None, call.packed(), 1)
         return (yield from self.finish(call, answer))
 
-    def call(self, commands: Sequence[Encodable], now: int | None) -> Call:
+    def call(self, commands: Sequence[Encodable], now: int | None) -> ScriptCall:
         """Builds one script call for all commands. Pass its answer to `decode`, or to `finish` if it is an error."""
         if isinstance(commands[0], Take):
-            return Call(self._takes, commands, now)
+            return ScriptCall(self._takes, commands, now)
         entries, leases = self._indexed if self.nodes.writes_index else self._unindexed
-        return Call(leases if isinstance(commands[0], LEASE_COMMANDS) else entries, commands, now)
+        return ScriptCall(leases if isinstance(commands[0], LEASE_COMMANDS) else entries, commands, now)
 
-    def finish(self, call: Call, answer: Any, address: Address = None) -> Operation[list[Reply]]:
+    def finish(self, call: ScriptCall, answer: Any, address: Address = None) -> Operation[list[Reply]]:
         """Decodes the first answer to `call`, or resends the call after an error that proves that nothing changed."""
         with_source, without_memory, asking = False, False, b""
         for _ in range(REDIRECTS):
@@ -155,7 +155,7 @@ class Operations:
             return decode(answer)
         raise NotSent(f"{self._where}: {answer}") from answer
 
-    def _confirmed(self, call: Call, timeout: float) -> Operation[list[Reply]]:
+    def _confirmed(self, call: ScriptCall, timeout: float) -> Operation[list[Reply]]:
         """Runs the call, then a WAIT on the same connection until replicas have confirmed it (WAIT_REPLICAS)."""
         wait_ms = max(1, int(timeout * WAIT_SHARE * 1000))  # 0 would be for ever
         # WAIT covers this connection's last write. PUBLISH counts as a write, and comes after all earlier changes.
@@ -188,7 +188,7 @@ class Operations:
         primaries = yield from self.nodes.primaries(fresh=True)
         return chance.choice([each for each in primaries if not self.nodes.has_failed(each)] or primaries)
 
-    def _calls(self, commands: Sequence[Encodable], now: int | None) -> list[tuple[list[int], Call]]:
+    def _calls(self, commands: Sequence[Encodable], now: int | None) -> list[tuple[list[int], ScriptCall]]:
         """One call per slot, with the places of its commands. A batch with a change must stay within one slot."""
         places: dict[str, list[int]] = {}
         for place, command in enumerate(commands):
@@ -203,7 +203,7 @@ class Operations:
 
     def _by_slot(self, commands: Sequence[Encodable], now: int | None) -> Operation[list[Reply]]:
         """Sends the calls in one pipeline per node."""
-        by_node: dict[Address, list[tuple[list[int], Call]]] = {}
+        by_node: dict[Address, list[tuple[list[int], ScriptCall]]] = {}
         parts = self._calls(commands, now)
         owners = yield from self.nodes.owners([key_slot(call.key()) for _, call in parts])
         for (group, call), address in zip(parts, owners, strict=True):

@@ -125,14 +125,14 @@ class Server:
 
 
 @dataclass(frozen=True)
-class Options:
+class RedisOptions:
     server: Server
     max_connections: int
     wait_replicas: int
     sharded_notices: bool
 
 
-def read_options(params: Params) -> Options:
+def read_options(params: Params) -> RedisOptions:
     """Raises ImproperlyConfigured with a sentence that says what to change."""
     given = dict(params.options)
     where = f"{params.setting}['OPTIONS']"
@@ -178,7 +178,7 @@ def read_options(params: Params) -> Options:
     sharded = is_on(f"{where}['SHARDED_NOTICES']", given.get("SHARDED_NOTICES", False))
     if sharded and not server.cluster:
         raise ImproperlyConfigured(f"{where}: SHARDED_NOTICES is for a cluster. Add 'CLUSTER': True, or remove it.")
-    return Options(server, _number(given, "MAX_CONNECTIONS", DEFAULT_MAX_CONNECTIONS, where), wait, sharded)
+    return RedisOptions(server, _number(given, "MAX_CONNECTIONS", DEFAULT_MAX_CONNECTIONS, where), wait, sharded)
 
 
 def _is_known(name: str) -> bool:

@@ -34,7 +34,7 @@ CLOSING_SECONDS: Final = 1.0
 C = TypeVar("C", ThreadConnection, LoopConnection)
 
 
-class Pool(Generic[C]):
+class RedisPool(Generic[C]):
     """The connections to one server. Taking and returning an idle one are single operations on a list.
 
     `on_break` is called when a connection turns out to have ended: the server may have crashed.
@@ -113,7 +113,7 @@ class Pool(Generic[C]):
             self._sweep_later(loop)
 
 
-class ThreadPool(Pool[ThreadConnection]):
+class ThreadPool(RedisPool[ThreadConnection]):
     """The pool that all threads share."""
 
     _waiting = 0
@@ -170,7 +170,7 @@ class ThreadPool(Pool[ThreadConnection]):
         return bool(self._idle) or len(self._open) < self._limit
 
 
-class LoopPool(Pool[LoopConnection]):
+class LoopPool(RedisPool[LoopConnection]):
     """The pool that the tasks of one event loop share."""
 
     def __init__(self, server: Server, address: Address, limit: int, on_break: Callable[[], None]) -> None:
@@ -294,5 +294,5 @@ class LoopPools:
                         await connection.closed()
 
     def close(self) -> list[LoopConnection]:
-        """As `Pool.close`."""
+        """As `RedisPool.close`."""
         return [connection for pool in self._pools.values() for connection in pool.close()]

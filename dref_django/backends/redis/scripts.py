@@ -95,7 +95,7 @@ class Encoder:
         return bulk_strings(b"1", self.key_of(name), b"", letter, name.encode())
 
 
-class Call:
+class ScriptCall:
     """One script call that runs a batch of commands."""
 
     __slots__ = ("_commands", "_encoder", "now")

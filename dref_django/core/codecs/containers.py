@@ -8,27 +8,27 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from .converter import ANY, Conversion, Keep, Plan, plan_of, unchanged
+from .converter import ANY, Conversion, Converter, Keep, converter_of, unchanged
 from .errors import Refused, describe, key_step
 
 _ARRAYS: Final = (list, tuple, set, frozenset)
 """Stored types that can be read as a tuple or set. The last three were written while the ref was untyped."""
 
 
-def array_plan(title: str, kind: Any, item: Plan, encode: Callable[[object], bytes]) -> Plan:
+def array_plan(title: str, kind: Any, item: Converter, encode: Callable[[object], bytes]) -> Converter:
     """The plan of a list, tuple, set or frozenset of any length."""
     keeps = {list: _keep_items(item, encode, positional=kind in (list, tuple))} if item.keeps else {}
     if kind is list:
-        return plan_of(title, {list: item.lower.each}, {list: item.lift.each}, keeps)
+        return converter_of(title, {list: item.lower.each}, {list: item.lift.each}, keeps)
     lifts = dict.fromkeys(_ARRAYS, lambda plain: kind(item.lift.each(plain)))
     if kind is tuple:
-        return plan_of(title, {tuple: item.lower.each}, lifts, keeps)
+        return converter_of(title, {tuple: item.lower.each}, lifts, keeps)
     # str and int items are sorted by value, all others by their encoded bytes.
     order = None if item.lower.by_type in ({str: unchanged}, {int: unchanged}) else encode
-    return plan_of(title, {kind: lambda value: sorted(item.lower.each(value), key=order)}, lifts, keeps)
+    return converter_of(title, {kind: lambda value: sorted(item.lower.each(value), key=order)}, lifts, keeps)
 
 
-def fixed_tuple_plan(title: str, items: list[Plan]) -> Plan:
+def fixed_tuple_plan(title: str, items: list[Converter]) -> Converter:
     def convert(conversions: list[Conversion], values: Any) -> list[Any]:
         if len(values) != len(items):
             raise Refused(f"expected {title}, got {len(values)} items")
@@ -46,7 +46,7 @@ def fixed_tuple_plan(title: str, items: list[Plan]) -> Plan:
         return [item.keep(*pair) for item, *pair in zip(items, new, stored, strict=True)]
 
     lowers, lifts = [item.lower for item in items], [item.lift for item in items]
-    return plan_of(
+    return converter_of(
         title,
         {tuple: lambda value: convert(lowers, value)},
         dict.fromkeys((list, tuple), lambda plain: tuple(convert(lifts, plain))),
@@ -54,7 +54,7 @@ def fixed_tuple_plan(title: str, items: list[Plan]) -> Plan:
     )
 
 
-def dict_plan(title: str, keys: Plan, items: Plan, any_keys: bool) -> Plan:
+def dict_plan(title: str, keys: Converter, items: Converter, any_keys: bool) -> Converter:
     """A map when the codec's maps can have these keys, else an array of [key, value] pairs."""
     stored_keys = keys.lift.by_type.keys()
     fits = stored_keys.isdisjoint({list, dict}) if any_keys else stored_keys <= {str}
@@ -73,10 +73,10 @@ def dict_plan(title: str, keys: Plan, items: Plan, any_keys: bool) -> Plan:
         return {key: items.keep(item, stored.get(key)) for key, item in new.items()}
 
     lower, lift = converter(keys.lower, items.lower), converter(keys.lift, items.lift)
-    return plan_of(title, {dict: lower}, {dict: lift}, {dict: keep} if items.keeps else {})
+    return converter_of(title, {dict: lower}, {dict: lift}, {dict: keep} if items.keeps else {})
 
 
-def _pairs_plan(title: str, keys: Plan, items: Plan) -> Plan:
+def _pairs_plan(title: str, keys: Converter, items: Converter) -> Converter:
     def lift(plain: list[Any]) -> dict[Any, Any]:
         if not all(type(pair) is list and len(pair) == 2 for pair in plain):
             raise Refused(f"expected {title} as a list of [key, value] pairs, got {describe(plain)}")
@@ -86,7 +86,7 @@ def _pairs_plan(title: str, keys: Plan, items: Plan) -> Plan:
         found = {repr(key): item for key, item in stored}
         return [[key, items.keep(item, found.get(repr(key)))] for key, item in new]
 
-    return plan_of(
+    return converter_of(
         title,
         {dict: lambda value: [list(pair) for pair in _converted(value.items(), keys.lower, items.lower)]},
         {list: lift},
@@ -104,7 +104,7 @@ def _converted(pairs: Iterable[Any], key_of: Conversion, item_of: Conversion) ->
     return result
 
 
-def _keep_items(item: Plan, encode: Callable[[object], bytes], *, positional: bool) -> Keep:
+def _keep_items(item: Converter, encode: Callable[[object], bytes], *, positional: bool) -> Keep:
     """Keeps the unknown fields of items. A new item matches the stored item with equal known fields, at any index.
 
     With `positional` and an unchanged length, a changed item matches the stored item at its index, unless that moved.

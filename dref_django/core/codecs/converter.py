@@ -14,7 +14,7 @@ Keep: TypeAlias = Callable[[Any, Any], Any]
 SEVERAL_KINDS: Final = "; for several kinds of records, use a union of msgspec Structs, each with a tag="
 
 
-class Unsupported(Exception):
+class UnsupportedAnnotation(Exception):
     """An annotation that no plan can be made for, with the reason."""
 
 
@@ -71,7 +71,7 @@ class _Anything(Conversion):
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class Converter:
     title: str
     """The type as messages name it."""
     lower: Conversion
@@ -88,10 +88,10 @@ class Plan:
         return new if keep is None or type(stored) is not type(new) else keep(new, stored)
 
 
-def plan_of(
+def converter_of(
     title: str, lowers: Mapping[Any, Convert], lifts: Mapping[Any, Convert], keeps: Mapping[Any, Keep] | None = None
-) -> Plan:
-    return Plan(title, Conversion(title, lowers), Conversion(title, lifts), keeps or {})
+) -> Converter:
+    return Converter(title, Conversion(title, lowers), Conversion(title, lifts), keeps or {})
 
 
-ANY: Final = Plan("Any", _Anything("Any", {}), _Anything("Any", {}))
+ANY: Final = Converter("Any", _Anything("Any", {}), _Anything("Any", {}))

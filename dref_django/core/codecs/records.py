@@ -11,7 +11,7 @@ import typing
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, get_args, get_origin
 
-from .converter import Conversion, Plan, Unsupported, plan_of
+from .converter import Conversion, Converter, UnsupportedAnnotation, converter_of
 from .errors import Refused, key_step
 
 
@@ -27,27 +27,27 @@ def is_record(kind: type) -> bool:
     return dataclasses.is_dataclass(kind) or is_named_tuple(kind) or is_typed_dict(kind)
 
 
-class Record:
+class RecordType:
     """One dataclass, NamedTuple or TypedDict. Its plan is created before its fields' plans, for recursive types."""
 
     def __init__(self, kind: Any) -> None:
         self.kind = kind
         self.title: str = kind.__qualname__
-        self.fields: dict[str, Plan] = {}
-        self.required: dict[str, Plan] = {}
+        self.fields: dict[str, Converter] = {}
+        self.required: dict[str, Converter] = {}
         self.derived = [field.name for field in getattr(kind, "__dataclass_fields__", {}).values() if not field.init]
         """Fields that the constructor does not take."""
         self.lowers: dict[str, Conversion] = {}
         self.lifts: dict[str, Conversion] = {}
         value_type = dict if is_typed_dict(kind) else kind
-        self.plan = plan_of(self.title, {value_type: self._lower}, {dict: self._lift}, {dict: self._keep})
+        self.plan = converter_of(self.title, {value_type: self._lower}, {dict: self._lift}, {dict: self._keep})
 
-    def compile_fields(self, compile_: Callable[[Any], Plan]) -> None:
+    def compile_fields(self, compile_: Callable[[Any], Converter]) -> None:
         for name, type_, required in fields_of(self.kind):
             try:
                 self.fields[name] = plan = compile_(type_)
-            except Unsupported as unsupported:
-                raise Unsupported(f"{self.title}.{name}: {unsupported}") from unsupported
+            except UnsupportedAnnotation as unsupported:
+                raise UnsupportedAnnotation(f"{self.title}.{name}: {unsupported}") from unsupported
             self.lowers[name], self.lifts[name] = plan.lower, plan.lift
             if required:
                 self.required[name] = plan
@@ -95,7 +95,7 @@ class Record:
         return keep_fields(self.fields, new, stored)
 
 
-def keep_fields(fields: Mapping[str, Plan], new: dict[str, Any], stored: dict[str, Any]) -> dict[str, Any]:
+def keep_fields(fields: Mapping[str, Converter], new: dict[str, Any], stored: dict[str, Any]) -> dict[str, Any]:
     """Returns `new` plus the unknown fields of `stored`. Keeps the stored order, so that few bytes change."""
     kept = {}
     for name, old in stored.items():
@@ -111,11 +111,11 @@ def fields_of(kind: type[Any]) -> Iterator[tuple[str, Any, bool]]:
     try:
         hints = typing.get_type_hints(kind, include_extras=True)
     except Exception as error:  # whatever an annotation raises when it is evaluated
-        raise Unsupported(f"the annotations of {kind.__qualname__} cannot be resolved: {error}") from error
+        raise UnsupportedAnnotation(f"the annotations of {kind.__qualname__} cannot be resolved: {error}") from error
     if dataclasses.is_dataclass(kind):
         for name, hint in hints.items():
             if isinstance(hint, dataclasses.InitVar) and not hasattr(kind, name):
-                raise Unsupported(f"{kind.__qualname__}.{name}: an InitVar without default is not stored")
+                raise UnsupportedAnnotation(f"{kind.__qualname__}.{name}: an InitVar without default is not stored")
         for field in dataclasses.fields(kind):
             has_default = field.default is not dataclasses.MISSING or field.default_factory is not dataclasses.MISSING
             yield field.name, hints[field.name], field.init and not has_default

@@ -14,7 +14,7 @@ from dref_django.core.commands import INT_MAX, INT_MIN, Data
 from dref_django.exceptions import CounterOverflow, DRefError, InvalidValue, ValueTooLarge
 
 from .base import Codec
-from .converter import ANY, Plan, Unsupported
+from .converter import ANY, Converter, UnsupportedAnnotation
 from .errors import TOO_DEEP, Refused, describe, key_step
 from .records import is_named_tuple
 from .structs import is_struct
@@ -42,7 +42,7 @@ class Schema:
         self.max_size = max_size
         try:
             self._plan = ANY if type_ is None else _plan(type_, codec)
-        except Unsupported as unsupported:
+        except UnsupportedAnnotation as unsupported:
             raise InvalidValue(f"{name}: a ref cannot have the type {title_of(type_)}: {unsupported}") from unsupported
 
     def encode(self, value: object, base: Data | None = None) -> Data:
@@ -178,7 +178,7 @@ def type_of_default(default: object) -> type | None:
     return kind
 
 
-def _plan(type_: object, codec: Codec) -> Plan:
+def _plan(type_: object, codec: Codec) -> Converter:
     natives: frozenset[type] = frozenset(getattr(codec, "natives", ()))
     any_keys = bool(getattr(codec, "any_keys", False))
     try:

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Mapping
 from typing import Any, Final
 
-from .converter import Keep, Plan, Unsupported, plan_of
+from .converter import Converter, Keep, UnsupportedAnnotation, converter_of
 from .errors import Refused
 from .records import keep_fields
 
@@ -20,7 +20,7 @@ def is_struct(kind: Any) -> bool:
     return msgspec is not None and isinstance(kind, type) and issubclass(kind, msgspec.Struct)
 
 
-def struct_plan(type_: Any, kinds: list[Any], natives: frozenset[type], any_keys: bool, keep: Keep) -> Plan:
+def struct_plan(type_: Any, kinds: list[Any], natives: frozenset[type], any_keys: bool, keep: Keep) -> Converter:
     """The plan of one Struct, or of a union of tagged ones.
 
     If the type may hold a set, its dicts are also stored sorted by key: msgspec's option for sorting sets does both.
@@ -31,7 +31,7 @@ def struct_plan(type_: Any, kinds: list[Any], natives: frozenset[type], any_keys
     try:
         order: Any = "deterministic" if _may_hold_set(msgspec.inspect.type_info(type_), set()) else None
     except (TypeError, NameError) as error:
-        raise Unsupported(f"{title}: {error}") from error
+        raise UnsupportedAnnotation(f"{title}: {error}") from error
 
     def lift(plain: Any) -> Any:
         try:
@@ -48,7 +48,7 @@ def struct_plan(type_: Any, kinds: list[Any], natives: frozenset[type], any_keys
         return plain
 
     stored = {list if kind.__struct_config__.array_like else dict for kind in kinds}
-    return plan_of(title, dict.fromkeys(kinds, lower), dict.fromkeys(stored, lift), {dict: keep})
+    return converter_of(title, dict.fromkeys(kinds, lower), dict.fromkeys(stored, lift), {dict: keep})
 
 
 def stored_fields(kind: Any) -> dict[str, Any]:
@@ -58,7 +58,7 @@ def stored_fields(kind: Any) -> dict[str, Any]:
     return {field.encode_name: field.type for field in msgspec.structs.fields(kind)}
 
 
-def keep_struct_fields(kind: Any, fields: Mapping[str, Plan], new: dict[str, Any], stored: dict[str, Any]) -> Any:
+def keep_struct_fields(kind: Any, fields: Mapping[str, Converter], new: dict[str, Any], stored: dict[str, Any]) -> Any:
     """Like `keep_fields`, but returns `new` unchanged if either value has the tag of another Struct."""
     tag_field, tag = kind.__struct_config__.tag_field, kind.__struct_config__.tag
     if tag_field is not None and not new.get(tag_field) == stored.get(tag_field) == tag:

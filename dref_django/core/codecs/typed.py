@@ -18,9 +18,19 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final, Literal, Union, get_args, get_origin
 
 from .containers import array_plan, dict_plan, fixed_tuple_plan
-from .converter import ANY, SEVERAL_KINDS, Conversion, Convert, Plan, Unsupported, mismatch, plan_of, unchanged
+from .converter import (
+    ANY,
+    SEVERAL_KINDS,
+    Conversion,
+    Convert,
+    Converter,
+    UnsupportedAnnotation,
+    converter_of,
+    mismatch,
+    unchanged,
+)
 from .errors import Refused, short
-from .records import Record, is_record
+from .records import RecordType, is_record
 from .scalars import TEXT, zone_objection
 from .structs import is_struct, keep_struct_fields, stored_fields, struct_plan
 
@@ -29,8 +39,8 @@ _PLAIN: Final = frozenset({type(None), bool, int, str})
 
 
 @functools.lru_cache(maxsize=1024)
-def compiled(type_: Any, natives: frozenset[type], any_keys: bool, encode: Callable[[object], bytes]) -> Plan:
-    """The plan for `type_` under a codec with these abilities. Raises `Unsupported`."""
+def compiled(type_: Any, natives: frozenset[type], any_keys: bool, encode: Callable[[object], bytes]) -> Converter:
+    """The plan for `type_` under a codec with these abilities. Raises `UnsupportedAnnotation`."""
     return _Compiler(natives, any_keys, encode).plan(type_)
 
 
@@ -39,9 +49,9 @@ class _Compiler:
         self.natives = natives
         self.any_keys = any_keys
         self.encode = encode
-        self.records: dict[type, Plan] = {}
+        self.records: dict[type, Converter] = {}
 
-    def plan(self, type_: Any) -> Plan:
+    def plan(self, type_: Any) -> Converter:
         type_ = unwrapped(type_)
         if type_ is Any or type_ is object:
             return ANY
@@ -55,11 +65,11 @@ class _Compiler:
             return self._container(kind, args, type_)
         if isinstance(kind, type) and not args:
             return self._class(kind)
-        raise Unsupported(f"{title_of(type_)} is not supported{_advice(kind)}")
+        raise UnsupportedAnnotation(f"{title_of(type_)} is not supported{_advice(kind)}")
 
-    def _class(self, kind: type) -> Plan:
+    def _class(self, kind: type) -> Converter:
         if kind in _PLAIN or kind in self.natives:
-            return plan_of(title_of(kind), {kind: unchanged}, {kind: unchanged})
+            return converter_of(title_of(kind), {kind: unchanged}, {kind: unchanged})
         if kind is float:
             return _FLOAT
         if kind in TEXT:
@@ -71,25 +81,27 @@ class _Compiler:
         if is_struct(kind):
             return self._struct(kind)
         if is_record(kind):
-            record = Record(kind)
+            record = RecordType(kind)
             self.records[kind] = record.plan
             record.compile_fields(self.plan)
             return record.plan
-        raise Unsupported(f"{title_of(kind)} is not supported{_advice(kind)}")
+        raise UnsupportedAnnotation(f"{title_of(kind)} is not supported{_advice(kind)}")
 
-    def _struct(self, kind: type) -> Plan:
-        fields: dict[str, Plan] = {}
+    def _struct(self, kind: type) -> Converter:
+        fields: dict[str, Converter] = {}
         keep = functools.partial(keep_struct_fields, kind, fields)
         plan = self.records[kind] = struct_plan(kind, [kind], self.natives, self.any_keys, keep)
         for name, type_ in stored_fields(kind).items():
             finished = dict(self.records)
             try:
                 fields[name] = self.plan(type_)
-            except Unsupported:  # msgspec supports more types than we do; an update replaces such a field whole
+            except (
+                UnsupportedAnnotation
+            ):  # msgspec supports more types than we do; an update replaces such a field whole
                 fields[name], self.records = ANY, finished
         return plan
 
-    def _container(self, kind: type, args: tuple[Any, ...], type_: Any) -> Plan:
+    def _container(self, kind: type, args: tuple[Any, ...], type_: Any) -> Converter:
         title = title_of(type_)
         if kind is dict:
             keys, items = (self.plan(arg) for arg in args or (Any, Any))
@@ -98,7 +110,7 @@ class _Compiler:
             return fixed_tuple_plan(title, [self.plan(arg) for arg in args])
         return array_plan(title, kind, self.plan(args[0]) if args else ANY, self.encode)
 
-    def _union(self, type_: Any, args: tuple[Any, ...]) -> Plan:
+    def _union(self, type_: Any, args: tuple[Any, ...]) -> Converter:
         structs = [arg for arg in args if is_struct(arg)]
         plans = [self.plan(arg) for arg in args if arg not in structs]
         if structs:  # all Structs count as one member; msgspec distinguishes them by their tags
@@ -156,10 +168,10 @@ def _exact_float(value: int) -> float:
 
 
 _FLOATS: Final[dict[type, Convert]] = {float: unchanged, int: _exact_float}
-_FLOAT: Final = plan_of("float", _FLOATS, _FLOATS)
+_FLOAT: Final = converter_of("float", _FLOATS, _FLOATS)
 
 
-def _text(kind: type) -> Plan:
+def _text(kind: type) -> Converter:
     """A scalar that the codec lacks: stored as text."""
     to_text, from_text = TEXT[kind]
 
@@ -174,10 +186,10 @@ def _text(kind: type) -> Plan:
         except ValueError:
             raise mismatch(title_of(kind), text) from None
 
-    return plan_of(title_of(kind), {kind: lower}, {str: lift})
+    return converter_of(title_of(kind), {kind: lower}, {str: lift})
 
 
-def _enum(kind: type[enum.Enum]) -> Plan:
+def _enum(kind: type[enum.Enum]) -> Converter:
     title, members = title_of(kind), list(kind.__members__.values())
     if not issubclass(kind, enum.Flag):
         by_value = all(type(member.value) in (str, int) for member in members)
@@ -189,10 +201,10 @@ def _enum(kind: type[enum.Enum]) -> Plan:
         except ValueError:
             raise mismatch(title, number) from None
 
-    return plan_of(title, {kind: lambda value: int(value.value)}, {int: lift})
+    return converter_of(title, {kind: lambda value: int(value.value)}, {int: lift})
 
 
-def _table(title: str, pairs: list[tuple[Any, Any]]) -> Plan:
+def _table(title: str, pairs: list[tuple[Any, Any]]) -> Converter:
     """A plan of these values and their plain forms. Looks up by type as well, since 1 == True == 1.0."""
 
     def conversions(pairs: Iterable[tuple[Any, Any]]) -> dict[type, Convert]:
@@ -206,10 +218,10 @@ def _table(title: str, pairs: list[tuple[Any, Any]]) -> Plan:
 
         return {kind: look_up for kind, _ in table}
 
-    return plan_of(title, conversions(pairs), conversions((plain, value) for value, plain in pairs))
+    return converter_of(title, conversions(pairs), conversions((plain, value) for value, plain in pairs))
 
 
-def _union(title: str, plans: list[Plan]) -> Plan:
+def _union(title: str, plans: list[Converter]) -> Converter:
     if ANY in plans:
         return ANY
 
@@ -222,11 +234,11 @@ def _union(title: str, plans: list[Plan]) -> Plan:
                     continue
                 if (other := owners.setdefault(kind, conversion)) is not conversion:
                     why = f"{title}: {other.title} and {conversion.title} cannot be told apart when stored"
-                    raise Unsupported(why + SEVERAL_KINDS if kind is dict else why)
+                    raise UnsupportedAnnotation(why + SEVERAL_KINDS if kind is dict else why)
                 table[kind] = convert
         if float in table:
             table.setdefault(int, _exact_float)
         return table
 
     lowers, lifts = members([plan.lower for plan in plans]), members([plan.lift for plan in plans])
-    return plan_of(title, lowers, lifts, functools.reduce(operator.or_, (dict(plan.keeps) for plan in plans)))
+    return converter_of(title, lowers, lifts, functools.reduce(operator.or_, (dict(plan.keeps) for plan in plans)))

@@ -15,7 +15,7 @@ from .threads import start_thread
 from .waker import Waker
 
 
-class Service(Protocol):
+class BackgroundService(Protocol):
     def run(self) -> None:
         """Returns after another thread has called `stop`."""
 
@@ -26,14 +26,14 @@ class BackgroundServices:
     """A process that is forked after `start` runs services of its own, from its first request on."""
 
     def __init__(self) -> None:
-        self._make: Callable[[], Mapping[str, Service]] | None = None
-        self._running: dict[str, tuple[Service, Waker | None]] = {}
+        self._make: Callable[[], Mapping[str, BackgroundService]] | None = None
+        self._running: dict[str, tuple[BackgroundService, Waker | None]] = {}
         self._stopping: list[Waker] = []
         self._stop_timeout = 0.0
         self._mutex = threading.Lock()
         register(Stage.FIELDS, after_fork=self._forget)
 
-    def start(self, make: Callable[[], Mapping[str, Service]], stop_timeout: float = 0.0) -> None:
+    def start(self, make: Callable[[], Mapping[str, BackgroundService]], stop_timeout: float = 0.0) -> None:
         """Runs the services that `make` returns, keyed by thread name. A second call does nothing.
 
         `stop_timeout`: seconds that `stop` waits for the threads to end.
@@ -79,7 +79,7 @@ class BackgroundServices:
         self._mutex, self._running, self._stopping = threading.Lock(), {}, []
 
 
-def _launch(service: Service, name: str) -> Waker | None:
+def _launch(service: BackgroundService, name: str) -> Waker | None:
     """Returns what is set when the service has ended: an interrupted `Thread.join` takes its thread for ended."""
     ended = Waker()
 

@@ -17,7 +17,7 @@ _TOKEN: Final = re.compile(r"[a-z0-9]{1,32}")
 
 
 @dataclass
-class Served:
+class CurrentRequest:
     started: float
     """When the request began, by `clock`."""
     is_get: bool
@@ -27,11 +27,11 @@ class Served:
 
 # Under ASGI a receiver of `request_started` runs in a task of its own, so the view would not see a context variable
 # that it sets. Both share asgiref's context of the request.
-_under_asgi: Final[WeakKeyDictionary[object, Served]] = WeakKeyDictionary()
-_under_wsgi: Final[ContextVar[Served | None]] = ContextVar("dref_django.request", default=None)
+_under_asgi: Final[WeakKeyDictionary[object, CurrentRequest]] = WeakKeyDictionary()
+_under_wsgi: Final[ContextVar[CurrentRequest | None]] = ContextVar("dref_django.request", default=None)
 
 
-def served() -> Served | None:
+def served() -> CurrentRequest | None:
     context = SyncToAsync.thread_sensitive_context.get(None)
     return (None if context is None else _under_asgi.get(context)) or _under_wsgi.get()
 
@@ -67,6 +67,6 @@ def end(**_: object) -> None:
     _under_wsgi.set(None)
 
 
-def _served(method: str | None, header: str) -> Served:
+def _served(method: str | None, header: str) -> CurrentRequest:
     is_get = method == "GET"
-    return Served(clock(), is_get, header if header and is_get and _TOKEN.fullmatch(header) else "")
+    return CurrentRequest(clock(), is_get, header if header and is_get and _TOKEN.fullmatch(header) else "")

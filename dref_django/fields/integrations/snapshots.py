@@ -2,7 +2,7 @@
 
 django-modelcluster takes a snapshot by `pre_save()` and `value_to_string()` of each field. It loads one by
 `to_python()` and the constructor, and then marks the instance as an existing row. Values that came this way are ignored
-(`Restored`). An edit that is not saved yet has to pass through the snapshot: as a `Draft`, which applies at most once.
+(`Restored`). An unsaved edit has to pass through the snapshot: as a `SnapshotEdit`, which applies at most once.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("dref_django")
 
 DRAFT: Final = "dref.draft"
-"""The only key of the JSON object that holds a `Draft`."""
+"""The only key of the JSON object that holds a `SnapshotEdit`."""
 TAKING: Final = "_dref_snapshot"
 """An attribute of the instance, from `pre_save()` until `value_to_string()`."""
 
@@ -32,7 +32,7 @@ _converted: Final[ContextVar[dict[str, Any]]] = ContextVar("dref_converted")
 """By the field's name: what `to_python()` has returned last, until it is assigned. An int cannot carry a mark."""
 
 
-class Draft(NamedTuple):
+class SnapshotEdit(NamedTuple):
     """An edit of the ref `name`, which is valid while the ref has that version."""
 
     name: str
@@ -57,7 +57,7 @@ def loaded(field: DRefField[Any], given: Any) -> Any:
     """The inverse of `dumped`."""
     if isinstance(given, dict) and given.keys() == {DRAFT}:
         name, version, plain = given[DRAFT]
-        return Draft(name, version, field.plain_values.read(plain))
+        return SnapshotEdit(name, version, field.plain_values.read(plain))
     value = field.plain_values.read(given)
     _converted.set({**_converted.get({}), field.name: value})
     return value
@@ -65,7 +65,7 @@ def loaded(field: DRefField[Any], given: Any) -> Any:
 
 def assign(field: DRefField[Any], row: models.Model, value: Any) -> None:
     """Notes the value on the row. Raises `InvalidValue` for one that the field cannot hold."""
-    if isinstance(value, Draft):
+    if isinstance(value, SnapshotEdit):
         return _assign_draft(field, row, value)
     field.check_value(value)
     converted = _converted.get({})
@@ -74,7 +74,7 @@ def assign(field: DRefField[Any], row: models.Model, value: Any) -> None:
     row_state.put(row, field.name, kind(value))
 
 
-def _assign_draft(field: DRefField[Any], row: models.Model, draft: Draft) -> None:
+def _assign_draft(field: DRefField[Any], row: models.Model, draft: SnapshotEdit) -> None:
     if row.pk is None:
         return
     name, version, current = _stored(field, row)

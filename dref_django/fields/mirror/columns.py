@@ -70,7 +70,7 @@ class Target(NamedTuple):
     """The one version that this may replace although it is not newer (`--missing reset`). None: any older one."""
 
 
-class Unwritten(NamedTuple):
+class UnwrittenRows(NamedTuple):
     absent: set[Any]
     """The keys of rows that do not exist."""
     locked: list[Target]
@@ -120,9 +120,9 @@ class Columns:
         """The rows with these keys, as in `pages`."""
         return list(self.model._base_manager.using(using).filter(pk__in=keys).order_by().values_list("pk", *self.names))
 
-    def update(self, using: str, targets: Sequence[Target]) -> Unwritten:
+    def update(self, using: str, targets: Sequence[Target]) -> UnwrittenRows:
         """Writes the targets that are due, without waiting for a locked row."""
-        left = Unwritten(set(), [])
+        left = UnwrittenRows(set(), [])
         size = ROWS if connections[using].vendor == "postgresql" else CASES
         for start in range(0, len(targets), size):
             batch = targets[start : start + size]

@@ -21,7 +21,7 @@ Path: TypeAlias = tuple[str, ...]
 """App and model, or app, model and field."""
 
 
-class Event(NamedTuple):
+class NameChange(NamedTuple):
     """`old` is empty where `new` is created."""
 
     migration: Key
@@ -37,7 +37,7 @@ class Rename(NamedTuple):
     new: Label
 
 
-class History:
+class FieldHistory:
     def __init__(self, loader: MigrationLoader) -> None:
         self._loader = loader
         graph: Any = loader.graph
@@ -45,7 +45,7 @@ class History:
         operations = [(key, *each) for key in keys for each in _flat(graph.nodes[key].operations)]
         in_state = [(key, operation) for key, operation, only_state in operations if only_state]
         self._departures = [each for each in in_state if isinstance(each[1], migrations.DeleteModel)]
-        self._events: list[Event] = []
+        self._events: list[NameChange] = []
         self._operations: list[tuple[str, Any]] = []
         self._positions: dict[int, tuple[int, int]] = {}
         """By the id of an operation: how many events and how many operations precede it."""
@@ -56,7 +56,7 @@ class History:
                     self._operations.append((key[0], operation))
                 for operation, only_state in _flat([outer]):
                     if (paths := self._paths(key[0], operation, only_state)) is not None:
-                        self._events.append(Event(key, *paths))
+                        self._events.append(NameChange(key, *paths))
 
     def operations_before(self, operation: Any) -> list[tuple[str, Any]]:
         """Each with its app."""

@@ -23,7 +23,7 @@ from dref_django.fields import names
 from dref_django.fields.databases import aliases, ownership
 from dref_django.fields.databases.records import Record
 from dref_django.fields.definitions import DRefField
-from dref_django.fields.migration_guard import Plan, Planned, Step
+from dref_django.fields.migration_guard import GuardOperation, Plan, PlannedMigrations
 from dref_django.refs.catalog import label
 
 from . import unclaimed
@@ -35,7 +35,7 @@ Report: TypeAlias = Callable[[str], object]
 _Renames: TypeAlias = list[tuple[Rename, DRefField[Any]]]
 
 
-class Journal:
+class MoveJournal:
     """The moves that the migrations of one database still have to make in a field's namespace and back end."""
 
     def __init__(self, field: DRefField[Any], alias: str) -> None:
@@ -76,9 +76,9 @@ def _without(entry: dict[str, Any], entries: list[dict[str, Any]]) -> list[dict[
     return [other for other in entries if other != entry]
 
 
-def journals(alias: str) -> list[Journal]:
+def journals(alias: str) -> list[MoveJournal]:
     places = {(field.ref_using, names.namespace(field.owner, alias)): field for field in _fields(alias)}
-    return [Journal(field, alias) for field in places.values()]
+    return [MoveJournal(field, alias) for field in places.values()]
 
 
 def _fields(alias: str) -> list[DRefField[Any]]:
@@ -92,7 +92,7 @@ def before(plan: Plan, state: Apps, alias: str, report: Report) -> None:
     """
     if not _fields(alias):
         return
-    planned = Planned(plan, state, alias)
+    planned = PlannedMigrations(plan, state, alias)
     renames = _renames(planned)
     planned.check_columns([rename for each in renames.values() for rename, _ in each])
     follows_rename = False
@@ -100,12 +100,12 @@ def before(plan: Plan, state: Apps, alias: str, report: Report) -> None:
         own = sorted(renames[migration.app_label, migration.name], key=lambda each: each[0], reverse=backwards)
         if own or follows_rename:
             step = partial(_begin, migration, backwards, own, alias, report)
-            added, others = Step(step), migration.operations
+            added, others = GuardOperation(step), migration.operations
             migration.operations = [*others, added] if backwards else [added, *others]
         follows_rename = bool(own)
 
 
-def _renames(planned: Planned) -> dict[Key, _Renames]:
+def _renames(planned: PlannedMigrations) -> dict[Key, _Renames]:
     """The renames whose values are to be moved. Those that an empty table has in the back end are another's."""
     found: dict[Key, _Renames] = defaultdict(list)
     alias, backwards = planned.alias, planned.backwards
@@ -120,7 +120,7 @@ def _renames(planned: Planned) -> dict[Key, _Renames]:
         renames = [rename for rename in planned.history.renames(called) if rename.migration in planned.keys]
         if not renames or planned.is_empty(renames[-1].new if backwards else renames[0].old):
             continue
-        journal = Journal(field, alias)
+        journal = MoveJournal(field, alias)
         if not journal.ownership.is_foreign(has_rows=True):
             for rename in renames:
                 found[rename.migration].append((rename, field))
@@ -140,12 +140,12 @@ def _begin(
     for journal in journals(alias):
         journal.finish(report)
     for rename, field in renames:
-        Journal(field, alias).note(migration, backwards, _move(field, alias, rename, backwards))
+        MoveJournal(field, alias).note(migration, backwards, _move(field, alias, rename, backwards))
 
 
 def after(plan: Plan, alias: str, report: Report, warn: Report) -> None:
     """Finishes the moves, and tells of values that nothing names. Only a rename needs the back end to be there."""
-    must_succeed = any(isinstance(each, Step) for migration, _ in plan for each in migration.operations)
+    must_succeed = any(isinstance(each, GuardOperation) for migration, _ in plan for each in migration.operations)
     try:
         for journal in journals(alias):
             if unclaimed.would_found(journal.backend):

@@ -38,7 +38,7 @@ from dref_django.refs.declared import known_ref
 from dref_django.rollouts.flag import ROLLOUTS
 
 from .by_hand import all_fields, all_refs
-from .history import History
+from .history import FieldHistory
 from .moves import LEAVING
 
 PAGE: Final = 1000
@@ -52,7 +52,7 @@ _LAST: Final = "\U0010ffff"
 
 
 @dataclass
-class Stray:
+class Unclaimed:
     """The values under one former name, and the names that they may have now."""
 
     old: str
@@ -102,9 +102,9 @@ def _is_column(label: str) -> bool:
         return False
 
 
-def find(*, sample: bool = False) -> list[Stray]:
+def find(*, sample: bool = False) -> list[Unclaimed]:
     """Reads all names, or a bounded `sample` of them."""
-    found: dict[tuple[object, ...], Stray] = {}
+    found: dict[tuple[object, ...], Unclaimed] = {}
     for using in conf.aliases():
         if sample and would_found(backends.get_backend(using)):
             continue
@@ -128,7 +128,7 @@ def would_found(backend: Backend) -> bool:
     return options.role is not raft.Role.CLIENT and not any(options.data_dir.glob("*"))
 
 
-def check_strays() -> list[checks.CheckMessage]:
+def check_unclaimed() -> list[checks.CheckMessage]:
     with suppress(DRefError, ImproperlyConfigured):  # the checks of the back end report these
         # docs: `--deploy`: values have a name that no field or declared ref has; see docs/guide/renames.md
         return [checks.Warning(stray.text, hint=stray.hint, id="dref.W121") for stray in find(sample=True)]
@@ -167,7 +167,7 @@ class Search:
                     shapes[_Shape(space, template, second)].append(field)
         self._shapes = [(shape, shape.regex(), fields) for shape, fields in shapes.items()]
 
-    def names(self, *, sample: bool = False) -> Iterator[tuple[str, Stray]]:
+    def names(self, *, sample: bool = False) -> Iterator[tuple[str, Unclaimed]]:
         """The stored name of each stray value, and what it may belong to."""
         for stored, name in self._unknown(self._using, sample):
             if any(known_ref(name, other) is not None for other in conf.aliases() if other != self._using):
@@ -176,11 +176,14 @@ class Search:
                 yield stored, stray
             elif matches := sorted({*self._as_field(name), *self._as_attribute(name)}):
                 best, old, _ = matches[0]
-                yield stored, Stray(old, [new for distance, same, new in matches if (distance, same) == (best, old)])
+                yield (
+                    stored,
+                    Unclaimed(old, [new for distance, same, new in matches if (distance, same) == (best, old)]),
+                )
             elif (stray := self._in_other_group(name)) is not None:
                 yield stored, stray
 
-    def left_in(self, other: str, *, sample: bool) -> Iterator[Stray]:
+    def left_in(self, other: str, *, sample: bool) -> Iterator[Unclaimed]:
         """One for each value that a ref of this back end lacks, while the back end `other` has it."""
         unknown = self._unknown(other, sample)
         ours = ((stored, ref) for stored, name in unknown if (ref := known_ref(name, self._using)) is not None)
@@ -189,7 +192,7 @@ class Search:
             for (_, ref), reply in zip(page, replies, strict=True):
                 if reply.data is None:
                     what = str(ref._field) if isinstance(ref, RowRef) else ref.name.rpartition(GROUP_SEPARATOR)[2]
-                    yield Stray(what, [what], using=(other, self._using))
+                    yield Unclaimed(what, [what], using=(other, self._using))
 
     def _unknown(self, using: str, sample: bool) -> Iterator[tuple[str, str]]:
         """The stored names that nothing declares in that back end, each with the name of its ref."""
@@ -202,25 +205,25 @@ class Search:
                 if not is_reserved(name) and known_ref(name, using) is None:
                     yield stored, name
 
-    def _in_other_group(self, name: str) -> Stray | None:
+    def _in_other_group(self, name: str) -> Unclaimed | None:
         group, _, bare = name.rpartition(GROUP_SEPARATOR)
         if any(each.rpartition(GROUP_SEPARATOR)[2] == bare for each in self._attributes):
-            return Stray(bare, [bare], group=group)
+            return Unclaimed(bare, [bare], group=group)
         for space, regex, field in self._ungrouped:
             group, _, bare = name.removeprefix(space).rpartition(GROUP_SEPARATOR)
             found = regex.fullmatch(bare) if name.startswith(space) else None
             if found and found["pk"] and names.pk_of_text(field.owner, found["pk"]) is not None:
                 group = "{pk}".join(group.rsplit(found["pk"], 1))
                 if names.NAMESPACE_END not in group:  # else it is of another database or tenant
-                    return Stray(str(field), [str(field)], group=group)
+                    return Unclaimed(str(field), [str(field)], group=group)
         return None
 
-    def _with_former_key(self, name: str) -> Stray | None:
+    def _with_former_key(self, name: str) -> Unclaimed | None:
         for space, regex, field in self._ungrouped:
             group, _, bare = name.removeprefix(space).rpartition(GROUP_SEPARATOR)
             found = regex.fullmatch(bare) if name.startswith(space) and names.NAMESPACE_END not in group else None
             if found and _NUMBER_OR_UUID.fullmatch(found["pk"]) and names.pk_of_text(field.owner, found["pk"]) is None:
-                return Stray(str(field.pattern.label), [])
+                return Unclaimed(str(field.pattern.label), [])
         return None
 
     @cached_property
@@ -271,7 +274,7 @@ class Search:
     @cached_property
     def _labels(self) -> dict[Label, list[Label]]:
         """Each field's label, and those that it had according to the migrations."""
-        history = History(MigrationLoader(None, ignore_no_migrations=True))
+        history = FieldHistory(MigrationLoader(None, ignore_no_migrations=True))
         labels = [field.pattern.label for field in self._fields]
         return {label: [label, *(rename.old for rename in history.renames(label))] for label in labels}
 

@@ -19,7 +19,7 @@ LINES: Final = 20
 NAMED: Final = 3
 
 
-class RefusalLog:
+class DenialLog:
     def __init__(self) -> None:
         self._logged: set[tuple[str, str]] = set()
         self._until = 0.0

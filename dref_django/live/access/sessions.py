@@ -18,7 +18,7 @@ from django.contrib.auth.signals import user_logged_out
 from django.http import HttpRequest
 from django.utils.functional import LazyObject, empty
 
-from dref_django.live.page.connection import Connection
+from dref_django.live.page.connection import PageConnection
 
 from .sync_calls import in_thread
 
@@ -32,17 +32,17 @@ class Login(NamedTuple):
     """The user whom a middleware has set in place of the session's, by a token for example; else None."""
 
 
-class Session:
+class UserSession:
     """The pages of one session on one event loop, from `join` until `leave`."""
 
     def __init__(self, login: Login, recheck: float) -> None:
         self._login, self._place = login, _place_of(login)
         self._loop = asyncio.get_running_loop()
-        self._pages: set[Connection] = set()
+        self._pages: set[PageConnection] = set()
         self._task = self._loop.create_task(self._recheck(recheck))
 
     @classmethod
-    def join(cls, page: Connection, login: Login, recheck: float) -> Session:
+    def join(cls, page: PageConnection, login: Login, recheck: float) -> UserSession:
         """Adds the page to its session. A page without a session key gets a session of its own."""
         session = _sessions.get(_place_of(login)) if login.key else None
         if session is None:
@@ -52,7 +52,7 @@ class Session:
         session._pages.add(page)
         return session
 
-    def leave(self, page: Connection) -> None:
+    def leave(self, page: PageConnection) -> None:
         self._pages.discard(page)
         if self._pages:
             return
@@ -83,11 +83,11 @@ class Session:
 
 
 _Place: TypeAlias = tuple[str, object, asyncio.AbstractEventLoop]
-_sessions: dict[_Place, Session] = {}
+_sessions: dict[_Place, UserSession] = {}
 
 
 def _place_of(login: Login) -> _Place:
-    """Pages share a `Session` if they have the same session key, user and event loop."""
+    """Pages share a `UserSession` if they have the same session key, user and event loop."""
     user = None if login.user is None else (login.user.__class__, getattr(login.user, "pk", id(login.user)))
     return login.key, user, asyncio.get_running_loop()
 

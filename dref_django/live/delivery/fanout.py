@@ -1,7 +1,7 @@
 """Fan-out: brings each change of a watched ref to every page that this process serves, encoded once.
 
     background loop   Fanout.push           keeps the newest change of each name
-    encoder thread    Entry.take            decodes it and writes its JSON: one Frame per version
+    encoder thread    WatchedName.take      decodes it and writes its JSON: one Frame per version
     the pages' loop   Fanout._mark          marks the outboxes of the pages that watch it; they send at their own pace
 
 The hub has one subscription for each watched name and prefix. An outbox looks at the entry's frame when it sends, so
@@ -23,9 +23,9 @@ from dref_django.core.concurrency.job_thread import Worker
 from dref_django.core.names import RESERVED, prefixes_of
 from dref_django.core.process import lifecycle
 from dref_django.core.sorted_names import NameMap
-from dref_django.live.access.denials import RefusalLog
+from dref_django.live.access.denials import DenialLog
 from dref_django.live.page_counts import tallies
-from dref_django.live.protocol.frames import Entry
+from dref_django.live.protocol.frames import WatchedName
 from dref_django.live.rendering.parts import Part
 from dref_django.live.sources.changed import ChangeSource, changed_of
 from dref_django.live.sources.charts import Points, series_of
@@ -51,7 +51,7 @@ _SOURCES: Final[dict[Callable[[str], str | None], type[Source]]] = {
 }
 
 
-class Subscription:
+class SharedSubscription:
     """The subscription to a name or prefix for all pages that watch it, open until `close`.
 
     The name of a room subscribes to the room's members, that of a block to a `ChangeSource`, that of a chart to
@@ -102,19 +102,19 @@ class Fanout:
 
     def __init__(self, backend: Backend, loop: asyncio.AbstractEventLoop, suffix: str = "") -> None:
         self.suffix = suffix
-        self.refusals = RefusalLog()
-        self.entries: NameMap[Entry] = NameMap()
+        self.refusals = DenialLog()
+        self.entries: NameMap[WatchedName] = NameMap()
         self.ended = False
         self._hub = get_hub(backend)
         self._loop = loop
         self._alias = backend.params.alias
         self._tally = tallies[self._alias]
         self._mutex = threading.Lock()
-        self._names: dict[str, Subscription] = {}
-        self._prefixes: dict[str, Subscription] = {}
+        self._names: dict[str, SharedSubscription] = {}
+        self._prefixes: dict[str, SharedSubscription] = {}
         self._raws: dict[str, RawChange] = {}
         """The newest change of each name that the encoder has not seen."""
-        self._changed: dict[str, Entry] = {}
+        self._changed: dict[str, WatchedName] = {}
         """Entries with a new frame that are not yet marked in the outboxes."""
         self._described: dict[str, DRef[Any]] = {}
         """By name, the ref that the first page with a ticket has described."""
@@ -163,7 +163,7 @@ class Fanout:
         watched, key = (self._prefixes, prefix) if name is None else (self._names, name)
         with self._mutex:
             if key not in watched:
-                watched[key] = Subscription(self, self._hub, name, prefix)
+                watched[key] = SharedSubscription(self, self._hub, name, prefix)
             known = self._under(name, prefix)
             if described is not None and key not in self._described:
                 self._described[key] = described
@@ -192,12 +192,12 @@ class Fanout:
             if name is not None:
                 self._described.pop(name, None)
 
-    def _under(self, name: str | None, prefix: str) -> list[Entry]:
+    def _under(self, name: str | None, prefix: str) -> list[WatchedName]:
         if name is not None:
             return [self.entries[name]] if name in self.entries else []
         return [entry for entry in self.entries.under(prefix) if prefixes_including(entry.name, (prefix,))]
 
-    def _watching(self, name: str) -> list[Subscription]:
+    def _watching(self, name: str) -> list[SharedSubscription]:
         """Returns the subscriptions that include the name."""
         found = [self._prefixes[prefix] for prefix in prefixes_including(name, self._prefixes)]
         return [*found, self._names[name]] if name in self._names else found
@@ -240,7 +240,7 @@ class Fanout:
             watched = [raw for raw in raws.values() if self._watching(raw.name)]
             for raw in watched:
                 if raw.name not in self.entries:
-                    self.entries[raw.name] = Entry(raw.name, raw.name + self.suffix)
+                    self.entries[raw.name] = WatchedName(raw.name, raw.name + self.suffix)
             waiting = [(raw, self.entries[raw.name]) for raw in watched]
             again, self._again = self._again, set()
             known = [self.entries[name] for name in again - raws.keys() if name in self.entries]

@@ -35,7 +35,7 @@ KEPT: Final = 512 * 1024
 """Characters of the JSON that is kept of one log, for pages that are behind the others."""
 
 
-class Place(NamedTuple):
+class StartingPoint(NamedTuple):
     """From where a page reads: after a position, or else the `last` so many events."""
 
     after: Position | None
@@ -47,7 +47,7 @@ class Place(NamedTuple):
 class Piece(NamedTuple):
     events: str
     """The items of a JSON array."""
-    next: Place
+    next: StartingPoint
     is_at_end: bool
     changed: asyncio.Event
     """Set when the log may have more than this piece has seen."""
@@ -73,7 +73,7 @@ class LogFeed:
         self._copy: RawChange | None = None
         self._is_waking = False
         self._changed = asyncio.Event()
-        self._reads: dict[Place, asyncio.Task[Piece]] = {}
+        self._reads: dict[StartingPoint, asyncio.Task[Piece]] = {}
         self._texts = _Texts(log.name)
         self._hub = get_hub(self._binding.backend)
         self._hub.add(self, name=self._binding.open).add_done_callback(self._opened)
@@ -83,7 +83,7 @@ class LogFeed:
         for read in self._reads.values():
             read.cancel()
 
-    async def read(self, place: Place) -> Piece:
+    async def read(self, place: StartingPoint) -> Piece:
         """Raises `DRefError`."""
         if place not in self._reads or self._reads[place].done():
             # An empty context: the read serves many pages, and belongs to the request of none.
@@ -91,13 +91,13 @@ class LogFeed:
             self._reads[place].add_done_callback(partial(self._forget, place))
         return await asyncio.shield(self._reads[place])
 
-    def _forget(self, place: Place, read: asyncio.Task[Piece]) -> None:
+    def _forget(self, place: StartingPoint, read: asyncio.Task[Piece]) -> None:
         if self._reads.get(place) is read:
             del self._reads[place]
         if not read.cancelled():
             read.exception()  # its pages may all be gone; asyncio would log it as never retrieved
 
-    async def _read(self, place: Place) -> Piece:
+    async def _read(self, place: StartingPoint) -> Piece:
         changed = self._changed  # before the copy is looked at, so that no change goes unnoticed
         cursor, copy = Cursor[Any](self._binding, place.after, place.last), self._copy
         events = None
@@ -108,10 +108,10 @@ class LogFeed:
         texts = await _encoded(partial(self._texts.of, events, self._most_characters)) if events else []
         if len(texts) < len(events):
             self._count = len(texts)
-            return Piece(",".join(texts), Place(events[len(texts) - 1].position, None, version), False, changed)
+            return Piece(",".join(texts), StartingPoint(events[len(texts) - 1].position, None, version), False, changed)
         if not cursor.is_at_end:
             self._count = min(2 * self._count, MOST_EVENTS)
-        return Piece(",".join(texts), Place(cursor.position, None, version), cursor.is_at_end, changed)
+        return Piece(",".join(texts), StartingPoint(cursor.position, None, version), cursor.is_at_end, changed)
 
     def _wake(self) -> None:
         self._is_waking = False

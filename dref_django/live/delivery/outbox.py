@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from dref_django.live.protocol import wire
-from dref_django.live.protocol.frames import Entry, Frame
+from dref_django.live.protocol.frames import Frame, WatchedName
 from dref_django.live.settings import Limits
 
 REPLIES: Final = 256
@@ -48,7 +48,7 @@ class Outbox:
         self._log_refusal = log_refusal
         self._work = asyncio.Event()
         self._replies: deque[str] = deque()
-        self._pending: dict[str, Entry] = {}
+        self._pending: dict[str, WatchedName] = {}
         self._own: dict[str, list[str]] = {}
         """By name, the newest value that was made for this page alone, and the error that has followed it."""
         self._pieces: dict[asyncio.Future[None], str] = {}
@@ -66,7 +66,7 @@ class Outbox:
 
     # --- filling the queue --------------------------------------------------------------------------------------
 
-    def mark(self, entry: Entry) -> None:
+    def mark(self, entry: WatchedName) -> None:
         self._pending[entry.key] = entry
         self._work.set()
 
@@ -99,7 +99,7 @@ class Outbox:
         """The page already holds this version: it need not be sent."""
         self._resume[name] = position
 
-    def resync(self, entry: Entry) -> None:
+    def resync(self, entry: WatchedName) -> None:
         """The page asks for the whole value."""
         self._sent.pop(entry.key, None)
         self.mark(entry)
@@ -203,7 +203,7 @@ class Outbox:
         self._told_stale = self._is_stale()
         return wire.ping(self._pinged, stale=self._told_stale)
 
-    def _message(self, entry: Entry) -> str | None:
+    def _message(self, entry: WatchedName) -> str | None:
         frame, held = entry.frame, self._sent.get(entry.key, 0)
         if frame is None or abs(held) == frame.serial:
             return None

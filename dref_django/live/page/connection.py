@@ -32,7 +32,7 @@ from dref_django.refs.history import acting
 from dref_django.refs.ref import DRef
 
 from . import writes
-from .followed_logs import Follows
+from .followed_logs import FollowedLogs
 from .watches import Watches
 
 logger = logging.getLogger("dref_django")
@@ -45,7 +45,7 @@ NAMES_PER_MESSAGE: Final = 100
 Close = Callable[[int], Awaitable[None]]
 
 
-class Connection:
+class PageConnection:
     """The server's end of the protocol for one page, on one event loop.
 
     `send` and `close` act on the transport; `scope` is the ASGI scope. The transport awaits `open`, then `receive` for
@@ -72,7 +72,7 @@ class Connection:
         self._send, self._close = send, close
         self._outbox = Outbox(send, limits, lambda: self._watches.stale, self._restart, self._log_refusal)
         self._watches: Watches = Watches(alias, self._outbox, limits.max_names, self._make_flags)
-        self._follows = Follows(alias, limits, policy, self._outbox, self._watches, self._reply, self.spawn)
+        self._follows = FollowedLogs(alias, limits, policy, self._outbox, self._watches, self._reply, self.spawn)
         self._rooms = Rooms(alias, limits.presence_lease, policy)
         self._tokens = float(limits.burst)
         self._refilled = time.monotonic()
@@ -132,7 +132,7 @@ class Connection:
             )
         request, is_counted = None, False
         try:
-            request = wire.Request(text)
+            request = wire.ClientRequest(text)
             if request.type == "pong" and self._outbox.pong(request.whole("ping")):
                 return
             is_counted = True
@@ -151,7 +151,7 @@ class Connection:
             self._fail(wire.TOO_MANY_REQUESTS, "rate", f"at most {self._limits.rate:g} messages per second")
         return self._tokens >= 0
 
-    async def _answer(self, request: wire.Request) -> None:
+    async def _answer(self, request: wire.ClientRequest) -> None:
         match request.type:
             case "watch":
                 async with self._rights:
@@ -194,7 +194,11 @@ class Connection:
                 raise wire.BadRequest("unknown-type", text)
 
     async def _change(
-        self, request: wire.Request, action: str, make: Callable[..., Awaitable[dict[str, object]]], *values: object
+        self,
+        request: wire.ClientRequest,
+        action: str,
+        make: Callable[..., Awaitable[dict[str, object]]],
+        *values: object,
     ) -> None:
         name, user = request.name(), self._user
         may = await policies.allowed(self._policy.allows, user, [name], action)
@@ -213,7 +217,7 @@ class Connection:
             return self._reply(wire.error("failed", text, request.id, names=[name]))
         self._reply(wire.answer("written", request.id, name=name, **done))
 
-    async def _watch(self, request: wire.Request) -> None:
+    async def _watch(self, request: wire.ClientRequest) -> None:
         watches, shown = self._watches, request.tickets()
         asked, asked_prefixes, resume = (
             [*dict.fromkeys([*request.names(), *shown])],

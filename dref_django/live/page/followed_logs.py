@@ -14,7 +14,7 @@ from dref_django.live import policy as policies
 from dref_django.live.access import denials, tickets
 from dref_django.live.access.sync_calls import in_thread
 from dref_django.live.delivery.fanout import Fanout
-from dref_django.live.delivery.log_feed import LogFeed, Piece, Place
+from dref_django.live.delivery.log_feed import LogFeed, Piece, StartingPoint
 from dref_django.live.delivery.outbox import Outbox
 from dref_django.live.policy import FOLLOW, EitherPolicy
 from dref_django.live.protocol import wire
@@ -44,7 +44,7 @@ class _Refusal(NamedTuple):
     """For the server's log."""
 
 
-class Follows:
+class FollowedLogs:
     """Used on the page's event loop. The page chooses the keys, so it may have several places in one log.
 
     `reply` queues an answer, and `spawn` starts a task that ends with the connection.
@@ -119,10 +119,10 @@ class Follows:
         denial = _Refusal("forbidden", "you may not follow this log", denials.log_denial(self._policy, user))
         return {key: denial for key, name in names.items() if name not in may}
 
-    async def _find(self, wanted: wire.Follow) -> tuple[Log[Any], Place] | _Refusal:
+    async def _find(self, wanted: wire.Follow) -> tuple[Log[Any], StartingPoint] | _Refusal:
         name, after, last, ticket = wanted
         try:
-            place = Place(None, last) if after is None else Place(position_in(name, after))
+            place = StartingPoint(None, last) if after is None else StartingPoint(position_in(name, after))
         except ValueError as error:
             return _Refusal("invalid-position", str(error), str(error))
         if ticket:
@@ -145,7 +145,7 @@ class Follows:
             self._watches.own.refusals.add(sorted({names[key] for key in keys}), why)
             self._reply(wire.error(code, text, request, logs=keys))
 
-    async def _send(self, key: str, log: Log[Any], place: Place, fanout: Fanout) -> None:
+    async def _send(self, key: str, log: Log[Any], place: StartingPoint, fanout: Fanout) -> None:
         """Holds one piece at a time, so a slow page costs no more however far it is behind."""
         is_told_current = False
         with _feed_of(log, fanout, min(self._limits.window // 4, LONGEST_PIECE)) as feed:
@@ -162,7 +162,9 @@ class Follows:
                     await piece.changed.wait()
         self._outbox.end()
 
-    async def _read_again(self, key: str, log: Log[Any], feed: LogFeed, place: Place, error: DRefError) -> Piece:
+    async def _read_again(
+        self, key: str, log: Log[Any], feed: LogFeed, place: StartingPoint, error: DRefError
+    ) -> Piece:
         """Tells the page that the log cannot be read, and tries until it can."""
         code = "invalid-value" if isinstance(error, InvalidValue) else "back-end"
         self._watches.own.refusals.add([log.name], f"the log cannot be read now: {error}")

@@ -54,7 +54,7 @@ class Frame:
         return wire.snapshot(self.key, self.position, self.text.decode("ascii"), deleted=self.deleted)
 
 
-class Entry:
+class WatchedName:
     """A watched name with its newest frame. `key` is what messages call it."""
 
     __slots__ = ("_described", "_part", "_ref", "frame", "key", "name", "raw")

@@ -57,7 +57,7 @@ class BadRequest(Exception):
         self.code = code
 
 
-class Request:
+class ClientRequest:
     """A message from a client. The constructor and the accessors raise `BadRequest` if it violates the protocol."""
 
     def __init__(self, text: str) -> None:

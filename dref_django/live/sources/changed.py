@@ -57,7 +57,7 @@ class ChangeSource:
         self._is_closed = False
 
     def open(self, receiver: Any) -> None:
-        """The receiver is the fan-out's `Subscription`."""
+        """The receiver is the fan-out's `SharedSubscription`."""
         self._receiver = receiver
         for name in (self._ref, refresh_writes.record_of(self._ref)):
             self._hub.add(self, name=name).add_done_callback(receiver.opened)

@@ -29,7 +29,7 @@ class Full(ValueError):
 
 
 @dataclass(frozen=True)
-class Entry:
+class StoredDeadLetter:
     """The stored form. The event stays encoded, since that may be what fails."""
 
     failure: Failure
@@ -39,7 +39,7 @@ class Entry:
 
 
 @dataclass(frozen=True)
-class SetAside:
+class DeadLetter:
     """An event that was set aside. `event` has its position in the first log, `place` is that in the second."""
 
     event: Event[Any]
@@ -65,7 +65,7 @@ def put(stored: Stored, before: Checkpoint, event: Event[Any], failure: Failure)
             f"`manage.py dref consumers` with --retry or --discard {stored.label} first"
         )
     _, time, codec, data = event._record
-    place = drive(second.backend, writing.append(second, *second.encode(Entry(failure, time, codec, data))))
+    place = drive(second.backend, writing.append(second, *second.encode(StoredDeadLetter(failure, time, codec, data))))
 
     def listed(now: Checkpoint) -> Checkpoint | None:
         if now.position != before.position:
@@ -75,12 +75,12 @@ def put(stored: Stored, before: Checkpoint, event: Event[Any], failure: Failure)
     return stored.change(listed) is not None
 
 
-def read(log: Log[Any], checkpoint: Checkpoint, places: Sequence[Position]) -> list[SetAside]:
+def read(log: Log[Any], checkpoint: Checkpoint, places: Sequence[Position]) -> list[DeadLetter]:
     """Without those that are gone, because somebody has cleared the second log."""
     if not places:
         return []
     second, first, wanted = _second(log, checkpoint), min(places).number, set(places)
-    cursor = reading.Cursor[Entry](second, first=first)
+    cursor = reading.Cursor[StoredDeadLetter](second, first=first)
     entries = drive(second.backend, reading.read(cursor, max(places).number - first + 1))
     return [_set_aside(log, each) for each in entries if not each.gap and each.position in wanted]
 
@@ -91,11 +91,11 @@ def delete(log: Log[Any], checkpoint: Checkpoint) -> None:
 
 
 def _second(log: Log[Any], checkpoint: Checkpoint) -> Binding:
-    return Binding(checkpoint.aside_log, log.using, Bounds(keep=KEEP), Entry, "msgpack")
+    return Binding(checkpoint.aside_log, log.using, Bounds(keep=KEEP), StoredDeadLetter, "msgpack")
 
 
-def _set_aside(log: Log[Any], stored: Event[Entry]) -> SetAside:
+def _set_aside(log: Log[Any], stored: Event[StoredDeadLetter]) -> DeadLetter:
     entry = stored.value
     position = entry.failure.position
     event = Event[Any](log._bind(), position.number, (position.key, entry.time, entry.codec, entry.data))
-    return SetAside(event, entry.failure, stored.position)
+    return DeadLetter(event, entry.failure, stored.position)

@@ -18,7 +18,7 @@ from dref_django.logs.log import Log
 
 from . import dead_letters, register
 from .checkpoints import Checkpoint, Failure, Stored, now_of, stored_names, undeclared_names
-from .dead_letters import SetAside
+from .dead_letters import DeadLetter
 from .declared import Start, consumers_of, election_of
 from .reports import report
 from .states import counted
@@ -78,7 +78,7 @@ def accept_gap(log: Log[Any], name: str, *, actor: str = "") -> bool:
     return new is not None and _report(stored, f"goes on after the gap before event {new.position.number + 1}", actor)
 
 
-def set_aside(log: Log[Any], name: str) -> list[SetAside]:
+def set_aside(log: Log[Any], name: str) -> list[DeadLetter]:
     """The events that were set aside and still wait, in that order."""
     checkpoint = _stored(log, name).read()
     return [] if checkpoint is None else dead_letters.read(log, checkpoint, checkpoint.aside)

@@ -39,7 +39,7 @@ CANCEL_WITHIN: Final = 5.0
 """Seconds that an async handler has to end after it was cancelled."""
 
 
-class Worker:
+class ConsumerWorker:
     """One consumer in this process. `run()` returns after `stop()`, or with `drain` when nothing is left to do."""
 
     def __init__(self, consumer: Consumer, *, drain: bool = False) -> None:
@@ -232,7 +232,7 @@ class Workers:
     """
 
     def __init__(self, consumers: Sequence[Consumer], *, drain: bool = False, stop_within: float = STOP_WITHIN) -> None:
-        self.workers = [Worker(each, drain=drain) for each in consumers]
+        self.workers = [ConsumerWorker(each, drain=drain) for each in consumers]
         self.busy = set(self.workers)
         """Those that have not ended. After `run`, their handlers still run."""
         self._stop_within = stop_within
@@ -247,7 +247,7 @@ class Workers:
                 self.stop()
         for log in dict.fromkeys(each.consumer.log for each in self.workers):
             reports.leftovers(log)
-        stuck: set[Worker] = set()
+        stuck: set[ConsumerWorker] = set()
         while (working := self.busy.copy() - stuck) and (self._stop_at is None or clock() < self._stop_at):
             self._wakes.wait(POLL / 4)
             self._wakes.clear()
@@ -261,7 +261,7 @@ class Workers:
         for worker in self.workers:
             worker.stop()
 
-    def _work(self, worker: Worker) -> None:
+    def _work(self, worker: ConsumerWorker) -> None:
         try:
             worker.run()
         finally:

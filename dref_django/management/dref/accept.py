@@ -17,7 +17,7 @@ from .console.arguments import add_using, user_name
 logger = logging.getLogger("dref_django")
 
 
-class Accept(BaseCommand):
+class AcceptCommand(BaseCommand):
     help = "Goes on with a store that may have lost values, so that it is no longer reported. Restores nothing."
 
     def add_arguments(self, parser: CommandParser) -> None:

@@ -14,7 +14,7 @@ from dref_django import backends
 from dref_django.backends.raft.backend import RaftBackend
 from dref_django.backends.raft.client.attachment import Attachment
 from dref_django.backends.raft.cluster import diagnosis
-from dref_django.backends.raft.cluster.diagnosis import Refused, ask, leader_status, members
+from dref_django.backends.raft.cluster.diagnosis import MemberChangeRefused, ask, leader_status, members
 from dref_django.backends.raft.cluster.inspection import visiting
 from dref_django.backends.raft.cluster.recovery import NotRecovered, recover
 from dref_django.backends.raft.disk.storage import StorageError
@@ -37,7 +37,7 @@ HEADS: Final = ("node", "address", "role", "term", "lag", "silent", "state", "ve
 HEADS_WITHOUT_LEADER: Final = ("node", "address", "role", "term", "last_term", "last", "state", "version", "refused")
 
 
-class Cluster(BaseCommand):
+class ClusterCommand(BaseCommand):
     help = "Shows the members of the Raft cluster; adds, promotes and removes one, hands leadership over, recovers."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -80,7 +80,7 @@ class Cluster(BaseCommand):
             raise CommandError(f"cluster {action} needs the id of a node; `manage.py dref cluster` lists them.")
         try:
             ask(backend, Question(Ask.CHANGE, (action, node)))
-        except Refused as error:
+        except MemberChangeRefused as error:
             raise CommandError(f"cluster {action} {node}: {error}.") from error
         self.stdout.write(f"Done: {action} {node}".rstrip())
 
@@ -120,7 +120,7 @@ def _cell(row: dict[str, Any], head: str) -> Any:
     return value
 
 
-class Node(BaseCommand):
+class NodeCommand(BaseCommand):
     help = (
         "Runs this machine's Raft node in a process of its own, until SIGTERM or Ctrl-C; "
         "leadership is handed over first."

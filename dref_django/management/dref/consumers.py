@@ -33,7 +33,7 @@ NOTHING_TO_DO: Final = {
 """By action: why the exit code is 1."""
 
 
-class Consumers(BaseCommand):
+class ConsumersCommand(BaseCommand):
     help = "Lists the consumers of logs with their lag and failures; skips events, moves and forgets consumers."
 
     def add_arguments(self, parser: CommandParser) -> None:

@@ -28,7 +28,7 @@ from .console.signals import SIGNAL_CHECK_INTERVAL
 from .console.transfer import Transfer, ending_with
 
 
-class Copy(Transfer):
+class CopyCommand(Transfer):
     help = "Copies all refs, fields, histories and logs to another back end, and follows their changes until Ctrl-C."
 
     def add_arguments(self, parser: CommandParser) -> None:

@@ -45,7 +45,7 @@ def _holder(flusher: Flusher, report: Report) -> LockInfo | None:
     return None
 
 
-class Mirror(BaseCommand):
+class MirrorCommand(BaseCommand):
     help = (
         "Keeps the columns of mirrored model fields up to date, until it is ended; several may run, one of them works."
     )
@@ -136,7 +136,7 @@ class Mirror(BaseCommand):
             sys.exit(exits.NO)
 
 
-class Prune(BaseCommand):
+class PruneCommand(BaseCommand):
     help = "Finds refs of model fields whose row is gone (raw SQL, TRUNCATE, a crash), and with --delete removes them."
 
     def add_arguments(self, parser: CommandParser) -> None:

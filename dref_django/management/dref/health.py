@@ -32,7 +32,7 @@ IN_JSON: Final = ("alias", "backend", "state", "reasons", "latency", "warnings")
 WORDS: Final = {checks.INFO: "note", checks.WARNING: "warning", checks.ERROR: "error"}
 
 
-class Status(BaseCommand):
+class StatusCommand(BaseCommand):
     help = "Shows whether each back end is READY or DOWN, with details of its server; exit code 69 when one is down."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -105,7 +105,7 @@ def _without_creating_data(alias: str) -> Iterator[str]:
                 backends.install(alias, backend)
 
 
-class Doctor(BaseCommand):
+class DoctorCommand(BaseCommand):
     help = "Checks settings and servers, takes a lock, listens for a change, and reports problems (with exit code 1)."
 
     def add_arguments(self, parser: CommandParser) -> None:

@@ -46,7 +46,7 @@ class Found(NamedTuple):
     """What is different after the import."""
 
 
-class Import(BaseCommand):
+class ImportCommand(BaseCommand):
     help = "Imports the flags, switches and samples of django-waffle, or the values of django-constance."
 
     def add_arguments(self, parser: CommandParser) -> None:

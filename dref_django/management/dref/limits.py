@@ -17,7 +17,7 @@ from .console.arguments import add_json, add_using
 from .console.printing import duration, write_json, write_table
 
 
-class Limits(BaseCommand):
+class LimitsCommand(BaseCommand):
     help = "Lists the limits, or shows what a key has used of one."
 
     def add_arguments(self, parser: CommandParser) -> None:

@@ -26,7 +26,7 @@ HEADS = ("KIND", "NAME", "HOLDER", "SINCE (UTC)", "LEFT", "WAITERS", "TOKEN")
 KINDS = "lock, election, ref, semaphore, rwlock (default: %(default)s)"
 
 
-class Locks(BaseCommand):
+class LocksCommand(BaseCommand):
     help = "Lists the locks that are held or waited for: who holds them, since when, and how many wait."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -56,7 +56,7 @@ def _row(info: inspection.LockInfo) -> tuple[Any, ...]:
     return info.kind, label(info.name), holder, since, duration(info.left), info.waiters, info.token
 
 
-class Break(BaseCommand):
+class BreakCommand(BaseCommand):
     help = (
         "Takes a lock from its holder, who is notified; the next one in the queue gets it. Exit code 1: nobody held it."
     )
@@ -86,7 +86,7 @@ class Break(BaseCommand):
             sys.exit(exits.NO)
 
 
-class Leader(BaseCommand):
+class LeaderCommand(BaseCommand):
     help = "Shows who leads an election; exit code 1 when nobody does."
 
     def add_arguments(self, parser: CommandParser) -> None:

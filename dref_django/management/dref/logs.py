@@ -32,7 +32,7 @@ LAST: Final = 20
 """Events that are printed unless the arguments say where to begin."""
 
 
-class Logs(BaseCommand):
+class LogsCommand(BaseCommand):
     help = "Lists the logs whose names begin with a prefix, also declared ones without events."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -61,7 +61,7 @@ class Logs(BaseCommand):
             write_table(self.stdout, ("NAME", "EVENTS", "LAST", "CHANGED (UTC)", "BYTES", "KEEPS"), rows)
 
 
-class OneLog(BaseCommand):
+class LogCommand(BaseCommand):
     help = "Prints or follows the events of a log, appends one, or clears it."
 
     def add_arguments(self, parser: CommandParser) -> None:

@@ -49,7 +49,7 @@ PAGE: Final = 500
 SEPARATORS: Final = (".", ":", "/", "-", "_")
 
 
-class List(BaseCommand):
+class ListCommand(BaseCommand):
     help = "Lists the refs whose names begin with a prefix, also declared ones that were never set."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -90,7 +90,7 @@ def _row(ref: catalog.StoredRef, values: bool) -> list[Any]:
     return row
 
 
-class Get(BaseCommand):
+class GetCommand(BaseCommand):
     help = "Prints the value of a ref, or its declared default; exit code 1 when it has neither."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -112,7 +112,7 @@ class Get(BaseCommand):
             self.stderr.write(one_line(f"That is its value for everybody. It is {state}."))
 
 
-class Set(BaseCommand):
+class SetCommand(BaseCommand):
     help = "Sets the value of a ref, optionally only if a given version is stored."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -144,7 +144,7 @@ class Set(BaseCommand):
         sys.exit(exits.NO)
 
 
-class Add(BaseCommand):
+class AddCommand(BaseCommand):
     help = "Adds to a counter, atomically, and prints the sum; a negative amount subtracts."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -165,7 +165,7 @@ class Add(BaseCommand):
             self.stdout.write(str(total))
 
 
-class Watch(BaseCommand):
+class WatchCommand(BaseCommand):
     help = "Prints the refs that match, then each change, until Ctrl-C."
 
     def add_arguments(self, parser: CommandParser) -> None:

@@ -23,7 +23,7 @@ from .console import exits
 from .console.terminal import show_count
 
 
-class Rename(BaseCommand):
+class RenameCommand(BaseCommand):
     help = (
         "Moves values to the new name of their field, model or class. Without names, lists values that nothing names."
     )
@@ -97,7 +97,7 @@ def _moved(mover: Mover, before: int) -> str:
     return f"{before + mover.moved:,} moved"
 
 
-class Adopt(BaseCommand):
+class AdoptCommand(BaseCommand):
     help = "Records that the stored values of ref fields belong to this database, after it has moved to a new address."
 
     def add_arguments(self, parser: CommandParser) -> None:

@@ -29,7 +29,7 @@ CONDITIONS: Final = ("where", "exclude_where")
 RULES: Final = ("percent", "percent_by", "staff", *GROUP_RULES, *USERS, *CONDITIONS)
 
 
-class Rollout(BaseCommand):
+class RolloutCommand(BaseCommand):
     help = "Shows for whom a flag is on; with options it changes the rollout."
 
     def add_arguments(self, parser: CommandParser) -> None:

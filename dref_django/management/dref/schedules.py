@@ -39,7 +39,7 @@ OF_RUN: Final = ("planned", "started", "ended", "outcome", "error", "host", "att
 """The fields of a run that `--json` prints."""
 
 
-class Schedule(BaseCommand):
+class ScheduleCommand(BaseCommand):
     help = "Starts schedules when they are due, until it is ended. Run it on every host: each occurrence starts on one."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -70,7 +70,7 @@ class Schedule(BaseCommand):
         run_until_ended([Scheduler(using, threads=options["threads"], stop_within=options["grace"]) for using in used])
 
 
-class Schedules(BaseCommand):
+class SchedulesCommand(BaseCommand):
     help = "Lists the schedules: when each is due, how its last run ended and where; pauses, resumes and runs them."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -141,7 +141,7 @@ class Schedules(BaseCommand):
             undeclared.forget(name, user_name(), each.using)
 
 
-def _leftovers() -> list[undeclared.Leftover]:
+def _leftovers() -> list[undeclared.UndeclaredSchedule]:
     """On the back ends that have schedules, and the default one: another may be down, or belong to another site."""
     used = {conf.DEFAULT_ALIAS, *(schedule.using for schedule in schedules())}
     found = []
@@ -151,12 +151,12 @@ def _leftovers() -> list[undeclared.Leftover]:
     return found
 
 
-def _changed(status: records.Status, times: Times) -> str:
+def _changed(status: records.ScheduleStatus, times: Times) -> str:
     changed = f"{times.actor} has changed the times of {status.schedule.name} to {times.expression!r}"
     return f"{changed}; they count when no scheduler of an older release runs." if status.times_wait else f"{changed}."
 
 
-def _row(status: records.Status) -> tuple[Any, ...]:
+def _row(status: records.ScheduleStatus) -> tuple[Any, ...]:
     last = status.last
     shown = ("", "", "never ran", "") if last is None else (last.started, _took(last), _outcome(last), last.host)
     if status.stuck is not None:
@@ -174,7 +174,7 @@ def _outcome(run: Run) -> str:
     return f"{run.outcome}: {run.error}" if run.error else run.outcome
 
 
-def _record(status: records.Status) -> dict[str, Any]:
+def _record(status: records.ScheduleStatus) -> dict[str, Any]:
     return {
         "name": status.schedule.name,
         "when": status.schedule.timetable.words,

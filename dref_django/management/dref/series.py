@@ -21,7 +21,7 @@ POINTS: Final = 48
 """At most, if no step is given."""
 
 
-class Series(BaseCommand):
+class SeriesCommand(BaseCommand):
     help = "Lists the series, or prints the points of one."
 
     def add_arguments(self, parser: CommandParser) -> None:

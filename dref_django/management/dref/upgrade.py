@@ -21,7 +21,7 @@ from dref_django.refs.declared import declared_names, known_ref
 from .console import exits
 
 
-class Upgrade(BaseCommand):
+class UpgradeCommand(BaseCommand):
     help = "Lists stripes of counters, and code whose meaning differs between releases; exit code 1 if there are any."
 
     def add_arguments(self, parser: CommandParser) -> None:

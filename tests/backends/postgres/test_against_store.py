@@ -9,7 +9,7 @@ from itertools import pairwise
 import pytest
 
 from dref_django.backends.postgres import PostgresBackend, background
-from dref_django.backends.postgres.statements import Request, announcing
+from dref_django.backends.postgres.statements import BatchStatement, announcing
 from dref_django.core.commands import (
     INT_MAX,
     INT_MIN,
@@ -151,7 +151,7 @@ def listen_in(backend: PostgresBackend, monkeypatch: pytest.MonkeyPatch) -> list
                 events.extend(write.read([tuple(row)])[1])
             return request.read(rows)
 
-        return Request(request.sql, request.params, read)
+        return BatchStatement(request.sql, request.params, read)
 
     monkeypatch.setattr("dref_django.backends.postgres.backend.announcing", overheard)
     monkeypatch.setattr(backend, "announce", events.extend)

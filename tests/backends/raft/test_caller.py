@@ -14,9 +14,9 @@ import msgpack
 import pytest
 
 from dref_django.backends.raft.client.awaiting import Awaited
-from dref_django.backends.raft.client.caller import Call, Caller, Stopped
+from dref_django.backends.raft.client.caller import Caller, PendingBatch, Stopped
 from dref_django.backends.raft.node.sessions import WINDOW
-from dref_django.backends.raft.requests import Answer, Answered, Ask, Question, Request
+from dref_django.backends.raft.requests import Answer, Answered, Ask, BatchRequest, Question
 from dref_django.backends.retry import NotSent, ReplyLost
 from dref_django.core.commands import Add, Command, Read
 from tests.support.patience import FOR_EVER, PATIENCE
@@ -42,8 +42,8 @@ class Responder:
             answered(answer, b"result")
 
     @property
-    def requests(self) -> list[Request]:
-        return [Request(*question.body) for question in self.asked if question.ask is Ask.BATCH]
+    def requests(self) -> list[BatchRequest]:
+        return [BatchRequest(*question.body) for question in self.asked if question.ask is Ask.BATCH]
 
 
 @pytest.fixture
@@ -62,8 +62,8 @@ def attach(caller: Caller, responder: Responder | None) -> None:
     caller._loop.call_soon_threadsafe(caller.attach, responder)
 
 
-def begin(caller: Caller, command: Command | None = None) -> Call:
-    call = Call("space", [command or Add("n", 1)], None, time.monotonic() + PATIENCE)
+def begin(caller: Caller, command: Command | None = None) -> PendingBatch:
+    call = PendingBatch("space", [command or Add("n", 1)], None, time.monotonic() + PATIENCE)
     caller.submit(call)
     return call
 
@@ -213,7 +213,7 @@ class TestTasksThatWait:
     def test_task_gets_its_result_or_its_error(self, caller: Caller) -> None:
         async def call() -> bytes:
             awaited = Awaited()
-            caller.submit(Call("space", [Add("n", 1)], None, time.monotonic() + PATIENCE, awaited))
+            caller.submit(PendingBatch("space", [Add("n", 1)], None, time.monotonic() + PATIENCE, awaited))
             return await awaited.result(PATIENCE)
 
         attach(caller, Responder(Answer.LOST, Answer.DONE, Answer.FORGOTTEN))

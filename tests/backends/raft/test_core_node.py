@@ -8,14 +8,14 @@ import pytest
 from dref_django.backends.raft.core.errors import NotLeader, RaftError
 from dref_django.backends.raft.core.messages import (
     AddLearner,
-    Append,
-    AppendReply,
+    AppendEntries,
+    AppendEntriesReply,
     Change,
-    Entry,
     EntryKind,
     HardState,
     Heartbeat,
     HeartbeatReply,
+    LogEntry,
     Members,
     Message,
     PreVote,
@@ -74,15 +74,15 @@ def granted(raft: Raft, voter: str = "b", *, pre: bool = False) -> Message:
 
 
 def has(raft: Raft, index: int, sender: str = "b") -> None:
-    raft.step(AppendReply(sender, "a", raft.status().term, True, index, 0, 0))
+    raft.step(AppendEntriesReply(sender, "a", raft.status().term, True, index, 0, 0))
 
 
-def commands(*texts: str, after: int = 1, term: int = 1) -> tuple[Entry, ...]:
-    return tuple(Entry(index, term, EntryKind.COMMAND, text.encode()) for index, text in enumerate(texts, after + 1))
+def commands(*texts: str, after: int = 1, term: int = 1) -> tuple[LogEntry, ...]:
+    return tuple(LogEntry(index, term, EntryKind.COMMAND, text.encode()) for index, text in enumerate(texts, after + 1))
 
 
-def append(raft: Raft, entries: Sequence[Entry], *, term: int, prev: tuple[int, int], commit: int = 0) -> None:
-    raft.step(Append("b", "a", term, prev[0], prev[1], commit, tuple(entries)))
+def append(raft: Raft, entries: Sequence[LogEntry], *, term: int, prev: tuple[int, int], commit: int = 0) -> None:
+    raft.step(AppendEntries("b", "a", term, prev[0], prev[1], commit, tuple(entries)))
 
 
 class TestReady:
@@ -128,7 +128,7 @@ class TestReady:
         assert raft.early_messages() == ()
         raft.advance(ready)
         raft.propose_members(AddLearner("b"))
-        assert any(isinstance(message, Append) for message in raft.early_messages())
+        assert any(isinstance(message, AppendEntries) for message in raft.early_messages())
 
     def test_appends_and_heartbeats_do_not_wait_for_the_disk(self) -> None:
         raft = leader()
@@ -139,7 +139,7 @@ class TestReady:
         raft.propose([b"y"])
         raft.tick()
         kinds = {type(message) for message in raft.early_messages() if message.to == "b"}
-        assert kinds == {Append, Heartbeat}
+        assert kinds == {AppendEntries, Heartbeat}
         raft.advance(busy)
 
     def test_a_leaders_own_copy_counts_when_it_is_durable(self) -> None:
@@ -173,7 +173,7 @@ class TestReady:
         (ready,) = work(raft)
         assert ready.truncate_from == 3
         assert [entry.data for entry in ready.entries] == [b"other"]
-        assert ready.messages[-1] == AppendReply("a", "b", 2, True, 3, 0, 0)
+        assert ready.messages[-1] == AppendEntriesReply("a", "b", 2, True, 3, 0, 0)
 
     def test_committed_entries_are_handed_out_once(self) -> None:
         raft = leader(ALONE)
@@ -300,7 +300,7 @@ class TestSnapshots:
         has(raft, 2)
         work(raft)
         raft.compact(2, b"12345")
-        raft.step(AppendReply("c", "a", 2, False, 1, 0, 0))
+        raft.step(AppendEntriesReply("c", "a", 2, False, 1, 0, 0))
         chunks = [message for message in sent(work(raft)) if isinstance(message, SnapshotChunk)]
         assert [(chunk.offset, chunk.data) for chunk in chunks] == [(0, b"12")]
         raft.step(SnapshotReply("c", "a", 2, 2, 2))
@@ -320,7 +320,7 @@ class TestSnapshots:
         has(raft, 2)
         work(raft)
         raft.compact(2, b"12345")
-        raft.step(AppendReply("c", "a", 2, False, 1, 0, 0))
+        raft.step(AppendEntriesReply("c", "a", 2, False, 1, 0, 0))
         work(raft)
         sent_at = []
         for now in range(1, 100):
@@ -335,7 +335,7 @@ class TestSnapshots:
         raft.step(SnapshotChunk("b", "a", 3, 7, 2, THREE, 0, 0, b""))
         (ready,) = work(raft)
         assert ready.snapshot == Snapshot(7, 2, THREE, b"")
-        assert ready.messages[-1] == AppendReply("a", "b", 3, True, 7, 0, 0)
+        assert ready.messages[-1] == AppendEntriesReply("a", "b", 3, True, 7, 0, 0)
         assert raft.status().members == THREE
 
     def test_a_log_that_has_what_it_covers_stays(self) -> None:

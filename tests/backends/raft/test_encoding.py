@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from dref_django.backends.raft import encoding
 from dref_django.backends.raft.core import messages
-from dref_django.backends.raft.core.messages import Append, Entry, EntryKind, Members, SnapshotChunk
+from dref_django.backends.raft.core.messages import AppendEntries, EntryKind, LogEntry, Members, SnapshotChunk
 from dref_django.backends.raft.encoding import WireError
 from dref_django.core import commands as protocol
 from dref_django.core.commands import INT_MAX, INT_MIN, KEEP, LeaseInfo, Notice, Patch, Reply, Row, Splice, Status, Wake
@@ -29,13 +29,13 @@ indexes = st.integers(0, INT_MAX - 9)
 
 
 @st.composite
-def appends(draw: st.DrawFn) -> Append:
+def appends(draw: st.DrawFn) -> AppendEntries:
     """The entries follow upon `prev_index`; many are of the leader's own term."""
     term, before = draw(numbers), draw(indexes)
     terms = st.just(term) | numbers
     sizes = range(draw(st.integers(0, 3)))
-    entries = [Entry(before + 1 + at, draw(terms), draw(st.sampled_from(EntryKind)), draw(blobs)) for at in sizes]
-    return Append("here", "there", term, before, draw(numbers), draw(numbers), tuple(entries))
+    entries = [LogEntry(before + 1 + at, draw(terms), draw(st.sampled_from(EntryKind)), draw(blobs)) for at in sizes]
+    return AppendEntries("here", "there", term, before, draw(numbers), draw(numbers), tuple(entries))
 
 
 splices = st.builds(Splice, numbers, numbers, blobs)
@@ -55,7 +55,7 @@ messages_strategy = appends() | st.one_of(
     [
         st.builds(kind, *(BY_NAME.get(field.name, numbers) for field in fields(kind)))
         for kind in MESSAGES
-        if kind is not Append
+        if kind is not AppendEntries
     ]
 )
 COMMAND_FIELDS: dict[str, st.SearchStrategy[Any]] = {
@@ -260,7 +260,7 @@ class TestRefused:
             decode_message(msgpack.packb(sent))
 
     def test_more_than_the_largest_size(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        append = Append("a", "b", 1, 0, 0, 0, (Entry(1, 1, EntryKind.COMMAND, b"x" * 100),))
+        append = AppendEntries("a", "b", 1, 0, 0, 0, (LogEntry(1, 1, EntryKind.COMMAND, b"x" * 100),))
         monkeypatch.setattr(encoding, "MAX_SIZE", 50)
         with pytest.raises(WireError, match="50"):
             decode_message(encoding.encode_message(append))
@@ -275,7 +275,7 @@ class TestFields:
 
     def test_index_beyond_64_bits_signed(self) -> None:
         with pytest.raises(WireError):
-            decode_message(msgpack.packb([MESSAGES.index(Append), 1, INT_MAX, 1, 0, [[1, 1, b""]]]))
+            decode_message(msgpack.packb([MESSAGES.index(AppendEntries), 1, INT_MAX, 1, 0, [[1, 1, b""]]]))
 
 
 class TestTables:
@@ -291,6 +291,6 @@ class TestTables:
             "Read Check Write Add Delete Expire Find Scan Acquire Renew Release Inspect Break ScanLeases Append Take"
         )
         assert " ".join(kind.__name__ for kind in MESSAGES) == (
-            "PreVote PreVoteReply Vote VoteReply Append AppendReply Heartbeat HeartbeatReply SnapshotChunk "
-            "SnapshotReply TimeoutNow"
+            "PreVote PreVoteReply Vote VoteReply AppendEntries AppendEntriesReply Heartbeat HeartbeatReply "
+            "SnapshotChunk SnapshotReply TimeoutNow"
         )

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from dref_django.backends.raft.cluster.founding import Decision, News, Step, decide, first_members
+from dref_django.backends.raft.cluster.founding import FoundingDecision, News, Step, decide, first_members
 from dref_django.backends.raft.core.messages import Members
 
 ABC = frozenset("abc")
@@ -15,8 +15,8 @@ NOBODY: frozenset[str] = frozenset()
 
 class TestFounding:
     def test_lone_node_founds_alone_when_nobody_else_is_expected(self) -> None:
-        assert decide("a", 1, 5, NOBODY, {}) == Decision(Step.PROMISE, frozenset("a"))
-        assert decide("a", 1, 5, frozenset("a"), {}) == Decision(Step.FOUND, frozenset("a"))
+        assert decide("a", 1, 5, NOBODY, {}) == FoundingDecision(Step.PROMISE, frozenset("a"))
+        assert decide("a", 1, 5, frozenset("a"), {}) == FoundingDecision(Step.FOUND, frozenset("a"))
 
     def test_too_few_nodes_wait_and_say_for_how_many(self) -> None:
         decision = decide("a", 3, 5, NOBODY, {"b": News(False, frozenset("ab"))})
@@ -29,7 +29,7 @@ class TestFounding:
     def test_cluster_is_founded_once_all_founders_have_promised_the_same(self) -> None:
         promised = News(False, ABC, ABC, 5)
         assert decide("a", 3, 5, ABC, {"b": promised, "c": News(False, ABC, NOBODY, 5)}).step is Step.WAIT
-        assert decide("a", 3, 5, ABC, {"b": promised, "c": promised}) == Decision(Step.FOUND, ABC)
+        assert decide("a", 3, 5, ABC, {"b": promised, "c": promised}) == FoundingDecision(Step.FOUND, ABC)
 
     def test_node_that_meets_a_state_joins_whatever_it_promised(self) -> None:
         others = {"b": News(True), "c": News(False, ABC, ABC, 5)}
@@ -38,7 +38,7 @@ class TestFounding:
 
     def test_promise_of_others_is_taken_up_rather_than_another_one_made(self) -> None:
         others = {"b": News(False, ABC, ABC, 5), "c": News(False, ABC), "0": News(False, ABC)}
-        assert decide("a", 3, 5, NOBODY, others) == Decision(Step.PROMISE, ABC)
+        assert decide("a", 3, 5, NOBODY, others) == FoundingDecision(Step.PROMISE, ABC)
 
     def test_of_more_founders_than_may_vote_the_first_do_and_the_others_learn(self) -> None:
         assert first_members(frozenset("edcba"), 3) == Members(ABC, frozenset("de"))

@@ -14,12 +14,12 @@ from dref_django.backends.raft.transport.frames import FrameError, Opener, Seale
 from dref_django.backends.raft.transport.handshake import (
     MAX_HELLO,
     MAX_SECRETS,
+    AuthenticatedSession,
     Exchange,
     HandshakeError,
     Hello,
-    Reason,
+    RefusalReason,
     Secrets,
-    Session,
     acceptor,
     dialer,
     refusal,
@@ -41,9 +41,9 @@ class Line:
         self.dialling, self.accepting = dialling, accepting
         self.said: list[bytes] = []
         self.tamper: Callable[[int, bytes], bytes] = lambda number, body: body
-        self.sessions: dict[str, Session] = {}
+        self.sessions: dict[str, AuthenticatedSession] = {}
 
-    def run(self) -> tuple[Session, Session]:
+    def run(self) -> tuple[AuthenticatedSession, AuthenticatedSession]:
         """The dialer's session and the acceptor's."""
         body = next(self.dialling)
         assert next(self.accepting) == b""
@@ -96,21 +96,21 @@ class TestWhoIsLetIn:
         attempt = line(secrets(OTHER), secrets(ONE))
         with pytest.raises(HandshakeError) as refused:
             attempt.run()
-        assert refused.value.reason is Reason.SECRET
+        assert refused.value.reason is RefusalReason.SECRET
         assert len(attempt.said) == 3  # a stranger never sees a code of ours
 
     def test_other_cluster_is_refused_though_the_secret_is_the_same(self) -> None:
         attempt = line(secrets(cluster="shop"), secrets(cluster="blog"))
         with pytest.raises(HandshakeError) as refused:
             attempt.run()
-        assert refused.value.reason is Reason.CLUSTER
+        assert refused.value.reason is RefusalReason.CLUSTER
 
     def test_dialer_refuses_an_acceptor_that_only_pretends_to_know_the_secret(self) -> None:
         attempt = line()
         attempt.tamper = lambda number, body: body[:1] + b"\0" * 32 + body[33:] if number == 3 else body
         with pytest.raises(HandshakeError) as refused:
             attempt.run()
-        assert refused.value.reason is Reason.SECRET
+        assert refused.value.reason is RefusalReason.SECRET
 
     def test_reflected_challenge_proves_nothing(self) -> None:
         """A stranger answers our proof with our own codes."""
@@ -120,7 +120,7 @@ class TestWhoIsLetIn:
         proof = end.send(challenge)
         with pytest.raises(HandshakeError) as refused:
             end.send(b"\0" + proof[1:33] + b"\x80")
-        assert refused.value.reason is Reason.SECRET
+        assert refused.value.reason is RefusalReason.SECRET
 
     def test_proof_of_an_earlier_connection_proves_nothing(self) -> None:
         earlier = line()
@@ -130,21 +130,21 @@ class TestWhoIsLetIn:
         end.send(earlier.said[0])
         with pytest.raises(HandshakeError) as refused:
             end.send(earlier.said[2])
-        assert refused.value.reason is Reason.SECRET
+        assert refused.value.reason is RefusalReason.SECRET
 
     def test_refusal_says_why(self) -> None:
         end = dialer(secrets(), {}, NONCE)
         next(end)
         with pytest.raises(HandshakeError, match="compare CLUSTER") as refused:
-            end.send(refusal(Reason.CLUSTER))
-        assert refused.value.reason is Reason.CLUSTER
+            end.send(refusal(RefusalReason.CLUSTER))
+        assert refused.value.reason is RefusalReason.CLUSTER
 
     def test_other_version_is_told_apart_from_garbage(self) -> None:
         end = acceptor(secrets(), {}, NONCE)
         next(end)
         with pytest.raises(HandshakeError, match="same version of dref_django") as refused:
             end.send(b"dref\x09 whatever comes in later versions")
-        assert refused.value.reason is Reason.VERSION
+        assert refused.value.reason is RefusalReason.VERSION
 
     @given(st.integers(0, 3), st.data())
     def test_any_changed_byte_ends_the_handshake(self, where: int, data: st.DataObject) -> None:

@@ -10,13 +10,13 @@ import pytest
 
 from dref_django.backends.raft.node.proposals import JOINT_BYTES, JOINT_REQUESTS, Proposal, entry_of, grouped
 from dref_django.backends.raft.node.state_machine import Kind, plain_entry
-from dref_django.backends.raft.requests import Request, ignore
+from dref_django.backends.raft.requests import BatchRequest, ignore
 from dref_django.core.commands import Add
 from tests.backends.raft.one_process import Nodes
 
 
 def request(number: int, size: int = 10) -> Proposal:
-    return Proposal(ignore, Request(1, number, 1, "space", b"x" * size))
+    return Proposal(ignore, BatchRequest(1, number, 1, "space", b"x" * size))
 
 
 def entry() -> Proposal:
@@ -54,7 +54,7 @@ class TestGroups:
     def test_become_entries(self) -> None:
         kind, now, *shorts = msgpack.unpackb(entry_of([request(1), request(2)], 7), use_list=False)
         assert (kind, now) == (Kind.BATCH, 7)
-        assert [Request(*short).number for short in shorts] == [1, 2]
+        assert [BatchRequest(*short).number for short in shorts] == [1, 2]
         assert entry_of([entry()], 9) == plain_entry(Kind.OPEN, 7)
 
 

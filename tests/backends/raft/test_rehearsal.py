@@ -12,11 +12,11 @@ from unittest.mock import patch
 
 import pytest
 
-from dref_django.backends.raft.client.caller import Call, Caller
-from dref_django.backends.raft.core.leader import Leader
+from dref_django.backends.raft.client.caller import Caller, PendingBatch
+from dref_django.backends.raft.core.leader import LeaderRole
 from dref_django.backends.raft.encoding import decode_commands
 from dref_django.backends.raft.node import relay
-from dref_django.backends.raft.node.sessions import Session
+from dref_django.backends.raft.node.sessions import ClientSession
 from dref_django.backends.raft.node.state_machine import CannotApply, StateMachine
 from dref_django.backends.raft.node.versions import Versions
 from dref_django.core.store import Store
@@ -107,13 +107,13 @@ def leases_are_not_extended_by_a_new_leader() -> AbstractContextManager[Any]:
 
 
 def a_request_is_applied_as_often_as_it_comes() -> AbstractContextManager[Any]:
-    return patch.object(Session, "answer", lambda *_: None)
+    return patch.object(ClientSession, "answer", lambda *_: None)
 
 
 def a_retry_has_another_number() -> AbstractContextManager[Any]:
     again = Caller._again
 
-    def renumbered(self: Caller, call: Call) -> None:
+    def renumbered(self: Caller, call: PendingBatch) -> None:
         call.number = 0
         again(self, call)
 
@@ -127,7 +127,7 @@ def a_dead_process_frees_what_others_hold() -> AbstractContextManager[Any]:
 
 def a_leader_answers_reads_without_asking_the_others() -> AbstractContextManager[Any]:
     """One that has stood still does not know that it is none any more."""
-    return patch.object(Leader, "_answered_round", lambda self, voter: self._round)
+    return patch.object(LeaderRole, "_answered_round", lambda self, voter: self._round)
 
 
 def a_command_is_proposed_without_asking_for_the_version() -> AbstractContextManager[Any]:

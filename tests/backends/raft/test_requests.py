@@ -6,12 +6,12 @@ import msgpack
 import pytest
 
 from dref_django.backends.raft.node.relay import Relay, unpack_answer
-from dref_django.backends.raft.requests import Answer, Ask, Question, Request, pack_question, unpack_question
+from dref_django.backends.raft.requests import Answer, Ask, BatchRequest, Question, pack_question, unpack_question
 
 COMMANDS = b"\x90"
 QUESTIONS = [
-    Question(Ask.BATCH, Request(300, 70_000, 69_999, "dref", COMMANDS)),
-    Question(Ask.BATCH, Request(300, 70_000, 1, "other", COMMANDS, 5)),
+    Question(Ask.BATCH, BatchRequest(300, 70_000, 69_999, "dref", COMMANDS)),
+    Question(Ask.BATCH, BatchRequest(300, 70_000, 1, "other", COMMANDS, 5)),
     Question(Ask.QUERY, ("dref", None, COMMANDS, 7)),
     Question(Ask.QUERY, ("", 5, COMMANDS, 0)),
     Question(Ask.OPEN),

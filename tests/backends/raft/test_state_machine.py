@@ -10,16 +10,16 @@ import pytest
 from dref_django.backends.raft.encoding import decode_replies, encode_commands
 from dref_django.backends.raft.node.sessions import MAX_SESSIONS, RESULT_LIMIT, SESSION_TTL, WINDOW
 from dref_django.backends.raft.node.state_machine import (
+    ApplyResult,
     CannotApply,
     Kind,
-    Outcome,
     SnapshotError,
     StateMachine,
     UpgradeNeeded,
     batch_entry,
     plain_entry,
 )
-from dref_django.backends.raft.requests import Answer, Request
+from dref_django.backends.raft.requests import Answer, BatchRequest
 from dref_django.core.commands import (
     RETENTION,
     Acquire,
@@ -51,11 +51,11 @@ class Log:
         self.session = self.open()
         self.number = 0
 
-    def add(self, data: bytes) -> Outcome:
+    def add(self, data: bytes) -> ApplyResult:
         (outcome,) = self.add_all(data)
         return outcome
 
-    def add_all(self, data: bytes) -> list[Outcome]:
+    def add_all(self, data: bytes) -> list[ApplyResult]:
         self.entries.append(data)
         return self.machine.apply(len(self.entries), data)
 
@@ -63,13 +63,13 @@ class Log:
         session: int = msgpack.unpackb(self.add(plain_entry(Kind.OPEN, self.now)).result)
         return session
 
-    def send(self, *commands: Command, number: int = 0, floor: int = 0, session: int = 0) -> Outcome:
+    def send(self, *commands: Command, number: int = 0, floor: int = 0, session: int = 0) -> ApplyResult:
         return self.add(batch_entry(self.now, [self.request(*commands, number=number, floor=floor, session=session)]))
 
-    def request(self, *commands: Command, number: int = 0, floor: int = 0, session: int = 0) -> Request:
+    def request(self, *commands: Command, number: int = 0, floor: int = 0, session: int = 0) -> BatchRequest:
         if not number:
             self.number = number = self.number + 1
-        return Request(session or self.session, number, floor, "space", encode_commands(commands))
+        return BatchRequest(session or self.session, number, floor, "space", encode_commands(commands))
 
     def replies(self, *commands: Command) -> list[Reply]:
         return decode_replies(self.send(*commands).result)

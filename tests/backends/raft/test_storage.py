@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from dref_django.backends.raft.core.messages import Entry, EntryKind, HardState, Members, Snapshot
+from dref_django.backends.raft.core.messages import EntryKind, HardState, LogEntry, Members, Snapshot
 from dref_django.backends.raft.disk import rows, storage
 from dref_django.backends.raft.disk.storage import DiskFull, Storage, StorageError
 from tests.support.children import ROOT
@@ -21,7 +21,7 @@ from tests.support.patience import PATIENCE
 from tests.support.servers import janitor
 
 LARGE = bytes(range(256)) * 4000
-State = tuple[HardState, tuple[Entry, ...], Snapshot | None]
+State = tuple[HardState, tuple[LogEntry, ...], Snapshot | None]
 FRAME = 24 + 4096
 
 
@@ -42,11 +42,11 @@ def store(path: Path) -> Iterator[Storage]:
         yield store
 
 
-def entry(index: int, term: int = 1, data: bytes = b"") -> Entry:
-    return Entry(index, term, EntryKind.COMMAND, data or b"entry %d" % index)
+def entry(index: int, term: int = 1, data: bytes = b"") -> LogEntry:
+    return LogEntry(index, term, EntryKind.COMMAND, data or b"entry %d" % index)
 
 
-def log(first: int, last: int, term: int = 1) -> list[Entry]:
+def log(first: int, last: int, term: int = 1) -> list[LogEntry]:
     return [entry(index, term) for index in range(first, last + 1)]
 
 
@@ -122,7 +122,7 @@ class TestSaving:
 
     def test_everything_is_there_again(self, store: Storage, path: Path) -> None:
         store.save(HardState(3, "b", 1), None, log(1, 4, 3))
-        store.save(None, None, [Entry(5, 3, EntryKind.MEMBERS, b"m"), Entry(6, 4, EntryKind.NOOP, b"")])
+        store.save(None, None, [LogEntry(5, 3, EntryKind.MEMBERS, b"m"), LogEntry(6, 4, EntryKind.NOOP, b"")])
         before = state(store)
         assert before[0] == HardState(3, "b", 1)
         assert [each.index for each in before[1]] == [1, 2, 3, 4, 5, 6]
@@ -130,7 +130,7 @@ class TestSaving:
         assert reopened(path) == before
 
     def test_kinds_come_back_as_kinds(self, store: Storage, path: Path) -> None:
-        store.save(None, None, [Entry(1, 1, EntryKind.MEMBERS, b"")])
+        store.save(None, None, [LogEntry(1, 1, EntryKind.MEMBERS, b"")])
         store.close()
         assert reopened(path)[1][0].kind is EntryKind.MEMBERS
 
@@ -142,7 +142,7 @@ class TestSaving:
         assert reopened(path)[1] == (*log(1, 2), *log(3, 4, term=2))
 
     @pytest.mark.parametrize("entries", [log(3, 3), log(2, 3), [entry(1), entry(3)]])
-    def test_hole_or_overlap_is_a_mistake_and_changes_nothing(self, store: Storage, entries: list[Entry]) -> None:
+    def test_hole_or_overlap_is_a_mistake_and_changes_nothing(self, store: Storage, entries: list[LogEntry]) -> None:
         store.save(HardState(1), None, log(1, 1) if entries[0].index != 1 else [])
         before = state(store)
         if entries[0].index == 2:
@@ -259,18 +259,18 @@ class TestSnapshots:
 WRITER = """
 import random, sys
 from dref_django.backends.raft.disk import storage
-from dref_django.backends.raft.core.messages import Entry, EntryKind, HardState, Members, Snapshot
+from dref_django.backends.raft.core.messages import EntryKind, HardState, LogEntry, Members, Snapshot
 storage.WAL_PAGES = 8
 store, dice = storage.Storage.open(sys.argv[1], "shop"), random.Random(int(sys.argv[2]))
 index = store.last_index
 while True:
-    entries = [Entry(index + n, 1, EntryKind.COMMAND, b"%d" % (index + n)) for n in range(1, dice.randint(2, 6))]
+    entries = [LogEntry(index + n, 1, EntryKind.COMMAND, b"%d" % (index + n)) for n in range(1, dice.randint(2, 6))]
     store.save(HardState(1, "a", index), None, entries)
     index = entries[-1].index
     if dice.random() < 0.1:
         for _ in store.compact(Snapshot(index - 2, 1, Members(), b"s" * 900_000), 10):
             index += 1
-            store.save(None, None, [Entry(index, 1, EntryKind.COMMAND, b"%d" % index)])
+            store.save(None, None, [LogEntry(index, 1, EntryKind.COMMAND, b"%d" % index)])
             print(index, flush=True)
     print(index, flush=True)
 """
@@ -600,10 +600,10 @@ class TestFullDisk:
 
 FORKING = """
 import os, sys
-from dref_django.backends.raft.core.messages import Entry, EntryKind, HardState
+from dref_django.backends.raft.core.messages import EntryKind, HardState, LogEntry
 from dref_django.backends.raft.disk.storage import Storage, StorageError
 store = Storage.open(sys.argv[1], "shop")
-store.save(HardState(1), None, [Entry(1, 1, EntryKind.COMMAND, b"before")])
+store.save(HardState(1), None, [LogEntry(1, 1, EntryKind.COMMAND, b"before")])
 if (child := os.fork()) == 0:
     try:
         store.save(HardState(2))
@@ -613,7 +613,7 @@ if (child := os.fork()) == 0:
     sys.exit()
 os.waitpid(child, 0)
 assert os.path.getsize(sys.argv[1] + "-wal") > 0
-store.save(HardState(1), None, [Entry(2, 1, EntryKind.COMMAND, b"after")])
+store.save(HardState(1), None, [LogEntry(2, 1, EntryKind.COMMAND, b"after")])
 os.kill(os.getpid(), 9)
 """
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dref_django.backends.raft.client.caller import Call
+from dref_django.backends.raft.client.caller import PendingBatch
 from dref_django.backends.retry import ReplyLost
 from dref_django.core.commands import Add, Status, Take, Window
 from dref_django.exceptions import DRefError, Unsupported
@@ -43,6 +43,6 @@ def test_version_waits_for_the_first_use_which_needs_only_a_majority(tmp_path):
     [(Add("n", 2**63), False, DRefError), (TAKE, False, Unsupported), (TAKE, True, ReplyLost)],
 )
 def test_refusal_says_that_nothing_was_changed_only_if_that_is_certain(command, was_lost, error):
-    call = Call(SPACE, [command], None, 0)
+    call = PendingBatch(SPACE, [command], None, 0)
     call.was_lost = was_lost
     assert type(call.refusal("upgrade")) is error

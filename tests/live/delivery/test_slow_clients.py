@@ -9,7 +9,7 @@ from typing import Any, Self
 import pytest
 
 from dref_django import Counter, DRef
-from dref_django.live.page.connection import Connection
+from dref_django.live.page.connection import PageConnection
 from dref_django.live.settings import Limits
 from tests.live.client import TIMEOUT, OnlyTest
 
@@ -30,7 +30,7 @@ class Carrier:
         self.closed: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         self._answers_pings = answers_pings
         self._news = asyncio.Condition()
-        self.connection = Connection("default", Limits(**limits), OnlyTest(), None, self._send, self._close)
+        self.connection = PageConnection("default", Limits(**limits), OnlyTest(), None, self._send, self._close)
 
     async def __aenter__(self) -> Self:
         await self.connection.open()

@@ -13,7 +13,7 @@ from django.template import engines
 from dref_django import Counter, Log, backends
 from dref_django.core.commands import Delete, Write
 from dref_django.live.delivery import log_feed
-from dref_django.live.page.connection import Connection
+from dref_django.live.page.connection import PageConnection
 from dref_django.live.policy import AsyncPolicy, Policy
 from dref_django.live.settings import Limits
 from dref_django.logs.pages import open_name
@@ -74,7 +74,9 @@ class Page:
     def __init__(self, policy=None, **limits):
         self.messages = asyncio.Queue()
         limits = Limits(heartbeat=FOR_EVER, **limits)
-        self.connection = Connection("default", limits, policy or OnlyTest(), Person(), self.messages.put, self._close)
+        self.connection = PageConnection(
+            "default", limits, policy or OnlyTest(), Person(), self.messages.put, self._close
+        )
 
     async def __aenter__(self):
         await self.connection.open()

@@ -6,7 +6,7 @@ import pytest
 from django.contrib.auth.models import AnonymousUser
 
 from dref_django.live.access import denials
-from dref_django.live.access.denials import RefusalLog
+from dref_django.live.access.denials import DenialLog
 from dref_django.live.delivery import fanout
 from dref_django.live.delivery.outbox import REPLIES
 from dref_django.live.policy import Policy
@@ -36,7 +36,7 @@ async def test_denial_is_logged_once_for_a_crowd(caplog):
 
 
 async def test_names_that_a_client_makes_up_do_not_flood_the_log(caplog):
-    log = RefusalLog()
+    log = DenialLog()
     for number in range(1000):
         log.add([str(number)], "denied")
     assert len(caplog.messages) == denials.LINES + 1

@@ -63,7 +63,7 @@ def test_any_message_stays_text(monkeypatch):
         self.stderr.write(HOSTILE, self.style.WARNING)
         raise CommandError(HOSTILE)
 
-    monkeypatch.setattr(refs.Get, "handle", handle)
+    monkeypatch.setattr(refs.GetCommand, "handle", handle)
     outcome, shown = dref("get", "a"), ESCAPED.replace(r"\n", "\n    ")
     assert (outcome.out, outcome.err) == (f"{shown}\n", f"{shown}\n{shown}")
 
@@ -119,7 +119,7 @@ def test_silent_command_says_that_it_is_working(monkeypatch):
         monkeypatch.setattr(terminal, "SILENCE", 0.01)
         screen.has_text.wait(PATIENCE)
 
-    monkeypatch.setattr(refs.Get, "handle", handle)
+    monkeypatch.setattr(refs.GetCommand, "handle", handle)
     call_command("dref", "get", "a", stderr=screen, no_color=True)
     assert screen.getvalue().startswith("Still working after ")
     assert " s, 7 moved ...\n" in screen.getvalue()

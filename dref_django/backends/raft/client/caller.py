@@ -2,7 +2,7 @@
 
 `Caller` keeps a session, numbers the batches that write, and retries when an answer is lost or there is no leader. It
 runs on the loop of the process's `Attachment`. The calling code waits for a future, at most until its deadline.
-`Call.is_doubtful` records whether the call may have been applied by then, so that the right error is raised.
+`PendingBatch.is_doubtful` records whether the call may have been applied by then, so that the right error is raised.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import msgpack
 from dref_django.backends.raft.encoding import encode_commands
 from dref_django.backends.raft.node.sessions import WINDOW
 from dref_django.backends.raft.node.state_machine import only_reads
-from dref_django.backends.raft.requests import Answer, Ask, Question, Request, Responder
+from dref_django.backends.raft.requests import Answer, Ask, BatchRequest, Question, Responder
 from dref_django.backends.retry import NotSent, ReplyLost
 from dref_django.core.commands import Command
 from dref_django.core.concurrency.futures import Future
@@ -42,7 +42,7 @@ class ReplyTooLarge(Exception):
     """The requested data does not fit into one answer."""
 
 
-class Call:
+class PendingBatch:
     """One batch under way."""
 
     def __init__(
@@ -71,7 +71,7 @@ class Call:
     def question(self, floor: int) -> Question:
         if self.only_reads:
             return Question(Ask.QUERY, (self.space, self.now, self.commands, 0))
-        return Question(Ask.BATCH, Request(self.session, self.number, floor, self.space, self.commands, self.now))
+        return Question(Ask.BATCH, BatchRequest(self.session, self.number, floor, self.space, self.commands, self.now))
 
     def refusal(self, reason: str) -> Exception:
         """The error for REFUSED. A leader of 5c37b41 has no other answer for a command that some node lacks."""
@@ -84,22 +84,22 @@ class Caller:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._mutex = threading.Lock()
-        self._inbox: deque[Call] = deque()
+        self._inbox: deque[PendingBatch] = deque()
         self._is_scheduled = self._is_closed = False
         # On the loop only:
         self._responder: Responder | None = None
-        self._parked: deque[Call] = deque()  # calls that wait for a node, a session, or room in its window
+        self._parked: deque[PendingBatch] = deque()  # calls that wait for a node, a session, or room in its window
         self.session = 0  # 0: there is none
         self.on_session: Callable[[int], None] = lambda session: None
         """Called with the id of each new session."""
         self._is_opening = False
         self._next_number = 1
-        self._outstanding: dict[int, Call] = {}  # by number, the lowest first
-        self._unanswered: list[Call] = []  # calls to retry after PAUSE
+        self._outstanding: dict[int, PendingBatch] = {}  # by number, the lowest first
+        self._unanswered: list[PendingBatch] = []  # calls to retry after PAUSE
 
     # --- from any thread ----------------------------------------------------------------------------------------
 
-    def submit(self, call: Call) -> None:
+    def submit(self, call: PendingBatch) -> None:
         """Raises `Stopped`, `NotSent`."""
         try:
             with self._mutex:
@@ -132,7 +132,7 @@ class Caller:
         self._loop.call_soon_threadsafe(ask)
         return future
 
-    def give_up(self, call: Call) -> NotSent | ReplyLost:
+    def give_up(self, call: PendingBatch) -> NotSent | ReplyLost:
         """Abandons a call, and returns the exception to raise."""
         with self._mutex:
             call.is_over = True
@@ -176,14 +176,14 @@ class Caller:
                 else:
                     self._parked.append(call)
 
-    def _begin(self, call: Call) -> bool:
+    def _begin(self, call: PendingBatch) -> bool:
         """Sends the call. Returns False if it must wait for a node, a session, or room in the window."""
         if self._responder is None or not (call.only_reads or self._number(call)):
             return False
         self._put(call, self._responder)
         return True
 
-    def _number(self, call: Call) -> bool:
+    def _number(self, call: PendingBatch) -> bool:
         """Gives a call its number once there is a session with room for it."""
         if call.number:
             return True
@@ -201,7 +201,7 @@ class Caller:
     def _floor(self) -> int:
         return next(iter(self._outstanding), self._next_number)
 
-    def _put(self, call: Call, responder: Responder) -> None:
+    def _put(self, call: PendingBatch, responder: Responder) -> None:
         with self._mutex:
             is_over = call.is_over or time.monotonic() > call.deadline
             call.is_doubtful |= not is_over  # stays True if an earlier answer was lost
@@ -210,7 +210,7 @@ class Caller:
             return
         responder.ask(call.question(self._floor()), lambda answer, body: self._answered(call, answer, body))
 
-    def _answered(self, call: Call, answer: Answer, body: bytes) -> None:
+    def _answered(self, call: PendingBatch, answer: Answer, body: bytes) -> None:
         if answer is Answer.DONE:
             self._end(call)
             if not call.outcome.done():
@@ -230,7 +230,7 @@ class Caller:
         else:
             self._fail(call, call.refusal(body.decode(errors="replace")))
 
-    def _expired(self, call: Call) -> None:
+    def _expired(self, call: PendingBatch) -> None:
         if call.session == self.session:
             self.session = 0
         self._end(call)
@@ -242,7 +242,7 @@ class Caller:
                 call.is_doubtful = False
             self._again(call)
 
-    def _again(self, call: Call) -> None:
+    def _again(self, call: PendingBatch) -> None:
         if not self._unanswered:
             self._loop.call_later(PAUSE, self._ask_again)
         self._unanswered.append(call)
@@ -266,11 +266,11 @@ class Caller:
                 self._parked.appendleft(call)  # the calls behind it wait too
                 return
 
-    def _end(self, call: Call) -> None:
+    def _end(self, call: PendingBatch) -> None:
         if self._outstanding.pop(call.number, None) is not None and self._parked:
             self._loop.call_soon(self._unpark)
 
-    def _fail(self, call: Call, error: Exception) -> None:
+    def _fail(self, call: PendingBatch, error: Exception) -> None:
         self._end(call)
         if not call.outcome.done():
             call.outcome.set_exception(error)

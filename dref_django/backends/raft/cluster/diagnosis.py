@@ -36,12 +36,12 @@ GAUGES_TIMEOUT: Final = 0.5
 """Seconds to wait for the status of this machine's node for metrics: a scrape must not hang."""
 
 
-class Refused(DRefError):
+class MemberChangeRefused(DRefError):
     """The cluster refuses a change of its members; the message says why. Nothing was changed."""
 
 
 def ask(backend: RaftBackend, question: Question) -> Any:
-    """Retries until it can return the decoded answer. Raises `Unavailable` after the timeout, and `Refused`."""
+    """Retries until it has the decoded answer. Raises `Unavailable` after the timeout, and `MemberChangeRefused`."""
     deadline = time.monotonic() + backend.params.timeout
     attachment = backend.attach()
     while (left := deadline - time.monotonic()) > 0:
@@ -52,9 +52,9 @@ def ask(backend: RaftBackend, question: Question) -> Any:
         if answer is Answer.DONE:
             return msgpack.unpackb(body) if body else None
         if answer is Answer.REFUSED:
-            raise Refused(body.decode())
+            raise MemberChangeRefused(body.decode())
         if answer is Answer.LOST and question.ask is Ask.CHANGE:
-            raise Refused("the leader was lost before it answered: check whether the change was made")
+            raise MemberChangeRefused("the leader was lost before it answered: check whether the change was made")
         time.sleep(RETRY)
     raise Unavailable(attachment.trouble or "there is no leader, or it does not answer")
 

@@ -51,14 +51,14 @@ class News(NamedTuple):
 class Step(Enum):
     WAIT = "wait"
     PROMISE = "promise"
-    """Promise to found the cluster with `Decision.nodes`. Save the promise before announcing it."""
+    """Promise to found the cluster with `FoundingDecision.nodes`. Save the promise before announcing it."""
     FOUND = "found"
-    """Found the cluster with `Decision.nodes` as its first members."""
+    """Found the cluster with `FoundingDecision.nodes` as its first members."""
     JOIN = "join"
     """Start empty: the leader of the existing cluster adds this node."""
 
 
-class Decision(NamedTuple):
+class FoundingDecision(NamedTuple):
     step: Step
     nodes: frozenset[str] = NOBODY
     why: str = ""
@@ -77,13 +77,13 @@ def decide(
     promised: frozenset[str],
     others: Mapping[str, News],
     unanswered: Mapping[str, str] | None = None,
-) -> Decision:
+) -> FoundingDecision:
     """`others`: the latest news of each reachable node. `promised`: this node's promise; empty if it has made none.
 
     `unanswered`: the addresses from which there is no news, each with the reason.
     """
     if any(news.has_state for news in others.values()):
-        return Decision(Step.JOIN)
+        return FoundingDecision(Step.JOIN)
     decision = _among_empty_nodes(me, expect, voters, promised, others)
     if not unanswered:
         return decision
@@ -94,45 +94,47 @@ def decide(
         f"for an answer from {places}, which may have the cluster's values. Start the node there, or let this host "
         "reach it. If there is none, take the address out of NODES or SERVICES"
     )
-    return Decision(Step.WAIT, decision.nodes, why)
+    return FoundingDecision(Step.WAIT, decision.nodes, why)
 
 
 def _among_empty_nodes(
     me: str, expect: int, voters: int, promised: frozenset[str], others: Mapping[str, News]
-) -> Decision:
+) -> FoundingDecision:
     if promised:
         return _with_promise(me, voters, promised, others)
     for news in others.values():
         if me in news.promised and news.promised <= {me, *others}:
-            return Decision(Step.PROMISE, news.promised)  # adopt the peer's set: this node's own choice may differ
+            return FoundingDecision(
+                Step.PROMISE, news.promised
+            )  # adopt the peer's set: this node's own choice may differ
     nodes = frozenset((me, *others))
     if len(nodes) < expect:
-        return Decision(
+        return FoundingDecision(
             Step.WAIT, nodes, f"for {expect - len(nodes)} more of the {expect} nodes needed to form the cluster"
         )
     if len(nodes) > expect:
         nodes = frozenset(sorted(nodes)[:expect])
         if me not in nodes:
-            return Decision(Step.WAIT, nodes, "for the cluster to be formed by other nodes")
+            return FoundingDecision(Step.WAIT, nodes, "for the cluster to be formed by other nodes")
     if all(others[node].sees >= nodes for node in nodes - {me}):
-        return Decision(Step.PROMISE, nodes)
-    return Decision(Step.WAIT, nodes, "for the nodes of the new cluster to see each other")
+        return FoundingDecision(Step.PROMISE, nodes)
+    return FoundingDecision(Step.WAIT, nodes, "for the nodes of the new cluster to see each other")
 
 
-def _with_promise(me: str, voters: int, promised: frozenset[str], others: Mapping[str, News]) -> Decision:
+def _with_promise(me: str, voters: int, promised: frozenset[str], others: Mapping[str, News]) -> FoundingDecision:
     members = first_members(promised, voters)
     for node in sorted(promised - {me}):
         if node in others and first_members(promised, others[node].voters) != members:
             why = f"because VOTERS is {others[node].voters} at {node} and {voters} here: use one value on all nodes"
-            return Decision(Step.WAIT, promised, why)
+            return FoundingDecision(Step.WAIT, promised, why)
     missing = sorted(node for node in promised - {me} if node not in others or others[node].promised != promised)
     if not missing:
-        return Decision(Step.FOUND, promised)
+        return FoundingDecision(Step.FOUND, promised)
     torn = [node for node in missing if node in others and others[node].promised]
     if torn:
         why = (
             f"because {', '.join(torn)} is forming a cluster with other nodes: "
             "stop either that node or this one, delete its DATA_DIR and start it again"
         )
-        return Decision(Step.WAIT, promised, why)
-    return Decision(Step.WAIT, promised, f"for {', '.join(missing)} to agree to form the cluster")
+        return FoundingDecision(Step.WAIT, promised, why)
+    return FoundingDecision(Step.WAIT, promised, f"for {', '.join(missing)} to agree to form the cluster")

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import msgpack
 
-from dref_django.backends.raft.core.log import Log
-from dref_django.backends.raft.core.membership import History
+from dref_django.backends.raft.core.log import RaftLog
+from dref_django.backends.raft.core.membership import MembershipHistory
 from dref_django.backends.raft.disk.storage import Storage, StorageError
 from dref_django.backends.raft.node.host import DATABASE
 from dref_django.backends.raft.node.host_lock import HostLock
@@ -151,10 +151,10 @@ def _read_folder(options: Options) -> NodeStatus | None:
             return None
         with lock, closing(Storage.open(options.data_dir / DATABASE, options.cluster)) as storage:
             snapshot = storage.snapshot()
-            log = Log(snapshot, storage.entries(), storage.hard_state.commit)
+            log = RaftLog(snapshot, storage.entries(), storage.hard_state.commit)
     except (OSError, StorageError):
         return None
-    members = History(snapshot, log).current
+    members = MembershipHistory(snapshot, log).current
     return {
         "node": storage.node_id,
         "role": STOPPED,

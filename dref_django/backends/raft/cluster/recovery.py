@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 
-from dref_django.backends.raft.core.messages import Entry, EntryKind, HardState, Members
+from dref_django.backends.raft.core.messages import EntryKind, HardState, LogEntry, Members
 from dref_django.backends.raft.disk.storage import Storage
 from dref_django.backends.raft.node.host import DATABASE
 from dref_django.backends.raft.node.host_lock import HostLock
@@ -42,8 +42,8 @@ def _make_sole_member(storage: Storage) -> str:
         raise NotRecovered(f"{storage.path} holds nothing yet: nothing to recover from.")
     members = Members(frozenset({node}))
     entries = (
-        Entry(last + 1, term, EntryKind.MEMBERS, members.encode()),
-        Entry(last + 2, term, EntryKind.COMMAND, plain_entry(Kind.RENAME, 0, secrets.token_hex(8))),
+        LogEntry(last + 1, term, EntryKind.MEMBERS, members.encode()),
+        LogEntry(last + 2, term, EntryKind.COMMAND, plain_entry(Kind.RENAME, 0, secrets.token_hex(8))),
     )
     storage.save(HardState(term, "", storage.hard_state.commit), None, entries, None)
     return (

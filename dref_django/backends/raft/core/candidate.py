@@ -6,14 +6,14 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from .membership import quorum
-from .messages import Append, Heartbeat, Message, PreVote, PreVoteReply, SnapshotChunk, Vote, VoteReply
+from .messages import AppendEntries, Heartbeat, Message, PreVote, PreVoteReply, SnapshotChunk, Vote, VoteReply
 from .ready import Role
 
 if TYPE_CHECKING:
     from .replica import Replica
 
 
-class Candidate:
+class CandidateRole:
     """Campaigns in the replica's term. With `pre` it asks for pre-votes for the next term, and changes nothing yet."""
 
     leader: str | None = None
@@ -28,7 +28,7 @@ class Candidate:
         self._timeout = replica.config.election_ticks + replica.random.randrange(replica.config.election_ticks)
         self.handlers: dict[type[Message], Callable[[Any], None]] = {
             PreVoteReply if pre else VoteReply: self._on_reply,
-            Append: self._on_leader,
+            AppendEntries: self._on_leader,
             Heartbeat: self._on_leader,
             SnapshotChunk: self._on_leader,
         }
@@ -69,7 +69,7 @@ class Candidate:
         elif len(self._votes) - sum(self._votes.values()) > len(voters) - needed:
             replica.follow(replica.term, None)
 
-    def _on_leader(self, message: Append | Heartbeat | SnapshotChunk) -> None:
+    def _on_leader(self, message: AppendEntries | Heartbeat | SnapshotChunk) -> None:
         """Someone else was elected in this term (or, for a pre-candidate, still leads it)."""
         self._replica.follow(message.term, message.sender)
         self._replica.role.handlers[type(message)](message)

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from .messages import (
-    Append,
-    AppendReply,
+    AppendEntries,
+    AppendEntriesReply,
     Heartbeat,
     HeartbeatReply,
     Message,
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from .replica import Replica
 
 
-class Follower:
+class FollowerRole:
     name = Role.FOLLOWER
 
     def __init__(self, replica: Replica, leader: str | None) -> None:
@@ -34,7 +34,7 @@ class Follower:
         self._incoming = bytearray()
         """The bytes received so far of the leader's snapshot at `_incoming_index`."""
         self.handlers: dict[type[Message], Callable[[Any], None]] = {
-            Append: self._on_append,
+            AppendEntries: self._on_append,
             Heartbeat: self._on_heartbeat,
             SnapshotChunk: self._on_chunk,
             TimeoutNow: self._on_timeout_now,
@@ -63,7 +63,7 @@ class Follower:
 
     # The log
 
-    def _on_append(self, message: Append) -> None:
+    def _on_append(self, message: AppendEntries) -> None:
         self._note_leader(message.sender)
         replica, log = self._replica, self._replica.log
         if message.prev_index < log.commit:
@@ -77,10 +77,12 @@ class Follower:
         else:
             index, term = log.last_agreement(message.prev_index, message.prev_term)
             replica.outbox.append(
-                AppendReply(replica.node_id, message.sender, replica.term, False, message.prev_index, index, term)
+                AppendEntriesReply(
+                    replica.node_id, message.sender, replica.term, False, message.prev_index, index, term
+                )
             )
 
-    def _merge(self, message: Append) -> None:
+    def _merge(self, message: AppendEntries) -> None:
         """Appends the new entries. Truncates only at a conflict: entries after a match may have been acknowledged, and
         a delayed or repeated message must not remove them."""
         replica, log = self._replica, self._replica.log
@@ -96,10 +98,10 @@ class Follower:
                 replica.append(entries[at:])
                 return
 
-    def _acknowledge(self, message: Append | SnapshotChunk, index: int) -> None:
+    def _acknowledge(self, message: AppendEntries | SnapshotChunk, index: int) -> None:
         """Uses the outbox, so the reply is sent only after all changes so far are on disk."""
         replica = self._replica
-        replica.outbox.append(AppendReply(replica.node_id, message.sender, replica.term, True, index, 0, 0))
+        replica.outbox.append(AppendEntriesReply(replica.node_id, message.sender, replica.term, True, index, 0, 0))
 
     def _on_heartbeat(self, message: Heartbeat) -> None:
         self._note_leader(message.sender)

@@ -9,17 +9,17 @@ from typing import TYPE_CHECKING, Any
 from .errors import NotLeader, RaftError
 from .membership import changed, quorum, reached_by_quorum
 from .messages import (
-    AppendReply,
+    AppendEntriesReply,
     Change,
-    Entry,
     EntryKind,
     HeartbeatReply,
+    LogEntry,
     Message,
     Promote,
     SnapshotReply,
     TimeoutNow,
 )
-from .progress import Progress, State
+from .progress import Progress, ReplicationState
 from .ready import PeerStatus, Role
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ REMOVED_TIMEOUTS = 4
 """A removed node is still sent the log for this many election time-outs, so that it learns of its removal."""
 
 
-class Leader:
+class LeaderRole:
     name = Role.LEADER
 
     def __init__(self, replica: Replica) -> None:
@@ -50,7 +50,7 @@ class Leader:
         self._confirming: deque[tuple[int, int, list[object]]] = deque()
         """Reads that wait for a round: the round, the commit index when it began, and the contexts."""
         self.handlers: dict[type[Message], Callable[[Any], None]] = {
-            AppendReply: self._on_append_reply,
+            AppendEntriesReply: self._on_append_reply,
             HeartbeatReply: self._on_heartbeat_reply,
             SnapshotReply: self._on_snapshot_reply,
         }
@@ -65,7 +65,7 @@ class Leader:
         """Returns the index of the first new entry."""
         replica = self._replica
         first = replica.log.last_index + 1
-        replica.append([Entry(index, replica.term, kind, data) for index, (kind, data) in enumerate(items, first)])
+        replica.append([LogEntry(index, replica.term, kind, data) for index, (kind, data) in enumerate(items, first)])
         self.dirty = True
         return first
 
@@ -162,7 +162,7 @@ class Leader:
 
     def _has_caught_up(self, progress: Progress) -> bool:
         """Compares with the commit index of the last heartbeat: under load a peer never reaches the last entry."""
-        return progress.state is State.REPLICATE and progress.match >= self._commit_at_heartbeat
+        return progress.state is ReplicationState.REPLICATE and progress.match >= self._commit_at_heartbeat
 
     def has_active_leader(self) -> bool:
         return True
@@ -175,7 +175,7 @@ class Leader:
             progress.replied_at = self.now
         return progress
 
-    def _on_append_reply(self, message: AppendReply) -> None:
+    def _on_append_reply(self, message: AppendEntriesReply) -> None:
         progress = self._note_alive(message.sender)
         if progress is None or message.index > self._replica.log.last_index:
             return
@@ -285,7 +285,7 @@ class Leader:
 
     def report_unreachable(self, peer: str) -> None:
         progress = self.progress.get(peer)
-        if progress is not None and progress.state is State.REPLICATE:
+        if progress is not None and progress.state is ReplicationState.REPLICATE:
             progress.probe()
             self.dirty = True
 

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from .messages import Entry, Snapshot
+from .messages import LogEntry, Snapshot
 
 ENTRY_OVERHEAD = 16
 """Bytes that each entry counts in addition to its data, so that limits also apply to empty entries."""
 
 
-class Log:
+class RaftLog:
     """Entries `base + 1 ... last_index`. At most one batch at a time is on its way to the disk.
 
     Invariants: base <= applied <= commit <= last_index (during the restoration of a snapshot applied lags behind
     base); persisted <= offered <= last_index; what is committed is never truncated.
     """
 
-    def __init__(self, snapshot: Snapshot | None, entries: Sequence[Entry], commit: int) -> None:
+    def __init__(self, snapshot: Snapshot | None, entries: Sequence[LogEntry], commit: int) -> None:
         at = snapshot.index if snapshot else 0
         if entries and entries[0].index <= at:
             # Entries that the snapshot covers were kept for slow followers. The oldest becomes the base, because the
@@ -53,7 +53,7 @@ class Log:
             return self.entries[at - 1].term if at <= len(self.entries) else None
         return self.base_term if at == 0 else None
 
-    def append(self, entries: Iterable[Entry]) -> None:
+    def append(self, entries: Iterable[LogEntry]) -> None:
         self.entries.extend(entries)
 
     def truncate(self, index: int) -> None:
@@ -66,7 +66,7 @@ class Log:
             self.offered = index - 1
             self.persisted = min(self.persisted, index - 1)
 
-    def slice(self, first: int, max_bytes: int) -> tuple[Entry, ...]:
+    def slice(self, first: int, max_bytes: int) -> tuple[LogEntry, ...]:
         """Entries from `first` on, up to `max_bytes` in total. The first entry is included even if it is larger."""
         entries = self.entries
         start = end = first - self.base - 1
@@ -78,7 +78,7 @@ class Log:
             end += 1
         return tuple(entries[start:end])
 
-    def between(self, after: int, until: int) -> tuple[Entry, ...]:
+    def between(self, after: int, until: int) -> tuple[LogEntry, ...]:
         """Entries after `after` up to and including `until`."""
         return tuple(self.entries[after - self.base : until - self.base])
 

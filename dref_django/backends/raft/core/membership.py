@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from .errors import RaftError
-from .log import Log
-from .messages import AddLearner, Change, Demote, Entry, EntryKind, Members, Promote, Remove, Snapshot
+from .log import RaftLog
+from .messages import AddLearner, Change, Demote, EntryKind, LogEntry, Members, Promote, Remove, Snapshot
 
 
 def quorum(voters: frozenset[str]) -> int:
@@ -51,10 +51,10 @@ def changed(members: Members, change: Change) -> Members:
             return Members(voters - {node}, learners - {node})
 
 
-class History:
+class MembershipHistory:
     """The current members, and earlier memberships for as long as the log may return to them."""
 
-    def __init__(self, snapshot: Snapshot | None, log: Log) -> None:
+    def __init__(self, snapshot: Snapshot | None, log: RaftLog) -> None:
         self._entries: list[tuple[int, Members]] = [(0, Members())]
         if snapshot:
             self.restore(snapshot)
@@ -72,7 +72,7 @@ class History:
     def as_of(self, index: int) -> Members:
         return next(members for at, members in reversed(self._entries) if at <= index)
 
-    def append(self, entries: Iterable[Entry]) -> None:
+    def append(self, entries: Iterable[LogEntry]) -> None:
         for entry in entries:
             if entry.kind == EntryKind.MEMBERS:
                 self._entries.append((entry.index, Members.decode(entry.data)))

@@ -26,7 +26,7 @@ class EntryKind(IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class LogEntry:
     index: int
     term: int
     kind: EntryKind
@@ -128,17 +128,17 @@ class VoteReply(Message):
 
 
 @dataclass(frozen=True, slots=True)
-class Append(Message):
+class AppendEntries(Message):
     """The entries after (prev_index, prev_term), and how far this leader knows the log to be committed."""
 
     prev_index: int
     prev_term: int
     commit: int
-    entries: tuple[Entry, ...]
+    entries: tuple[LogEntry, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class AppendReply(Message):
+class AppendEntriesReply(Message):
     """`success`: all entries up to `index` are on the sender's disk and match the log of the leader of `term`.
 
     Otherwise `index` is the refused prev_index, and (hint_index, hint_term) is the last entry of the sender's log at
@@ -182,7 +182,7 @@ class SnapshotChunk(Message):
 
 @dataclass(frozen=True, slots=True)
 class SnapshotReply(Message):
-    """The sender has the first `offset` bytes of the snapshot at `index`. An AppendReply confirms the last chunk."""
+    """The sender has the first `offset` bytes of the snapshot at `index`. AppendEntriesReply confirms the end."""
 
     index: int
     offset: int

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from .errors import NotLeader
-from .leader import Leader
-from .messages import Change, Entry, EntryKind, HardState, Members, Message, Snapshot
+from .leader import LeaderRole
+from .messages import Change, EntryKind, HardState, LogEntry, Members, Message, Snapshot
 from .ready import Config, Dice, Ready, Role, Status
 from .replica import Replica
 
@@ -14,14 +14,14 @@ MAX_COMMITTED = 4096
 """Maximum entries to apply per turn, so that a restart with a long log does not block other work."""
 
 
-def bootstrap(members: Members) -> tuple[HardState, tuple[Entry, ...]]:
+def bootstrap(members: Members) -> tuple[HardState, tuple[LogEntry, ...]]:
     """Returns the hard state and the log that every founding node must have on disk before its first start.
 
     Raises ValueError for members without voters. A node that joins later starts with an empty disk instead.
     """
     if not members.voters:
         raise ValueError("a cluster needs at least one voter")
-    return HardState(term=1, vote="", commit=1), (Entry(1, 1, EntryKind.MEMBERS, members.encode()),)
+    return HardState(term=1, vote="", commit=1), (LogEntry(1, 1, EntryKind.MEMBERS, members.encode()),)
 
 
 class Raft:
@@ -33,7 +33,7 @@ class Raft:
         *,
         hard_state: HardState,
         snapshot: Snapshot | None,
-        entries: Sequence[Entry],
+        entries: Sequence[LogEntry],
         random: Dice,
     ) -> None:
         """Starts as a follower from what was on disk; the state machine starts from `snapshot`, or empty.
@@ -81,7 +81,7 @@ class Raft:
         `witness`: the node that relayed the read, and its term after it received the read. If this is the leader's
         term, no heartbeat is needed to confirm that the node still follows."""
         role, (node, term) = self._replica.role, witness
-        if isinstance(role, Leader):
+        if isinstance(role, LeaderRole):
             role.read(context, node if term == self._replica.term else "")
         else:
             self._replica.failed_reads.append(context)
@@ -94,7 +94,7 @@ class Raft:
     def report_unreachable(self, peer: str) -> None:
         """Reports that messages to `peer` were dropped. The leader probes the peer's log before it sends more."""
         role = self._replica.role
-        if isinstance(role, Leader):
+        if isinstance(role, LeaderRole):
             role.report_unreachable(peer)
 
     def compact(self, index: int, data: bytes, keep: int = 0) -> Snapshot | None:
@@ -115,9 +115,9 @@ class Raft:
         replica.history.compact(index)
         return replica.snapshot
 
-    def _leader(self) -> Leader:
+    def _leader(self) -> LeaderRole:
         role = self._replica.role
-        if not isinstance(role, Leader):
+        if not isinstance(role, LeaderRole):
             raise NotLeader(role.leader)
         return role
 
@@ -129,7 +129,7 @@ class Raft:
             return False
         replica, log = self._replica, self._replica.log
         return bool(
-            (isinstance(replica.role, Leader) and replica.role.dirty)
+            (isinstance(replica.role, LeaderRole) and replica.role.dirty)
             or replica.outbox
             or replica.early
             or log.offered < log.last_index
@@ -144,7 +144,7 @@ class Raft:
 
     def _flush(self) -> None:
         role = self._replica.role
-        if isinstance(role, Leader) and role.dirty:
+        if isinstance(role, LeaderRole) and role.dirty:
             role.flush()
 
     def _must_vote_sync(self) -> bool:
@@ -212,7 +212,7 @@ class Raft:
         written = ready.entries[-1].index if ready.entries else ready.snapshot.index if ready.snapshot else 0
         # Entries that were truncated meanwhile do not count, although they were written.
         log.persisted = max(log.persisted, min(written, log.offered))
-        if ready.entries and isinstance(replica.role, Leader):
+        if ready.entries and isinstance(replica.role, LeaderRole):
             replica.role.on_persisted()
 
     def early_messages(self) -> tuple[Message, ...]:
@@ -230,7 +230,7 @@ class Raft:
 
     def status(self) -> Status:
         replica, log, role = self._replica, self._replica.log, self._replica.role
-        leader = role if isinstance(role, Leader) else None
+        leader = role if isinstance(role, LeaderRole) else None
         return Status(
             node_id=replica.node_id,
             role=role.name,

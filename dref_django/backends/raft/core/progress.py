@@ -7,13 +7,13 @@ from enum import Enum
 from typing import TYPE_CHECKING
 
 from .log import ENTRY_OVERHEAD
-from .messages import Append, AppendReply, Entry, Heartbeat, Snapshot, SnapshotChunk, SnapshotReply
+from .messages import AppendEntries, AppendEntriesReply, Heartbeat, LogEntry, Snapshot, SnapshotChunk, SnapshotReply
 
 if TYPE_CHECKING:
     from .replica import Replica
 
 
-class State(Enum):
+class ReplicationState(Enum):
     PROBE = "probe"
     """The match index is unknown. The leader sends one append, and the next after its reply or a heartbeat reply."""
     REPLICATE = "replicate"
@@ -29,7 +29,7 @@ class Progress:
     """
 
     def __init__(self, replica: Replica, peer: str, now: int) -> None:
-        self.state = State.PROBE
+        self.state = ReplicationState.PROBE
         self.match = 0
         """Up to this index, the follower's log is known to be on disk and equal to the leader's."""
         self.replied_at = now
@@ -58,7 +58,7 @@ class Progress:
         self._inflight: deque[tuple[int, int]] = deque()  # last index and bytes of each append
         self._flight_bytes = 0
 
-    def _enter(self, state: State, next_index: int) -> None:
+    def _enter(self, state: ReplicationState, next_index: int) -> None:
         self.state = state
         self._next = max(next_index, self.match + 1)
         self._probing = False
@@ -70,23 +70,23 @@ class Progress:
 
     def probe(self) -> None:
         """Returns to PROBE after messages were dropped."""
-        self._enter(State.PROBE, self.match + 1)
+        self._enter(ReplicationState.PROBE, self.match + 1)
 
     # Messages to the follower
 
     def send(self, now: int) -> None:
         """Sends the entries or the chunk that may be sent now; otherwise the commit index, if it is new."""
         log, config = self._replica.log, self._replica.config
-        if self._next <= log.base and not self._probing and self.state is not State.SNAPSHOT:
-            self._enter(State.SNAPSHOT, self._next)
+        if self._next <= log.base and not self._probing and self.state is not ReplicationState.SNAPSHOT:
+            self._enter(ReplicationState.SNAPSHOT, self._next)
             self._snapshot = self._replica.snapshot
-        if self.state is State.SNAPSHOT:
+        if self.state is ReplicationState.SNAPSHOT:
             self._send_chunk(now)
             return
-        if self.state is State.PROBE and not self._probing:
+        if self.state is ReplicationState.PROBE and not self._probing:
             self._probing = True
             self._append(log.slice(self._next, config.max_batch_bytes))
-        while self.state is State.REPLICATE and self._next <= log.last_index and self._has_room():
+        while self.state is ReplicationState.REPLICATE and self._next <= log.last_index and self._has_room():
             entries = log.slice(self._next, config.max_batch_bytes)
             self._append(entries)
             size = sum(len(entry.data) for entry in entries) + ENTRY_OVERHEAD * len(entries)
@@ -100,11 +100,13 @@ class Progress:
         config = self._replica.config
         return len(self._inflight) < config.max_inflight and self._flight_bytes < config.max_inflight_bytes
 
-    def _append(self, entries: tuple[Entry, ...]) -> None:
+    def _append(self, entries: tuple[LogEntry, ...]) -> None:
         replica, log, previous = self._replica, self._replica.log, self._next - 1
         self._sent_commit = log.commit
         term = log.term_at(previous) or 0
-        replica.early.append(Append(replica.node_id, self._peer, replica.term, previous, term, log.commit, entries))
+        replica.early.append(
+            AppendEntries(replica.node_id, self._peer, replica.term, previous, term, log.commit, entries)
+        )
 
     def heartbeat(self, number: int) -> None:
         replica = self._replica
@@ -132,8 +134,8 @@ class Progress:
         self._next = max(self._next, self.match + 1)
         while self._inflight and self._inflight[0][0] <= index:
             self._flight_bytes -= self._inflight.popleft()[1]
-        if self.state is not State.REPLICATE and self._agrees(index):
-            self._enter(State.REPLICATE, self.match + 1)
+        if self.state is not ReplicationState.REPLICATE and self._agrees(index):
+            self._enter(ReplicationState.REPLICATE, self.match + 1)
 
     def _agrees(self, index: int) -> bool:
         """Whether an acknowledged `index` ends the search for where the logs agree; an old answer does not."""
@@ -141,24 +143,24 @@ class Progress:
             return index == self.match
         return self.match >= min(self._snapshot.index, self._replica.log.base)
 
-    def refused(self, message: AppendReply) -> None:
+    def refused(self, message: AppendEntriesReply) -> None:
         """Handles a refused append: the follower has no matching entry at `message.index`. Its hint is the last entry
         at which the logs could agree. The leader then skips its own entries that the hint rules out (section 5.3 of the
         Raft paper, in both directions), so that each round trip skips at least one whole term."""
-        if message.index <= self.match or self.state is State.SNAPSHOT:
+        if message.index <= self.match or self.state is ReplicationState.SNAPSHOT:
             return  # an old answer
-        if self.state is State.PROBE and message.index != self._next - 1:
+        if self.state is ReplicationState.PROBE and message.index != self._next - 1:
             return
         index = message.hint_index
         if message.hint_term:
             index, _ = self._replica.log.last_agreement(index, message.hint_term)
-        self._enter(State.PROBE, min(message.index, index + 1))
+        self._enter(ReplicationState.PROBE, min(message.index, index + 1))
 
     def heartbeat_answered(self, number: int) -> None:
         """The follower is alive, so appends that may have been lost are retried."""
         self.round = max(self.round, number)
         self._probing = False
-        if self.state is State.REPLICATE and self._inflight and self._last_match == self.match:
+        if self.state is ReplicationState.REPLICATE and self._inflight and self._last_match == self.match:
             self._append(())  # refused if anything before it is missing
         self._last_match = self.match
 

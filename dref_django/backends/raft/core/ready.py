@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any, NamedTuple, Protocol
 
-from .messages import Entry, HardState, Members, Message, Snapshot
+from .messages import HardState, LogEntry, Members, Message, Snapshot
 
 
 class Dice(Protocol):
@@ -56,7 +56,7 @@ class Ready(NamedTuple):
     """False: there is nothing to write, or only a new `commit`, which may wait for the next write, or be lost."""
     truncate_from: int | None
     """Entries from this index on are void: delete them before writing `entries`."""
-    entries: tuple[Entry, ...]
+    entries: tuple[LogEntry, ...]
     """To be appended to the log on disk."""
     snapshot: Snapshot | None
     """A snapshot from the leader. It replaces the state machine, the log up to its index, and the snapshot on disk.
@@ -65,7 +65,7 @@ class Ready(NamedTuple):
     """May be sent at once, in parallel to the disk."""
     messages: tuple[Message, ...]
     """To be sent only after the state in the fields above is durable."""
-    committed: tuple[Entry, ...]
+    committed: tuple[LogEntry, ...]
     """To be applied in this order. A `Raft` instance returns each entry once."""
     reads: tuple[Any, ...]
     """Contexts of confirmed reads, to be served after `committed` is applied."""

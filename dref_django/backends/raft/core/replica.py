@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from .candidate import Candidate
-from .follower import Follower
-from .leader import Leader
-from .log import Log
-from .membership import History
+from .candidate import CandidateRole
+from .follower import FollowerRole
+from .leader import LeaderRole
+from .log import RaftLog
+from .membership import MembershipHistory
 from .messages import (
-    Append,
-    AppendReply,
-    Entry,
+    AppendEntries,
+    AppendEntriesReply,
     HardState,
     Heartbeat,
+    LogEntry,
     Members,
     Message,
     PreVote,
@@ -26,20 +26,25 @@ from .messages import (
 )
 from .ready import Config, Dice
 
-FROM_LEADER = (Append, Heartbeat, SnapshotChunk)
+FROM_LEADER = (AppendEntries, Heartbeat, SnapshotChunk)
 
 
 class Replica:
     def __init__(
-        self, config: Config, hard_state: HardState, snapshot: Snapshot | None, entries: Sequence[Entry], random: Dice
+        self,
+        config: Config,
+        hard_state: HardState,
+        snapshot: Snapshot | None,
+        entries: Sequence[LogEntry],
+        random: Dice,
     ) -> None:
         self.config = config
         self.node_id = config.node_id
         self.random = random
         self.term = hard_state.term
         self.vote = hard_state.vote
-        self.log = Log(snapshot, entries, hard_state.commit)
-        self.history = History(snapshot, self.log)
+        self.log = RaftLog(snapshot, entries, hard_state.commit)
+        self.history = MembershipHistory(snapshot, self.log)
         self.snapshot = snapshot
         """The latest snapshot, for followers that need compacted entries."""
         self.received: Snapshot | None = None
@@ -51,7 +56,7 @@ class Replica:
         self.reads: list[tuple[int, object]] = []
         """Confirmed reads: the index that must be applied first, and the context."""
         self.failed_reads: list[object] = []
-        self.role: Follower | Candidate | Leader = Follower(self, None)
+        self.role: FollowerRole | CandidateRole | LeaderRole = FollowerRole(self, None)
         """Holds the state of the current role, and is replaced at each change of role. Its `handlers` take the messages
         of the current term that concern the role; others, except requests for votes, are dropped."""
 
@@ -95,7 +100,7 @@ class Replica:
         """Answers a request with the current term, so that its sender steps down, or catches up and can be elected."""
         to, term = message.sender, self.term
         if isinstance(message, FROM_LEADER):
-            self.outbox.append(AppendReply(self.node_id, to, term, False, 0, 0, 0))
+            self.outbox.append(AppendEntriesReply(self.node_id, to, term, False, 0, 0, 0))
         elif isinstance(message, Vote):
             self.outbox.append(VoteReply(self.node_id, to, term, False))
         elif isinstance(message, PreVote):
@@ -124,27 +129,27 @@ class Replica:
     # Changes of role
 
     def follow(self, term: int, leader: str | None) -> None:
-        if isinstance(self.role, Leader):
+        if isinstance(self.role, LeaderRole):
             self.role.fail_reads()
         if term > self.term:
             self.term, self.vote = term, ""
-        self.role = Follower(self, leader)
+        self.role = FollowerRole(self, leader)
 
     def campaign(self, *, pre: bool, forced: bool = False) -> None:
         if not pre:
             self.term, self.vote = self.term + 1, self.node_id
-        candidate = Candidate(self, pre=pre, forced=forced)
+        candidate = CandidateRole(self, pre=pre, forced=forced)
         self.role = candidate
         candidate.start()
 
     def lead(self) -> None:
-        leader = Leader(self)
+        leader = LeaderRole(self)
         self.role = leader
         leader.start()
 
     # The log
 
-    def append(self, entries: Sequence[Entry]) -> None:
+    def append(self, entries: Sequence[LogEntry]) -> None:
         self.log.append(entries)
         self.history.append(entries)
 

@@ -21,10 +21,10 @@ from zlib import crc32
 
 import msgpack
 
-from dref_django.backends.raft.core.messages import Entry, EntryKind, HardState, Members, Snapshot
+from dref_django.backends.raft.core.messages import EntryKind, HardState, LogEntry, Members, Snapshot
 from dref_django.backends.raft.encoding import decode_commands, encode_commands
 from dref_django.backends.raft.node.state_machine import Kind, batch_entry
-from dref_django.backends.raft.requests import Request
+from dref_django.backends.raft.requests import BatchRequest
 from dref_django.core.commands import Read, check_batch
 
 from . import rows
@@ -107,20 +107,20 @@ def _verify(what: str, checksum: int, head: bytes, data: bytes) -> None:
         raise rows.Damaged(f"{what} was changed")
 
 
-def _entry(index: int, term: int, kind: int, data: bytes, checksum: int) -> Entry:
+def _entry(index: int, term: int, kind: int, data: bytes, checksum: int) -> LogEntry:
     _verify(f"entry {index}", checksum, struct.pack(">QQB", index, term, kind), data)
     if kind == EntryKind.COMMAND:
         purpose, now, *requests = msgpack.unpackb(data)
         if purpose == Kind.BATCH:
             data = batch_entry(now, map(_request, requests))
-    return Entry(index, term, EntryKind(kind), data)
+    return LogEntry(index, term, EntryKind(kind), data)
 
 
-def _request(abbreviated: Sequence[Any]) -> Request:
+def _request(abbreviated: Sequence[Any]) -> BatchRequest:
     session, number, above_floor, space, commands, *now = abbreviated
     try:
         check_batch(decode_commands(commands))
     except ValueError:
         # That release logged invalid batches and refused them afterwards. Today such an entry would stop the node.
         commands = encode_commands([Read("refused")])
-    return Request(session, number, number - above_floor, "dref" if space is None else space, commands, *now)
+    return BatchRequest(session, number, number - above_floor, "dref" if space is None else space, commands, *now)

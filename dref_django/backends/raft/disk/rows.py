@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Final
 from zlib import crc32
 
-from dref_django.backends.raft.core.messages import Entry, EntryKind, HardState, Members, Snapshot
+from dref_django.backends.raft.core.messages import EntryKind, HardState, LogEntry, Members, Snapshot
 
 LAYOUT: Final = 1
 APPLICATION: Final = 0x64726566  # "dref"
@@ -120,7 +120,7 @@ def read_state(connection: sqlite3.Connection) -> tuple[HardState, int]:
 # --- the log -------------------------------------------------------------------------------------------------------
 
 
-def append_entries(connection: sqlite3.Connection, entries: Sequence[Entry]) -> None:
+def append_entries(connection: sqlite3.Connection, entries: Sequence[LogEntry]) -> None:
     """Inserts many rows per statement: each statement releases the GIL, which is slow to regain in a busy process."""
     for start in range(0, len(entries), ROWS_PER_STATEMENT):
         some = entries[start : start + ROWS_PER_STATEMENT]
@@ -128,14 +128,14 @@ def append_entries(connection: sqlite3.Connection, entries: Sequence[Entry]) -> 
         connection.execute(f"INSERT INTO log VALUES {places}", [value for entry in some for value in _entry_row(entry)])  # noqa: S608
 
 
-def _entry_row(entry: Entry) -> tuple[int, int, int, bytes, int]:
+def _entry_row(entry: LogEntry) -> tuple[int, int, int, bytes, int]:
     index, term, kind, data = entry.index, entry.term, int(entry.kind), entry.data
     return index, term, kind, data, _checksum(data, index, term, kind)
 
 
-def read_entries(connection: sqlite3.Connection) -> list[Entry]:
+def read_entries(connection: sqlite3.Connection) -> list[LogEntry]:
     kinds = {int(kind): kind for kind in EntryKind}
-    entries: list[Entry] = []
+    entries: list[LogEntry] = []
     last = 0
     for index, term, kind, data, checksum in connection.execute("SELECT * FROM log ORDER BY position"):
         if checksum != _checksum(data, index, term, kind):
@@ -143,7 +143,7 @@ def read_entries(connection: sqlite3.Connection) -> list[Entry]:
         if entries and index != last + 1:
             raise Damaged(f"entry {last + 1} is missing")
         last = index
-        entries.append(Entry(index, term, kinds[kind], data))
+        entries.append(LogEntry(index, term, kinds[kind], data))
     return entries
 
 
@@ -208,7 +208,7 @@ def drop_some(connection: sqlite3.Connection, snapshot: int, keep_from: int) -> 
     return bool(connection.execute(pieces, (snapshot,)).rowcount) or last is not None
 
 
-def check_whole(state: HardState, last: int, snapshot: tuple[int, int], entries: Sequence[Entry]) -> None:
+def check_whole(state: HardState, last: int, snapshot: tuple[int, int], entries: Sequence[LogEntry]) -> None:
     """Checks that hard state, snapshot (index, term) and log are consistent. Raises `Damaged`."""
     index, term = snapshot
     end = entries[-1].index if entries else index

@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
-from dref_django.backends.raft.core.messages import Entry, HardState, Snapshot
+from dref_django.backends.raft.core.messages import HardState, LogEntry, Snapshot
 from dref_django.core.process import lifecycle
 from dref_django.exceptions import DRefError
 
@@ -63,7 +63,7 @@ class Storage:
         self._has_remains = False  # whether a failed transaction may have left frames in the write-ahead log
         self.hard_state, self.last_index = rows.read_state(connection)
         self._snapshot = rows.read_snapshot(connection)
-        self._entries: list[Entry] | None = rows.read_entries(connection)
+        self._entries: list[LogEntry] | None = rows.read_entries(connection)
         snapshot = self._snapshot
         self._snapshot_place = (snapshot.index, snapshot.term) if snapshot else (0, 0)
         rows.check_whole(self.hard_state, self.last_index, self._snapshot_place, self._entries)
@@ -93,7 +93,7 @@ class Storage:
                 return rows.read_snapshot(self._db())
         return self._snapshot
 
-    def entries(self) -> list[Entry]:
+    def entries(self) -> list[LogEntry]:
         """The log, without holes. It begins right after the snapshot, or earlier if older entries were kept."""
         if self._entries is None:
             with self._reading():
@@ -104,7 +104,7 @@ class Storage:
         self,
         hard_state: HardState | None = None,
         truncate_from: int | None = None,
-        entries: Sequence[Entry] = (),
+        entries: Sequence[LogEntry] = (),
         snapshot: Snapshot | None = None,
     ) -> None:
         """Installs the snapshot, truncates the log and appends to it, in that order. Durable when it returns.

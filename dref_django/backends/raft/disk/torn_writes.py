@@ -31,7 +31,7 @@ _MASK: Final = 0xFFFFFFFF
 Sums = tuple[int, int]
 
 
-class Frame(NamedTuple):
+class WalFrame(NamedTuple):
     page: int
     commit: int
     """Pages of the database after the transaction that this frame ends; 0 in its other frames."""
@@ -60,7 +60,7 @@ def find_damage(path: Path) -> str:
         return _find_two_transactions(_frames(file, page_size), (salts[0], salts[1]), sums, big)
 
 
-def _find_two_transactions(frames: Iterator[Frame], salts: tuple[int, int], sums: Sums, big: bool) -> str:
+def _find_two_transactions(frames: Iterator[WalFrame], salts: tuple[int, int], sums: Sums, big: bool) -> str:
     for number, frame in enumerate(frames, 1):
         sums = checksum(frame.body, big, sums)
         if frame.salts == salts and frame.sums == sums and frame.page:
@@ -77,10 +77,10 @@ def _find_two_transactions(frames: Iterator[Frame], salts: tuple[int, int], sums
     return ""
 
 
-def _frames(file: BinaryIO, page_size: int) -> Iterator[Frame]:
+def _frames(file: BinaryIO, page_size: int) -> Iterator[WalFrame]:
     while len(data := file.read(_frame.size + page_size)) == _frame.size + page_size:
         page, commit, salt, other_salt, first, second = _frame.unpack_from(data)
-        yield Frame(page, commit, (salt, other_salt), (first, second), data[:8] + data[_frame.size :])
+        yield WalFrame(page, commit, (salt, other_salt), (first, second), data[:8] + data[_frame.size :])
 
 
 def checksum(data: bytes, big: bool, sums: Sums) -> Sums:

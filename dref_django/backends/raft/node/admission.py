@@ -16,12 +16,12 @@ import msgpack
 
 from dref_django.backends.raft.cluster.identity import Identity, Peer
 from dref_django.backends.raft.cluster.network import ROUND, Network
-from dref_django.backends.raft.core.messages import Entry, EntryKind, Members
+from dref_django.backends.raft.core.messages import EntryKind, LogEntry, Members
 from dref_django.backends.raft.disk.disk_thread import Disk
 from dref_django.backends.raft.disk.storage import Storage
 from dref_django.backends.raft.encoding import decode_commands
 from dref_django.backends.raft.options import Options
-from dref_django.backends.raft.requests import Request
+from dref_django.backends.raft.requests import BatchRequest
 from dref_django.core.concurrency.supervisor import Supervisor
 from dref_django.exceptions import DRefError
 
@@ -135,16 +135,18 @@ def _read_log(storage: Storage, cluster: str) -> tuple[str, Members]:
     return cluster, members
 
 
-def _stores_value(entry: Entry) -> bool:
+def _stores_value(entry: LogEntry) -> bool:
     if entry.kind is not EntryKind.COMMAND:
         return False
     try:
         kind, _, *requests = msgpack.unpackb(entry.data)
-        return kind == Kind.BATCH and any(stores_value(decode_commands(Request(*each).commands)) for each in requests)
+        return kind == Kind.BATCH and any(
+            stores_value(decode_commands(BatchRequest(*each).commands)) for each in requests
+        )
     except (ValueError, TypeError):  # of a later release; the node says so when it comes to apply the entry
         return True
 
 
-def _is(kind: Kind, entry: Entry) -> bool:
+def _is(kind: Kind, entry: LogEntry) -> bool:
     """Does not decode the entry, which may be a batch of megabytes."""
     return entry.kind is EntryKind.COMMAND and entry.data[1:2] == bytes((kind,)) and entry.data[0] in SHORT_ARRAY

@@ -50,19 +50,19 @@ class LeaderClock:
         self._offset, self.stopped_at = None, monotonic()
 
 
-class Reading(NamedTuple):
+class ClockReading(NamedTuple):
     """A wall clock minus this node's monotonic clock. It is a range, because the reading took time to arrive."""
 
     low: int
     high: int
 
-    def ahead_of(self, other: Reading) -> int:
+    def ahead_of(self, other: ClockReading) -> int:
         """The certain difference; negative if this clock is behind, and 0 if the two agree."""
         difference = max(0, self.low - other.high) + min(0, self.high - other.low)
         return difference if abs(difference) > TOLERANCE else 0
 
 
-class Verdict(NamedTuple):
+class ClockEstimate(NamedTuple):
     now: int
     is_agreed: bool
     """Whether a majority of the voters shows this time. If not, it is the cautious choice: the earlier one."""
@@ -73,11 +73,11 @@ class WallClocks:
 
     def __init__(self, node_id: str) -> None:
         self._node_id = node_id
-        self._readings: dict[str, Reading | None] = {}  # None: the node's release does not tell its time
+        self._readings: dict[str, ClockReading | None] = {}  # None: the node's release does not tell its time
 
     def note(self, node: str, shown: int | None, asked_at: int) -> None:
         """Records what a node's clock showed at some moment between `asked_at` (monotonic) and now."""
-        self._readings[node] = None if shown is None else Reading(shown - monotonic(), shown - asked_at)
+        self._readings[node] = None if shown is None else ClockReading(shown - monotonic(), shown - asked_at)
 
     def has_heard(self, node: str) -> bool:
         return node == self._node_id or node in self._readings
@@ -85,7 +85,7 @@ class WallClocks:
     def forget_all_but(self, members: Collection[str]) -> None:
         self._readings = {node: reading for node, reading in self._readings.items() if node in members}
 
-    def verdict(self, voters: frozenset[str], since: int) -> Verdict | None:
+    def verdict(self, voters: frozenset[str], since: int) -> ClockEstimate | None:
         """The time by the voters' clocks. None: a leader that has waited `since` (monotonic) should wait longer."""
         readings = self._of(voters | {self._node_id})
         own = readings[self._node_id]
@@ -93,7 +93,7 @@ class WallClocks:
         heard = sum(map(self.has_heard, voters))
         if not is_agreed and heard < (len(voters) if monotonic() < since + GRACE else quorum(voters)):
             return None
-        return Verdict(monotonic() + (majority if own.ahead_of(majority) else own).low, is_agreed)
+        return ClockEstimate(monotonic() + (majority if own.ahead_of(majority) else own).low, is_agreed)
 
     def offsets(self, voters: frozenset[str], nodes: Collection[str]) -> tuple[dict[str, int], bool]:
         """How far the clock of each of `nodes` is ahead of the voters' time, and whether a majority agrees on that."""
@@ -101,15 +101,15 @@ class WallClocks:
         majority, is_agreed = _majority(readings, voters)
         return {node: reading.ahead_of(majority) for node, reading in readings.items()}, is_agreed
 
-    def _of(self, nodes: Collection[str]) -> dict[str, Reading]:
+    def _of(self, nodes: Collection[str]) -> dict[str, ClockReading]:
         before, shown, after = monotonic(), wall(), monotonic()
-        readings = {**self._readings, self._node_id: Reading(shown - after, shown - before)}
+        readings = {**self._readings, self._node_id: ClockReading(shown - after, shown - before)}
         return {node: reading for node, reading in readings.items() if node in nodes and reading is not None}
 
 
-def _majority(readings: dict[str, Reading], voters: frozenset[str]) -> tuple[Reading, bool]:
+def _majority(readings: dict[str, ClockReading], voters: frozenset[str]) -> tuple[ClockReading, bool]:
     """The time that a majority has reached (with fewer readings, the earliest), and whether a majority shows it."""
     counted = [readings[node] for node in voters if node in readings] or list(readings.values())
     place = min(quorum(voters), len(counted))
-    majority = Reading(sorted(each.low for each in counted)[-place], sorted(each.high for each in counted)[-place])
+    majority = ClockReading(sorted(each.low for each in counted)[-place], sorted(each.high for each in counted)[-place])
     return majority, sum(not each.ahead_of(majority) for each in counted) >= quorum(voters)

@@ -19,20 +19,20 @@ from functools import partial
 from typing import Final, NoReturn
 
 from dref_django.backends.raft.core.errors import NotLeader, RaftError
-from dref_django.backends.raft.core.messages import Change, Entry, EntryKind, HardState, Message, Snapshot
+from dref_django.backends.raft.core.messages import Change, EntryKind, HardState, LogEntry, Message, Snapshot
 from dref_django.backends.raft.core.node import Raft
 from dref_django.backends.raft.core.ready import Ready, Role
 from dref_django.backends.raft.disk.disk_thread import Disk
 from dref_django.backends.raft.disk.storage import Storage
 from dref_django.backends.raft.encoding import MAX_BATCH
 from dref_django.backends.raft.feeds import Notifier
-from dref_django.backends.raft.requests import Answer, Answered, Request, ignore
+from dref_django.backends.raft.requests import Answer, Answered, BatchRequest, ignore
 
-from .clock import TOLERANCE, LeaderClock, Verdict, WallClocks
+from .clock import TOLERANCE, ClockEstimate, LeaderClock, WallClocks
 from .inheritance import first_entries
 from .proposals import Proposal, entry_of, grouped
-from .reads import Query, Reads, Witness
-from .state_machine import Kind, Outcome, StateMachine, plain_entry
+from .reads import PendingRead, Reads, Witness
+from .state_machine import ApplyResult, Kind, StateMachine, plain_entry
 from .versions import Versions
 
 MAX_QUEUED: Final = 10_000
@@ -90,7 +90,7 @@ class Driver:
 
     # --- called by the node -------------------------------------------------------------------------------------
 
-    def batch(self, request: Request, answered: Answered) -> None:
+    def batch(self, request: BatchRequest, answered: Answered) -> None:
         if (commands := self.versions.checked(self.machine, request.commands, answered)) is not None:
             self._propose(Proposal(answered, request, commands))
 
@@ -117,7 +117,7 @@ class Driver:
         if len(self._reads.queued) >= MAX_QUEUED:
             answered(Answer.LATER, b"")
             return
-        self._reads.queued.append(Query(space, now, decoded, answered, witness))
+        self._reads.queued.append(PendingRead(space, now, decoded, answered, witness))
         self._schedule()
 
     def change(self, change: Change, answered: Answered) -> None:
@@ -178,7 +178,7 @@ class Driver:
         now = self._clock.now()
         return now - verdict.now if self._leads and (verdict := self._verdict()) else 0
 
-    def _verdict(self) -> Verdict | None:
+    def _verdict(self) -> ClockEstimate | None:
         return self.wall_clocks.verdict(self.raft.status().members.voters, self._clock.stopped_at)
 
     def _start_clock(self, last_index: int) -> None:
@@ -343,11 +343,11 @@ class Driver:
             for proposal in proposals:
                 proposal.answered(Answer.LOST, b"")
 
-    def _apply(self, entry: Entry) -> None:
+    def _apply(self, entry: LogEntry) -> None:
         term, proposals = self._waiting.pop(entry.index, (0, []))
         self._queued -= len(proposals)
         is_ours = term == entry.term
-        outcomes = [Outcome(Answer.DONE)]
+        outcomes = [ApplyResult(Answer.DONE)]
         if entry.kind is EntryKind.COMMAND:
             named = self.machine.cluster_id
             checked = [proposal.commands for proposal in proposals] if is_ours else ()

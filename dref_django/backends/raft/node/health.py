@@ -36,12 +36,12 @@ LOG_EVERY: Final = 600_000_000
 """How often a lasting warning is logged. All three are microseconds."""
 
 
-class Report(NamedTuple):
+class DiskReport(NamedTuple):
     received_at: int
     disk_wait: float
 
 
-class Health:
+class MemberHealth:
     """Runs on the node's loop."""
 
     def __init__(self, driver: Driver, relay: Relay, send: Callable[[str, bytes], bool]) -> None:
@@ -50,7 +50,7 @@ class Health:
         self._relay = relay
         self._send = send
         self._node_id = driver.raft.status().node_id
-        self._reports: dict[str, Report] = {}
+        self._reports: dict[str, DiskReport] = {}
         self._probed_at = clock.monotonic() - PROBE_EVERY
         self._logged_at: dict[str, int] = {}
         self._write: Ready | None = None  # the write that was under way at the last tick
@@ -118,7 +118,7 @@ class Health:
             return
         try:
             shown, disk_wait, open_questions, *_ = msgpack.unpackb(body)
-            shown, report, numbers = int(shown), Report(clock.monotonic(), float(disk_wait)), set(open_questions)
+            shown, report, numbers = int(shown), DiskReport(clock.monotonic(), float(disk_wait)), set(open_questions)
         except (TypeError, OverflowError, msgpack.UnpackException) as error:
             raise ValueError(f"invalid report: {error}") from error
         self._reports[node] = report

@@ -15,7 +15,7 @@ import secrets
 from typing import Final
 
 from dref_django.backends.raft.encoding import encode_commands
-from dref_django.backends.raft.requests import Request
+from dref_django.backends.raft.requests import BatchRequest
 from dref_django.core.commands import Renew
 
 from .state_machine import Kind, StateMachine, batch_entry, plain_entry
@@ -34,7 +34,7 @@ def first_entries(machine: StateMachine, index: int, now: int) -> list[bytes]:
         renewals = [Renew(each.name, each.owner, each.token, each.deadline - machine.now) for each in leases]
         for start in range(0, len(renewals), RENEWALS):
             number, commands = len(entries) + 1, encode_commands(renewals[start : start + RENEWALS])
-            entries.append(batch_entry(machine.now, [Request(index, number, number, space, commands)]))
+            entries.append(batch_entry(machine.now, [BatchRequest(index, number, number, space, commands)]))
     if entries:  # the session is left to expire: CLOSE would release these leases
         entries.insert(0, plain_entry(Kind.OPEN, machine.now))
     return [*entries, plain_entry(Kind.LEAD, now, secrets.token_hex(8))]

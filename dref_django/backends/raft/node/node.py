@@ -21,11 +21,11 @@ from dref_django.backends.raft.core.messages import AddLearner, Change, Message,
 from dref_django.backends.raft.core.ready import Role
 from dref_django.backends.raft.encoding import decode_message, encode_message
 from dref_django.backends.raft.options import Options
-from dref_django.backends.raft.requests import Answer, Answered, Ask, Question, Request, unpack_question
+from dref_django.backends.raft.requests import Answer, Answered, Ask, BatchRequest, Question, unpack_question
 from dref_django.backends.raft.transport import Back
 
 from .driver import Driver
-from .health import Health
+from .health import MemberHealth
 from .relay import Relay, conditional, unpack_answer
 from .roster import Roster
 from .state_machine import Kind
@@ -64,7 +64,7 @@ class Node:
         self._roster = Roster(driver, network, options, TICK)
         self._founded = founded
         self._relay = Relay(self._send_question)
-        self._health = Health(driver, self._relay, self._send_question)
+        self._health = MemberHealth(driver, self._relay, self._send_question)
         self._open: set[tuple[str, int]] = set()  # relayed questions that this node works on: sender and number
         self._is_behind = False  # whether the cluster goes on without this node, whose disk hangs
         self._last_leader = ""
@@ -106,7 +106,7 @@ class Node:
             case Ask.BATCH | Ask.QUERY | Ask.OPEN if stall := self._health.stall:
                 answered(Answer.LATER, stall.encode())  # so that the client knows that nothing was changed
             case Ask.BATCH:
-                driver.batch(Request(*question.body), answered)
+                driver.batch(BatchRequest(*question.body), answered)
             case Ask.QUERY:
                 space, now, commands, term = question.body
                 driver.query(space, now, commands, answered, (sender, term))

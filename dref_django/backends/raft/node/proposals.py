@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from dref_django.backends.raft.requests import Answered, Request
+from dref_django.backends.raft.requests import Answered, BatchRequest
 from dref_django.core.commands import Command
 
 from .state_machine import batch_entry
@@ -20,7 +20,7 @@ JOINT_BYTES: Final = 16 << 10
 
 class Proposal(NamedTuple):
     answered: Answered
-    request: Request | None = None
+    request: BatchRequest | None = None
     commands: Sequence[Command] = ()
     """The request's decoded commands."""
     entry: bytes = b""

@@ -21,7 +21,7 @@ Witness: TypeAlias = tuple[str, int]
 
 
 @dataclass(slots=True, eq=False)
-class Query:
+class PendingRead:
     space: str
     now: int | None
     commands: list[Command]
@@ -34,10 +34,10 @@ class Reads:
 
     def __init__(self, move_time: Callable[[Answered], None]) -> None:
         """`move_time` proposes a TIME entry."""
-        self.queued: list[Query] = []
+        self.queued: list[PendingRead] = []
         """Not yet given to the core."""
         self._move_time = move_time
-        self._open: dict[Query, None] = {}  # an ordered set
+        self._open: dict[PendingRead, None] = {}  # an ordered set
 
     def submit(self, raft: Raft) -> None:
         queued, self.queued = self.queued, []
@@ -45,7 +45,7 @@ class Reads:
             self._open[query] = None
             raft.read(query, query.witness)
 
-    def serve(self, query: Query, machine: StateMachine, now: Callable[[], int]) -> None:
+    def serve(self, query: PendingRead, machine: StateMachine, now: Callable[[], int]) -> None:
         """Answers a read that the core has confirmed. `now` is the leader's clock."""
         if query not in self._open:
             return
@@ -67,7 +67,7 @@ class Reads:
         else:
             self._answer(query, Answer.TOO_LARGE)
 
-    def fail(self, query: Query) -> None:
+    def fail(self, query: PendingRead) -> None:
         self._answer(query, Answer.LATER)
 
     def fail_all(self) -> None:
@@ -75,7 +75,7 @@ class Reads:
         for query in queries:
             query.answered(Answer.LATER, b"")
 
-    def _answer(self, query: Query, answer: Answer, body: bytes = b"") -> None:
+    def _answer(self, query: PendingRead, answer: Answer, body: bytes = b"") -> None:
         if query in self._open:
             del self._open[query]
             query.answered(answer, body)

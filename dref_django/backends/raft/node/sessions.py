@@ -28,7 +28,7 @@ MAX_SESSIONS: Final = 10_000
 
 
 @dataclass(slots=True)
-class Session:
+class ClientSession:
     last_use: int
     floor: int = 0
     """The client is done with all lower request numbers."""
@@ -70,21 +70,21 @@ class Sessions:
     """All sessions, the least recently used first."""
 
     def __init__(self) -> None:
-        self._sessions: dict[int, Session] = {}
+        self._sessions: dict[int, ClientSession] = {}
 
     def open(self, session_id: int, now: int) -> None:
-        self._sessions[session_id] = Session(now)
+        self._sessions[session_id] = ClientSession(now)
         if len(self._sessions) > MAX_SESSIONS:
             del self._sessions[next(iter(self._sessions))]
 
-    def use(self, session_id: int, now: int) -> Session | None:
+    def use(self, session_id: int, now: int) -> ClientSession | None:
         session = self._sessions.pop(session_id, None)
         if session is not None:
             session.last_use = now
             self._sessions[session_id] = session
         return session
 
-    def close(self, session_id: int) -> Session | None:
+    def close(self, session_id: int) -> ClientSession | None:
         return self._sessions.pop(session_id, None)
 
     def extend(self, before: int, now: int) -> None:
@@ -113,4 +113,4 @@ class Sessions:
         results: dict[int, bytes | None],
         holders: Iterable[tuple[str, str]] = (),
     ) -> None:
-        self._sessions[session_id] = Session(last_use, floor, results, set(holders))
+        self._sessions[session_id] = ClientSession(last_use, floor, results, set(holders))

@@ -31,7 +31,7 @@ from typing import Any, Final, NamedTuple
 import msgpack
 
 from dref_django.backends.raft.encoding import UnknownKind, decode_commands, encode_replies
-from dref_django.backends.raft.requests import Answer, Request
+from dref_django.backends.raft.requests import Answer, BatchRequest
 from dref_django.core.commands import RETENTION, Add, Append, Command, Reply, Scan, ScanLeases, Write, check_batch
 from dref_django.core.leases import Lease, Waiter
 from dref_django.core.names import grouped
@@ -61,7 +61,7 @@ class Kind(IntEnum):
     VERSION = 6
 
 
-class Outcome(NamedTuple):
+class ApplyResult(NamedTuple):
     answer: Answer
     """DONE, EXPIRED or FORGOTTEN."""
     result: bytes = b""
@@ -89,7 +89,7 @@ class SnapshotError(Exception):
     """The bytes are not a valid snapshot of the state machine."""
 
 
-def batch_entry(now: int, requests: Iterable[Request]) -> bytes:
+def batch_entry(now: int, requests: Iterable[BatchRequest]) -> bytes:
     packed: bytes = msgpack.packb((Kind.BATCH, now, *requests))
     return packed
 
@@ -160,7 +160,7 @@ class StateMachine:
         self._sessions = Sessions()
         self._led_at = 0  # the time of the last LEAD; not replicated, so after a restore it is the snapshot's time
 
-    def apply(self, index: int, data: bytes, checked: Sequence[Sequence[Command]] = ()) -> list[Outcome]:
+    def apply(self, index: int, data: bytes, checked: Sequence[Sequence[Command]] = ()) -> list[ApplyResult]:
         """Returns one outcome; for BATCH, one per request. The leader passes its decoded commands as `checked`.
 
         Raises `CannotApply`.
@@ -170,7 +170,7 @@ class StateMachine:
             before, self.now = self.now, max(self.now, stamp)
             if kind == Kind.BATCH:
                 return [
-                    self._request(Request(*fields), checked[place] if checked else None)
+                    self._request(BatchRequest(*fields), checked[place] if checked else None)
                     for place, fields in enumerate(rest)
                 ]
             return [self._plain(Kind(kind), index, before, rest[0])]
@@ -180,13 +180,13 @@ class StateMachine:
                 "process cannot host the node. Nothing is lost: install the release that the other hosts run."
             ) from error
 
-    def _plain(self, kind: Kind, index: int, before: int, argument: Any) -> Outcome:
+    def _plain(self, kind: Kind, index: int, before: int, argument: Any) -> ApplyResult:
         match kind:
             case Kind.OPEN:
                 self._sessions.open(index, self.now)
-                return Outcome(Answer.DONE, msgpack.packb(index))
+                return ApplyResult(Answer.DONE, msgpack.packb(index))
             case Kind.CLOSE:
-                return Outcome(Answer.DONE, events=self._close(argument))
+                return ApplyResult(Answer.DONE, events=self._close(argument))
             case Kind.LEAD:
                 self.cluster_id = self.cluster_id or str(argument)
                 self._led_at = self.now
@@ -204,19 +204,19 @@ class StateMachine:
                 self.version = max(self.version, argument)
                 for store in self._spaces.values():
                     store.version = self.version
-        return Outcome(Answer.DONE)
+        return ApplyResult(Answer.DONE)
 
-    def _request(self, request: Request, commands: Sequence[Command] | None) -> Outcome:
+    def _request(self, request: BatchRequest, commands: Sequence[Command] | None) -> ApplyResult:
         if commands is None:
             commands = decode_commands(request.commands)
             if (needed := needed_version(commands)) > self.version:
                 raise ValueError(f"a command of version {needed} where version {self.version} applies")
         session = self._sessions.use(request.session, self.now)
         if session is None:
-            return Outcome(Answer.EXPIRED)
+            return ApplyResult(Answer.EXPIRED)
         session.done_below(request.floor)
         if (known := session.answer(request.number)) is not None:
-            return Outcome(*known)
+            return ApplyResult(*known)
         store = self._spaces.get(request.space) or Store(self.version)
         store.take_retention = 0 if request.now is None else RETENTION  # TIME sweeps by the real clock, not a test's
         replies, events = store.apply(commands, self.now if request.now is None else request.now)
@@ -225,7 +225,7 @@ class StateMachine:
         result = encode_replies(replies)
         session.record(request.number, result)
         session.note_holders(request.space, commands)
-        return Outcome(Answer.DONE, result, ((request.space, events),) if events else ())
+        return ApplyResult(Answer.DONE, result, ((request.space, events),) if events else ())
 
     def _close(self, session_id: int) -> list[tuple[str, Sequence[Event]]]:
         session = self._sessions.close(session_id)

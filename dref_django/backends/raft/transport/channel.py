@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final, cast
 
 from .frames import MAX_FRAME, FrameError, Opener, Sealer, TransportError, plain, take_plain
-from .handshake import MAX_PLAIN, Exchange, HandshakeError, Reason, Session, refusal
+from .handshake import MAX_PLAIN, AuthenticatedSession, Exchange, HandshakeError, RefusalReason, refusal
 
 MAX_UNSENT: Final = 2 * MAX_FRAME
 """Maximum bytes buffered for a peer that does not read; above this `send` refuses."""
@@ -122,7 +122,7 @@ class Channel(asyncio.Protocol):
         if self._timer is not None:
             self._timer.cancel()
         if not self.opened.done():
-            self.opened.set_exception(HandshakeError(Reason.CLOSED))
+            self.opened.set_exception(HandshakeError(RefusalReason.CLOSED))
             self.opened.exception()  # marks the exception as retrieved, in case no task awaits it
         self._ended.set_result(None)
 
@@ -137,7 +137,7 @@ class Channel(asyncio.Protocol):
             else:
                 self._write_plain(answer)
 
-    def _begin(self, session: Session) -> None:
+    def _begin(self, session: AuthenticatedSession) -> None:
         if session.last:
             self._write_plain(session.last)
         self._exchange = None
@@ -157,7 +157,7 @@ class Channel(asyncio.Protocol):
         elif not self.opened.done():
             self.opened.set_exception(error)
             self.opened.exception()  # marks the exception as retrieved, in case no task awaits it
-        if self._sends_reason and isinstance(error, HandshakeError) and error.reason is not Reason.GARBAGE:
+        if self._sends_reason and isinstance(error, HandshakeError) and error.reason is not RefusalReason.GARBAGE:
             self._write_plain(refusal(error.reason))
             transport.close()
         else:

@@ -11,7 +11,7 @@ from typing import Final
 
 from .channel import Channel
 from .frames import TransportError
-from .handshake import NONCE_SIZE, HandshakeError, Hello, Reason, Secrets, dialer
+from .handshake import NONCE_SIZE, HandshakeError, Hello, RefusalReason, Secrets, dialer
 from .resolver import resolve, split_address
 
 logger = logging.getLogger("dref_django")
@@ -44,7 +44,7 @@ async def dial(
                 channel.abort()
                 raise
     except HandshakeError as error:
-        if error.reason is Reason.CLOSED:
+        if error.reason is RefusalReason.CLOSED:
             raise ConnectionResetError(f"{address} closed the connection in the middle of the handshake") from error
         raise
     except TimeoutError:

@@ -42,7 +42,7 @@ Hello: TypeAlias = Mapping[str, str | int | bool]
 """A small, authenticated description that each end sends of itself."""
 
 
-class Reason(IntEnum):
+class RefusalReason(IntEnum):
     """Why a connection was refused. The values are part of the wire format."""
 
     GARBAGE = 0
@@ -58,22 +58,24 @@ class Reason(IntEnum):
 
 
 _MEANING: Final = {
-    Reason.GARBAGE: "it does not speak the protocol of dref_django",
-    Reason.VERSION: "it speaks another version of the protocol; run the same version of dref_django on all nodes",
-    Reason.CLUSTER: "it belongs to another cluster; compare CLUSTER",
-    Reason.SECRET: "it has another secret; compare SECRET (or SECRET_KEY)",
+    RefusalReason.GARBAGE: "it does not speak the protocol of dref_django",
+    RefusalReason.VERSION: (
+        "it speaks another version of the protocol; run the same version of dref_django on all nodes"
+    ),
+    RefusalReason.CLUSTER: "it belongs to another cluster; compare CLUSTER",
+    RefusalReason.SECRET: "it has another secret; compare SECRET (or SECRET_KEY)",
 }
 
 
 class HandshakeError(TransportError):
     """The handshake failed, so the peer is not authenticated."""
 
-    def __init__(self, reason: Reason, by: str = "") -> None:
+    def __init__(self, reason: RefusalReason, by: str = "") -> None:
         super().__init__(by + _MEANING.get(reason, reason.name.lower()))
         self.reason = reason
 
 
-class Session(NamedTuple):
+class AuthenticatedSession(NamedTuple):
     peer: dict[str, str | int | bool]
     sending: bytes
     receiving: bytes
@@ -81,7 +83,7 @@ class Session(NamedTuple):
     """The last handshake message, to be sent as a plain frame before the first sealed frame."""
 
 
-Exchange: TypeAlias = Generator[bytes, bytes, Session]
+Exchange: TypeAlias = Generator[bytes, bytes, AuthenticatedSession]
 """A generator that yields each message to send (b"" for none), and is sent each received message."""
 
 
@@ -109,7 +111,7 @@ def dialer(secrets: Secrets, hello: Hello, nonce: bytes) -> Exchange:
     if challenge[:1] == _REFUSED:
         raise _refused(challenge)
     if len(challenge) != _challenge.size or not challenge.startswith(MAGIC):
-        raise HandshakeError(Reason.GARBAGE)
+        raise HandshakeError(RefusalReason.GARBAGE)
     transcript = opening + challenge + own_hello
     codes = [_code(key, b"dialer", transcript) for key in secrets.keys]
     answer = yield bytes((len(codes),)) + b"".join(codes) + own_hello
@@ -119,8 +121,8 @@ def dialer(secrets: Secrets, hello: Hello, nonce: bytes) -> Exchange:
     for key in secrets.keys:
         if hmac.compare_digest(code, _code(key, b"acceptor", transcript + peer_hello)):
             keys = _session_keys(key, transcript + peer_hello)
-            return Session(_unpacked(peer_hello), keys[0], keys[1])
-    raise HandshakeError(Reason.SECRET)
+            return AuthenticatedSession(_unpacked(peer_hello), keys[0], keys[1])
+    raise HandshakeError(RefusalReason.SECRET)
 
 
 def acceptor(secrets: Secrets, hello: Hello, nonce: bytes) -> Exchange:
@@ -128,19 +130,19 @@ def acceptor(secrets: Secrets, hello: Hello, nonce: bytes) -> Exchange:
     own_hello = _packed(hello)
     opening = yield b""
     if len(opening) < 5 or not opening.startswith(MAGIC):
-        raise HandshakeError(Reason.GARBAGE)
+        raise HandshakeError(RefusalReason.GARBAGE)
     if opening[4] != VERSION:
-        raise HandshakeError(Reason.VERSION)
+        raise HandshakeError(RefusalReason.VERSION)
     if len(opening) != _hello.size:
-        raise HandshakeError(Reason.GARBAGE)
+        raise HandshakeError(RefusalReason.GARBAGE)
     if _hello.unpack(opening)[2] != secrets.tag:
-        raise HandshakeError(Reason.CLUSTER)
+        raise HandshakeError(RefusalReason.CLUSTER)
     challenge = _challenge.pack(MAGIC, VERSION, nonce)
     proof = yield challenge
     count = proof[0] if proof else 0
     end = 1 + count * _MAC_SIZE
     if not 1 <= count <= MAX_SECRETS or len(proof) < end:
-        raise HandshakeError(Reason.GARBAGE)
+        raise HandshakeError(RefusalReason.GARBAGE)
     peer_hello = proof[end:]
     codes = [proof[place : place + _MAC_SIZE] for place in range(1, end, _MAC_SIZE)]
     transcript = opening + challenge + peer_hello
@@ -150,20 +152,20 @@ def acceptor(secrets: Secrets, hello: Hello, nonce: bytes) -> Exchange:
             keys = _session_keys(key, transcript + own_hello)
             peer = _unpacked(peer_hello)
             welcome = _WELCOME + _code(key, b"acceptor", transcript + own_hello) + own_hello
-            return Session(peer, keys[1], keys[0], welcome)
-    raise HandshakeError(Reason.SECRET)
+            return AuthenticatedSession(peer, keys[1], keys[0], welcome)
+    raise HandshakeError(RefusalReason.SECRET)
 
 
-def refusal(reason: Reason) -> bytes:
+def refusal(reason: RefusalReason) -> bytes:
     """The last message to a refused dialer. It is not authenticated, so use it only for error messages."""
     return _REFUSED + bytes((reason,))
 
 
 def _refused(answer: bytes) -> HandshakeError:
     try:
-        reason = Reason(answer[1]) if answer[:1] == _REFUSED and len(answer) == 2 else Reason.GARBAGE
+        reason = RefusalReason(answer[1]) if answer[:1] == _REFUSED and len(answer) == 2 else RefusalReason.GARBAGE
     except ValueError:
-        reason = Reason.GARBAGE
+        reason = RefusalReason.GARBAGE
     return HandshakeError(reason, "refused by the other side: " if reason else "")
 
 
@@ -187,11 +189,11 @@ def _unpacked(peer_hello: bytes) -> dict[str, str | int | bool]:
     try:
         hello = msgpack.unpackb(peer_hello[: MAX_HELLO + 1], max_array_len=0, max_ext_len=0)
     except (ValueError, TypeError, OverflowError, msgpack.UnpackException):
-        raise HandshakeError(Reason.GARBAGE) from None
+        raise HandshakeError(RefusalReason.GARBAGE) from None
     if not isinstance(hello, dict) or not all(isinstance(key, str) for key in hello):
-        raise HandshakeError(Reason.GARBAGE)
+        raise HandshakeError(RefusalReason.GARBAGE)
     if not all(isinstance(value, (str, int, bool)) for value in hello.values()):
-        raise HandshakeError(Reason.GARBAGE)
+        raise HandshakeError(RefusalReason.GARBAGE)
     if "insists" in hello:  # a node of 0.1.0 (a825627): it names the same version, but would misread our messages
-        raise HandshakeError(Reason.VERSION)
+        raise HandshakeError(RefusalReason.VERSION)
     return hello

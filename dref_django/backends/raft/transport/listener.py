@@ -25,7 +25,7 @@ from dref_django.core.concurrency.supervisor import Supervisor
 
 from .channel import Channel
 from .frames import FrameError, TransportError
-from .handshake import NONCE_SIZE, HandshakeError, Hello, Reason, Secrets, acceptor
+from .handshake import NONCE_SIZE, HandshakeError, Hello, RefusalReason, Secrets, acceptor
 from .resolver import join_address, resolve
 
 logger = logging.getLogger("dref_django")
@@ -56,7 +56,7 @@ class Acceptor:
         tls: ssl.SSLContext | None = None,
     ) -> None:
         self.refusals = Rejections(asyncio.get_running_loop().time)
-        """`refusals.counts` by kind: the names of `Reason` in lower case, "tls", "frame" and "files"."""
+        """`refusals.counts` by kind: the names of `RefusalReason` in lower case, "tls", "frame" and "files"."""
         self._loop = asyncio.get_running_loop()
         self._secrets = secrets
         self._hello = hello
@@ -192,11 +192,11 @@ class Acceptor:
             elif not isinstance(error, HandshakeError):  # for a HandshakeError the channel closes itself
                 channel.abort()
             if isinstance(error, TimeoutError):
-                raise HandshakeError(Reason.TIMEOUT) from None
+                raise HandshakeError(RefusalReason.TIMEOUT) from None
             raise
         if len(self._serving) >= MAX_CHANNELS:
             channel.abort()
-            raise HandshakeError(Reason.CROWDED)
+            raise HandshakeError(RefusalReason.CROWDED)
         return channel
 
     async def _serve(self, channel: Channel) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
 
-from dref_django.core.concurrency.background import Service
+from dref_django.core.concurrency.background import BackgroundService
 
 SIGNAL_CHECK_INTERVAL: Final = 0.5
 """Seconds between two checks for a signal. The system may deliver a signal to any thread, which does not wake the main
@@ -26,7 +26,7 @@ def handling(numbers: Iterable[int], handler: Callable[[int, Any], object]) -> I
             signal.signal(number, old)
 
 
-def run_until_ended(services: Sequence[Service]) -> None:
+def run_until_ended(services: Sequence[BackgroundService]) -> None:
     """Runs each service on its own thread, until SIGTERM or Ctrl-C."""
 
     def stop(*_: object) -> None:

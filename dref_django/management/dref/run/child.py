@@ -38,7 +38,7 @@ class Ended(NamedTuple):
     """Whether this process received a termination signal."""
 
 
-class Supervised:
+class ChildProcess:
     """One run of the command under one lease. `grace`: seconds between SIGTERM and SIGKILL."""
 
     def __init__(self, held: LockHandle, command: Sequence[str], grace: float) -> None:

@@ -40,7 +40,7 @@ RETRY: Final = 1.0
 """Seconds between two attempts of a candidate to reach the back end."""
 
 
-class Run(BaseCommand):
+class RunCommand(BaseCommand):
     help = "Runs a command while a lock is held, or as long as it leads: one running copy in the whole cluster."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -103,11 +103,11 @@ class Run(BaseCommand):
             self.stderr.write(f"{command[0]} was ended; waiting to lead {election.name!r} again.")
 
     def _run(self, lock: Lock, timeout: float | None, command: list[str], grace: float) -> Ended:
-        from .child import Supervised  # it needs signals that Windows lacks
+        from .child import ChildProcess  # it needs signals that Windows lacks
 
         held = lock.acquire(timeout)
         try:
-            return Supervised(held, command, grace).run()
+            return ChildProcess(held, command, grace).run()
         finally:
             try:
                 lock.release(held)

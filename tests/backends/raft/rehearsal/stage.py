@@ -11,7 +11,7 @@ from random import Random
 from typing import Any, TypeAlias, cast
 
 from dref_django.backends import Params
-from dref_django.backends.raft.client.caller import Call, Caller
+from dref_django.backends.raft.client.caller import Caller, PendingBatch
 from dref_django.backends.raft.cluster.network import Network
 from dref_django.backends.raft.core.errors import RaftError
 from dref_django.backends.raft.core.messages import Members
@@ -176,7 +176,7 @@ class Process:
 
     async def ask(self, *commands: Command, seconds: float = TIMEOUT) -> list[Reply] | None:
         """None: it may have been done, or not, as the time is over. Any other reason is a fault."""
-        call = Call(SPACE, commands, None, self.stage.clock.monotonic() + seconds)
+        call = PendingBatch(SPACE, commands, None, self.stage.clock.monotonic() + seconds)
         self.caller.submit(call)
         try:
             async with asyncio.timeout(seconds):

@@ -9,7 +9,7 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from dref_django.backends.raft.core.messages import Entry, HardState, Snapshot
+from dref_django.backends.raft.core.messages import HardState, LogEntry, Snapshot
 from dref_django.exceptions import DRefError
 from tests.backends.raft.simulation.disk import Contents, Write
 
@@ -27,14 +27,14 @@ class MemoryStorage:
     def snapshot(self) -> Snapshot | None:
         return self._contents.snapshot
 
-    def entries(self) -> list[Entry]:
+    def entries(self) -> list[LogEntry]:
         return list(self._contents.entries)
 
     def save(
         self,
         hard_state: HardState | None = None,
         truncate_from: int | None = None,
-        entries: Sequence[Entry] = (),
+        entries: Sequence[LogEntry] = (),
         snapshot: Snapshot | None = None,
     ) -> None:
         self._contents.apply(Write(hard_state, truncate_from, tuple(entries), snapshot))

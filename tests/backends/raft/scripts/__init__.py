@@ -9,9 +9,9 @@
     tick a [5]                 time goes on for one node; without a word from a leader for 12 ticks, a campaigns (b: 13)
     elect a                    nobody heard from a leader for long, a is the first to act, and only votes travel
     run                        deliver messages until there are none
-    deliver a->b [Append]      deliver what is under way on this link (of this kind), and nothing else
-    drop a->b [Append]         lose it (a->*: whoever it is for)
-    hold a->b [Append]         keep it back; `copy` delivers it and keeps a copy; `release` delivers all that was kept
+    deliver a->b [Vote]        deliver what is under way on this link (of this kind), and nothing else
+    drop a->b [Vote]           lose it (a->*: whoever it is for)
+    hold a->b [Vote]           keep it back; `copy` delivers it and keeps a copy; `release` delivers all that was kept
     cut a [b]                  nothing goes through between a and b, or a and everyone; `heal` ends it
     propose a text             and: read a context ...; transfer a b; compact a [keep]; add, promote, remove: a node
     crash a / restart a        the disk stays

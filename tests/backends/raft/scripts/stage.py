@@ -7,13 +7,13 @@ from collections.abc import Callable
 from dref_django.backends.raft.core.errors import RaftError
 from dref_django.backends.raft.core.messages import (
     AddLearner,
-    Append,
-    AppendReply,
+    AppendEntries,
+    AppendEntriesReply,
     Change,
-    Entry,
     EntryKind,
     HardState,
     Heartbeat,
+    LogEntry,
     Members,
     Message,
     PreVote,
@@ -99,7 +99,7 @@ class Stage:
         current = last.removeprefix("@")
         if last == current:
             terms_in_log.append(last)
-        entries = [Entry(index, int(term), EntryKind.COMMAND, b"") for index, term in enumerate(terms_in_log, 1)]
+        entries = [LogEntry(index, int(term), EntryKind.COMMAND, b"") for index, term in enumerate(terms_in_log, 1)]
         self._add(name, Disk(Write(HardState(int(current), "", 1), entries=tuple(entries))))
 
     def on_start(self) -> None:
@@ -307,7 +307,7 @@ class Stage:
         if actor.raft:
             actor.raft.advance(ready)
 
-    def _apply(self, actor: Actor, entry: Entry) -> None:
+    def _apply(self, actor: Actor, entry: LogEntry) -> None:
         if entry.kind == EntryKind.COMMAND and entry.data:
             actor.values.append(entry.data.decode())
             self._say(f"{actor.name} applies {entry.index}: {entry.data.decode()}")
@@ -367,12 +367,12 @@ def _members(members: Members) -> str:
 def _shown(message: Message) -> str:
     kind = f"{message.sender}->{message.to} {type(message).__name__} of term {message.term}"
     match message:
-        case Append(prev_index=index, prev_term=term, entries=entries, commit=commit):
+        case AppendEntries(prev_index=index, prev_term=term, entries=entries, commit=commit):
             terms = " ".join(str(entry.term) for entry in entries)
             return f"{kind}: after {index}/{term} [{terms}], commit {commit}"
-        case AppendReply(success=True, index=index):
+        case AppendEntriesReply(success=True, index=index):
             return f"{kind}: has {index}"
-        case AppendReply(index=index, hint_index=hint, hint_term=term):
+        case AppendEntriesReply(index=index, hint_index=hint, hint_term=term):
             return f"{kind}: refuses {index}, hint {hint}/{term}"
         case Heartbeat(round=number, commit=commit):
             return f"{kind}: round {number}, commit {commit}"

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from dref_django.backends.raft.core.messages import (
-    Append,
-    Entry,
+    AppendEntries,
     Heartbeat,
+    LogEntry,
     Message,
     Snapshot,
     SnapshotChunk,
@@ -26,22 +26,22 @@ class Violation(AssertionError):
 
 
 class Committed(NamedTuple):
-    entry: Entry
+    entry: LogEntry
     term: int
     """The term of the node that was first to know; it may be later than that of the leader who committed it."""
 
 
 class Checkers:
-    def __init__(self, founding: tuple[Entry, ...]) -> None:
+    def __init__(self, founding: tuple[LogEntry, ...]) -> None:
         self.leaders: dict[int, str] = {}
         self.committed = [Committed(entry, entry.term) for entry in founding]
         self._complete: set[int] = set()
-        self._matching: dict[tuple[int, int], tuple[int | None, Entry]] = {}
+        self._matching: dict[tuple[int, int], tuple[int | None, LogEntry]] = {}
         self._results: dict[int, Any] = {}
         self._states: dict[int, tuple[str, bytes]] = {}
 
     def sent(self, message: Message) -> None:
-        if isinstance(message, Append | Heartbeat | SnapshotChunk | TimeoutNow):
+        if isinstance(message, AppendEntries | Heartbeat | SnapshotChunk | TimeoutNow):
             self._leads(message.sender, message.term)
 
     def ready(self, node: str, ready: Ready, before: Contents) -> None:
@@ -83,7 +83,7 @@ class Checkers:
             if known[1] != entry or (term is not None and known[0] not in (None, term)):
                 raise Violation(f"log matching: {node} has {entry} after term {term}, another has {known}")
 
-    def _commits(self, node: str, entry: Entry, term: int) -> None:
+    def _commits(self, node: str, entry: LogEntry, term: int) -> None:
         """State machine safety: nobody applies anything else at this index."""
         place = entry.index - 1
         if place < len(self.committed):
@@ -94,13 +94,13 @@ class Checkers:
         else:
             self.committed.append(Committed(entry, term))
 
-    def durable(self, leader: str, entry: Entry, disks: dict[str, Disk]) -> None:
+    def durable(self, leader: str, entry: LogEntry, disks: dict[str, Disk]) -> None:
         """What a leader takes for committed is on the disks of a majority; `disks` are those of the voters."""
         having = sum(disk.durable.covers(entry) for disk in disks.values())
         if having <= len(disks) // 2:
             raise Violation(f"durability: {leader} commits {entry}, which {having} of {len(disks)} disks have")
 
-    def applied(self, node: str, last: int, entry: Entry, result: Any) -> None:
+    def applied(self, node: str, last: int, entry: LogEntry, result: Any) -> None:
         """Exactly once and in order; and the machine computes the same everywhere."""
         if entry.index != last + 1:
             raise Violation(f"exactly once: {node} applies {entry.index} after {last}")

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from random import Random
 
-from dref_django.backends.raft.core.messages import Entry, HardState, Snapshot
+from dref_django.backends.raft.core.messages import HardState, LogEntry, Snapshot
 from dref_django.backends.raft.core.ready import Ready
 
 
@@ -17,7 +17,7 @@ from dref_django.backends.raft.core.ready import Ready
 class Contents:
     hard_state: HardState = field(default_factory=HardState)
     snapshot: Snapshot | None = None
-    entries: list[Entry] = field(default_factory=list)
+    entries: list[LogEntry] = field(default_factory=list)
 
     def copy(self) -> Contents:
         return Contents(self.hard_state, self.snapshot, list(self.entries))
@@ -29,7 +29,7 @@ class Contents:
             return self.snapshot.term
         return None
 
-    def covers(self, entry: Entry) -> bool:
+    def covers(self, entry: LogEntry) -> bool:
         """The entry is in the log, or in what the snapshot stands for."""
         if self.snapshot and entry.index <= self.snapshot.index:
             return True
@@ -62,7 +62,7 @@ class Write:
 
     hard_state: HardState | None = None
     truncate_from: int | None = None
-    entries: tuple[Entry, ...] = ()
+    entries: tuple[LogEntry, ...] = ()
     snapshot: Snapshot | None = None
     keep: int = 0
 

@@ -9,12 +9,12 @@ from random import Random
 from typing import Any
 from unittest.mock import patch
 
-from dref_django.backends.raft.core.follower import Follower
-from dref_django.backends.raft.core.leader import Leader
+from dref_django.backends.raft.core.follower import FollowerRole
+from dref_django.backends.raft.core.leader import LeaderRole
 from dref_django.backends.raft.core.membership import changed
 from dref_django.backends.raft.core.messages import (
-    Append,
-    AppendReply,
+    AppendEntries,
+    AppendEntriesReply,
     Change,
     EntryKind,
     Heartbeat,
@@ -53,31 +53,31 @@ def _skips_the_fsync() -> Patches:
 
 def _counts_its_own_copy_before_it_is_durable() -> Patches:
     """A leader takes its own log for written as soon as it has appended to it."""
-    original = Leader._match
+    original = LeaderRole._match
 
-    def match(self: Leader, voter: str) -> int:
+    def match(self: LeaderRole, voter: str) -> int:
         log = self._replica.log
         return log.last_index if voter == self.leader else original(self, voter)
 
-    return [(Leader, "_match", match)]
+    return [(LeaderRole, "_match", match)]
 
 
 def _commits_an_old_terms_entry() -> Patches:
     """Counts copies of entries of earlier terms (figure 8)."""
-    return [(Leader, "_may_commit", lambda self, index: True)]
+    return [(LeaderRole, "_may_commit", lambda self, index: True)]
 
 
 def _deletes_matching_entries() -> Patches:
     """Deletes everything after prev_index before it appends, though it matches."""
 
-    def merge(self: Follower, message: Append) -> None:
+    def merge(self: FollowerRole, message: AppendEntries) -> None:
         replica = self._replica
         first = max(message.prev_index, replica.log.commit) + 1
         if first <= replica.log.last_index:
             replica.truncate(first)
         replica.append([entry for entry in message.entries if entry.index >= first])
 
-    return [(Follower, "_merge", merge)]
+    return [(FollowerRole, "_merge", merge)]
 
 
 def _counts_acknowledgements_of_other_terms() -> Patches:
@@ -85,7 +85,7 @@ def _counts_acknowledgements_of_other_terms() -> Patches:
     original = Replica.step
 
     def step(self: Replica, message: Message) -> None:
-        if isinstance(message, AppendReply) and message.term < self.term:
+        if isinstance(message, AppendEntriesReply) and message.term < self.term:
             message = replace(message, term=self.term)
         original(self, message)
 
@@ -94,29 +94,29 @@ def _counts_acknowledgements_of_other_terms() -> Patches:
 
 def _reads_without_a_quorum() -> Patches:
     """Confirms reads because it believes to lead."""
-    return [(Leader, "_answered_round", lambda self, voter: self._round)]
+    return [(LeaderRole, "_answered_round", lambda self, voter: self._round)]
 
 
 def _reads_before_its_first_commit() -> Patches:
     """Takes the commit index that it had as a follower for that of the cluster."""
-    original = Leader.start
+    original = LeaderRole.start
 
-    def start(self: Leader) -> None:
+    def start(self: LeaderRole) -> None:
         original(self)
         self._term_start = 0
 
-    return [(Leader, "start", start)]
+    return [(LeaderRole, "start", start)]
 
 
 def _snapshot_chunk_commits() -> Patches:
     """Takes the first bytes of a snapshot for a proof that its own entries are committed."""
-    original = Follower._on_chunk
+    original = FollowerRole._on_chunk
 
-    def on_chunk(self: Follower, message: SnapshotChunk) -> None:
+    def on_chunk(self: FollowerRole, message: SnapshotChunk) -> None:
         self._replica.commit_to(message.index)
         original(self, message)
 
-    return [(Follower, "_on_chunk", on_chunk)]
+    return [(FollowerRole, "_on_chunk", on_chunk)]
 
 
 def _clears_the_log_after_a_snapshot() -> Patches:
@@ -150,18 +150,18 @@ def _commits_what_does_not_match() -> Patches:
 def _changes_members_before_the_last_change_is_done() -> Patches:
     """Two changes at once: their quorums need not overlap."""
 
-    def propose_members(self: Leader, change: Change) -> int:
+    def propose_members(self: LeaderRole, change: Change) -> int:
         self._check_not_handing_over()
         index = self._append([(EntryKind.MEMBERS, changed(self._replica.members, change).encode())])
         self._follow_members()
         return index
 
-    return [(Leader, "propose_members", propose_members)]
+    return [(LeaderRole, "propose_members", propose_members)]
 
 
 def _takes_one_witness_for_a_quorum() -> Patches:
     """A leader confirms at once what a node of its term asks, although the two are no majority."""
-    return [(Leader, "_is_quorum_with", lambda self, peer: True)]
+    return [(LeaderRole, "_is_quorum_with", lambda self, peer: True)]
 
 
 @dataclass(frozen=True, slots=True)

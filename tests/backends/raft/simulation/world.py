@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from heapq import heappop, heappush
 from random import Random
 
-from dref_django.backends.raft.core.messages import Entry, EntryKind, Members, Message, SnapshotChunk
+from dref_django.backends.raft.core.messages import EntryKind, LogEntry, Members, Message, SnapshotChunk
 from dref_django.backends.raft.core.node import bootstrap
 from dref_django.backends.raft.core.ready import Ready
 
@@ -124,7 +124,7 @@ class World:
 
     # Checks that need the whole cluster
 
-    def check_durability(self, host: Host, entry: Entry) -> None:
+    def check_durability(self, host: Host, entry: LogEntry) -> None:
         if host.raft is None or entry != self.checkers.committed[-1].entry:
             return
         status = host.raft.status()

@@ -76,7 +76,11 @@ class LockHandle:
         self._pid = current_pid()
 
     def __repr__(self) -> str:
-        state = "lost" if self.is_lost() else "released" if self.released else "held"
+        state = "held"
+        if self.is_lost():
+            state = "lost"
+        elif self.released:
+            state = "released"
         return f"<{self.lease!r} {state}, token {self.token}>"
 
     @property

@@ -111,7 +111,9 @@ def acquire_any(
     Returns None at the deadline. The owner is then still in all queues. The wait goes on while the back end is away,
     unless `outlast` is false: an operation that only queues on its way, such as `update`, must fail within TIMEOUT.
     """
-    hub, owner, again = get_hub(backend), commands[0].owner, True
+    hub = get_hub(backend)
+    owner = commands[0].owner
+    again = True
     try:
         waker = hub.expect_wake(owner)
         while again or clock() < deadline:

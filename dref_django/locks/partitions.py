@@ -222,7 +222,10 @@ class Partitions:
             wanted -= len(self._terms) - owned
         if changed:
             yield from self._announce()
-        return RETRY if failed else min(left + SLACK, RECHECK if wanted > 0 else self.ttl)
+        if failed:
+            return RETRY
+        longest_pause = RECHECK if wanted > 0 else self.ttl
+        return min(left + SLACK, longest_pause)
 
     def _join(self) -> Flow[LockHandle]:
         owner = new_owner(self._backend)

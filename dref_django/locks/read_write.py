@@ -123,8 +123,11 @@ class ReadLock(Lock[OtherwiseT]):
         return self._writer.lease(name) + GROUP_SEPARATOR
 
     def _grant(self, backend: Backend, name: str, timeout: float) -> Flow[Grant]:
-        gate, deadline = self._writer.lease(name), clock() + timeout
-        owner, ttl, meta = new_owner(backend), int(self.ttl * 1e6), self._meta()
+        gate = self._writer.lease(name)
+        deadline = clock() + timeout
+        owner = new_owner(backend)
+        ttl = int(self.ttl * 1e6)
+        meta = self._meta()
         tried: list[int] = []
         own: list[str] = []
         try:
@@ -137,8 +140,10 @@ class ReadLock(Lock[OtherwiseT]):
                 through, mine, _ = yield [Acquire(gate, owner, ttl, 0, meta), *enter]
                 if through.status is not Status.APPLIED:
                     yield Release(own[-1], owner)  # or the writer would wait for it
-                    grant = yield from self._acquire_lease(backend, gate, max(deadline - clock(), 0), owner)
-                    sent, passed = backend.clock.monotonic(), grant.sent
+                    left = max(deadline - clock(), 0)
+                    grant = yield from self._acquire_lease(backend, gate, left, owner)
+                    sent = backend.clock.monotonic()
+                    passed = grant.sent
                     mine, _ = yield enter
                 if mine.status is Status.APPLIED and is_trusted(backend, passed, self.ttl):
                     tried.pop()

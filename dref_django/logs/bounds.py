@@ -71,11 +71,13 @@ class Terms(NamedTuple):
 def declared_bounds(name: str, keep: Any, max_bytes: Any, ttl: Any) -> Bounds | None:
     """Reads the options of a log; None if it has none of them. Raises ValueError."""
     where = f"of the log {name!r}"
-    bounds = Bounds(
-        0 if keep is None else whole_number(f"keep {where}", keep, 1, "keep=100_000 (for an age, use ttl=)"),
-        0 if max_bytes is None else whole_number(f"max_bytes {where}", max_bytes, FEWEST_BYTES, "max_bytes=50_000_000"),
-        0 if ttl is None else round(seconds(f"ttl {where}", ttl, 0.001) * SECOND),
-    )
+    if keep is not None:
+        keep = whole_number(f"keep {where}", keep, 1, "keep=100_000 (for an age, use ttl=)")
+    if max_bytes is not None:
+        max_bytes = whole_number(f"max_bytes {where}", max_bytes, FEWEST_BYTES, "max_bytes=50_000_000")
+    if ttl is not None:
+        ttl = round(seconds(f"ttl {where}", ttl, 0.001) * SECOND)
+    bounds = Bounds(keep or 0, max_bytes or 0, ttl or 0)
     return bounds if any(bounds) else None
 
 

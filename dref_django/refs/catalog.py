@@ -169,7 +169,9 @@ def page(
     unset = [name for name in declared_names(prefix, using) if after < name and name not in stored]
     found += [_unset(name, using) for name in unset if not end or name <= end]
     found.sort(key=lambda ref: ref.name)
-    return found[:limit], found[limit - 1].name if len(found) > limit else end
+    if len(found) > limit:
+        end = found[limit - 1].name
+    return found[:limit], end
 
 
 def with_values(refs: Sequence[StoredRef], *, largest: int) -> list[StoredRef]:

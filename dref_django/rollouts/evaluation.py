@@ -69,19 +69,25 @@ def _decide(name: str, rollout: Rollout, visitor: Visitor, now: Callable[[], dat
     if (rollout.exclude_users or rollout.exclude_groups or rollout.exclude_where) and _is_excluded(rollout, visitor):
         return _EXCLUDED
     try:
-        if not visitor.is_identified and (rollout.users or rollout.staff or rollout.groups):
-            raise MissingFact(_NO_USER)
-        if rollout.users and visitor.user in rollout.users:
-            return _USER
-        if rollout.staff and visitor.is_staff:
-            return _STAFF
-        if rollout.groups and not rollout.groups.isdisjoint(visitor.groups):
-            return _GROUP
+        decision = _by_identity(rollout, visitor)
     except MissingFact:
-        if (decision := _by_share(name, rollout, visitor)).on:
-            return decision
-        raise
-    return _by_share(name, rollout, visitor)
+        decision = _by_share(name, rollout, visitor)
+        if not decision.on:
+            raise
+    return _by_share(name, rollout, visitor) if decision is None else decision
+
+
+def _by_identity(rollout: Rollout, visitor: Visitor) -> Decision | None:
+    """None if the rollout does not include the visitor as a user, as staff or by a group."""
+    if not visitor.is_identified and (rollout.users or rollout.staff or rollout.groups):
+        raise MissingFact(_NO_USER)
+    if rollout.users and visitor.user in rollout.users:
+        return _USER
+    if rollout.staff and visitor.is_staff:
+        return _STAFF
+    if rollout.groups and not rollout.groups.isdisjoint(visitor.groups):
+        return _GROUP
+    return None
 
 
 def _is_excluded(rollout: Rollout, visitor: Visitor) -> bool:
@@ -108,8 +114,10 @@ def _by_share(name: str, rollout: Rollout, visitor: Visitor) -> Decision:
             return _NO_VALUE
     else:
         key = visitor.key  # before the cookie, so that the response is marked as personal
-        if rollout.cookie and (kept := _KEPT.get(visitor.cookies.get(rollout.cookie, ""))) is not None:
-            return kept
+        if rollout.cookie:
+            cookie = visitor.cookies.get(rollout.cookie, "")
+            if cookie in _KEPT:
+                return _KEPT[cookie]
         if not key:
             raise MissingFact(_NO_KEY)
     return _IN if places(name, key)[0] * 100 < percent else _OUT

@@ -92,7 +92,9 @@ class Rollout:
     @property
     def share(self) -> float:
         """The percentage of those who meet the conditions."""
-        return self.percent if self.percent is not None else 100.0 if self.where else 0.0
+        if self.percent is not None:
+            return self.percent
+        return 100.0 if self.where else 0.0
 
     @property
     def has_audience(self) -> bool:

@@ -81,11 +81,15 @@ def _call_of(job: Any) -> tuple[Any, tuple[Any, ...], Mapping[str, Any]]:
     if enqueuer(job) is None:
         return job, (), {}
     if hasattr(job, "subtask_type"):  # a signature of Celery; the tasks of a chain or group are not looked at
-        return None if job.subtask_type else job.type.run, tuple(job.args), job.kwargs
+        function = None if job.subtask_type else job.type.run
+        return function, tuple(job.args), job.kwargs
     # django.tasks and Procrastinate; Dramatiq; Celery. A task of RQ is the function itself.
     function = next((getattr(job, name) for name in ("func", "fn", "run") if hasattr(job, name)), None)
     has_context = getattr(job, "takes_context", False) or getattr(job, "pass_context", False)
-    return job if inspect.isfunction(job) else function, (None,) if has_context else (), {}
+    if inspect.isfunction(job):
+        function = job
+    args = (None,) if has_context else ()
+    return function, args, {}
 
 
 def _check_overlap(schedule: Schedule) -> Iterator[checks.CheckMessage]:

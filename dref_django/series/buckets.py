@@ -97,14 +97,27 @@ def values_of(buckets: Sequence[Bucket | None], of: Statistic) -> list[Any]:
     kinds = {type(bucket[1]) for bucket in buckets if bucket}
     zero: Number = 0
     if Decimal in kinds:
-        buckets, zero = [bucket and _in_decimals(bucket) for bucket in buckets], Decimal(0)
+        buckets = [bucket and _in_decimals(bucket) for bucket in buckets]
+        zero = Decimal(0)
     elif float in kinds:
-        buckets, zero = [b and (b[0], float(b[1]), float(b[2]), float(b[3])) for b in buckets], 0.0
+        buckets = [bucket and _in_floats(bucket) for bucket in buckets]
+        zero = 0.0
+    empty = zero if of == "sum" else None
+    return [_statistic(bucket, of) if bucket else empty for bucket in buckets]
+
+
+def _statistic(bucket: Bucket, of: Statistic) -> Any:
+    count, total, least, most = bucket
     if of == "sum":
-        return [bucket[1] if bucket else zero for bucket in buckets]
+        return total
     if of == "mean":
-        return [b and (_MEANS.divide(b[1], b[0]) if Decimal in kinds else b[1] / b[0]) for b in buckets]
-    return [bucket and bucket[2 if of == "min" else 3] for bucket in buckets]
+        return _MEANS.divide(total, count) if type(total) is Decimal else total / count
+    return least if of == "min" else most
+
+
+def _in_floats(bucket: Bucket) -> Bucket:
+    count, total, least, most = bucket
+    return count, float(total), float(least), float(most)
 
 
 def _in_decimals(bucket: Bucket) -> Bucket:

@@ -155,7 +155,8 @@ class NearCache:
         `gap`: changes were missed. `skipped`: values in between were not read, which is a gap only for readers that
         want every change.
         """
-        base, first = entry.version, not entry.known
+        base = entry.version
+        first = not entry.known
         self.gaps += gap
         backwards = version < base
         entry.known, entry.version, entry.data = True, version, data
@@ -172,7 +173,9 @@ class NearCache:
                 continue  # readers of a prefix are not notified of absent names
             else:
                 own = change
-            reader.push(own._replace(gap=True) if skipped and reader.every and not own.first else own)
+            if skipped and reader.every and not own.first:
+                own = own._replace(gap=True)
+            reader.push(own)
         entry.settle_waiting()
 
     def set_back(self, entry: CacheEntry, version: int, data: Data | None, left: int | None) -> None:

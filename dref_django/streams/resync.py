@@ -164,28 +164,27 @@ class Resync:
 
     async def _settle(self, batch: dict[str, Recheck]) -> None:
         entries = [entry for name in batch if (entry := self.cache.entries.get(name)) is not None]
-        reads = [
-            Read(entry.name, entry.version if entry.known and not batch[entry.name].fresh else None)
-            for entry in entries
-        ]
-        if not reads:
+        if not entries:
             return
+        reads = []
+        for entry in entries:
+            may_be_unchanged = entry.known and not batch[entry.name].fresh
+            reads.append(Read(entry.name, entry.version if may_be_unchanged else None))
         versions = [entry.version for entry in entries]
         nears = [entry.near for entry in entries]
-        for entry, version, near, reply in zip(entries, versions, nears, await self._read(reads), strict=True):
+        replies = await self._read(reads)
+        for entry, version, near, reply in zip(entries, versions, nears, replies, strict=True):
             if reply is None or self.cache.entries.get(entry.name) is not entry:
                 continue
-            recheck = batch[entry.name]
             if reply.version < entry.version and entry.version != version:
                 continue  # a newer notification overtook the read, possibly the first of a new epoch
+            recheck = batch[entry.name]
             if recheck.audit and near is not None and reply.version < near.version:
                 self.cache.reset_near_version(entry, near)
             if reply.version >= entry.version or recheck.fresh:
                 self._apply(entry, reply, recheck)
-            elif reply.version == 0 and entry.data is not None:  # deleted so long ago that its version is gone, too
-                self.cache.move(entry, entry.version + 1, None, None, gap=True)
-            elif reply.version and recheck.audit:
-                self.cache.set_back(entry, reply.version, reply.data, reply.left)
+            else:
+                self._apply_older(entry, reply, recheck)
 
     async def _read(self, reads: list[Read]) -> Sequence[Reply | None]:
         """Returns None for a damaged entry, so that the others can be read. The next heartbeat retries it."""
@@ -216,6 +215,13 @@ class Resync:
         else:
             asyncio.get_running_loop().call_later(PATIENCE, cache.recheck_if_behind, entry, reply.version)
 
+    def _apply_older(self, entry: CacheEntry, reply: Reply, recheck: Recheck) -> None:
+        """The stored version is lower than the known one."""
+        if reply.version == 0 and entry.data is not None:  # deleted so long ago that its version is gone, too
+            self.cache.move(entry, entry.version + 1, None, None, gap=True)
+        elif reply.version and recheck.audit:
+            self.cache.set_back(entry, reply.version, reply.data, reply.left)
+
     # --- prefixes -----------------------------------------------------------------------------------------------
 
     async def scan(
@@ -230,11 +236,14 @@ class Resync:
             (reply,) = await self._backend.aexecute([Scan(prefix, cursor, SCAN_PAGE)])
             rows = [row for row in reply.page if isinstance(row, Row)]
             seen.update(row.name for row in rows)
-            for batch in in_batches([row for row in rows if not self._knows(row)], SCAN_PAGE, lambda row: row.size):
-                for row, read in zip(batch, await self._read([Read(row.name) for row in batch]), strict=True):
+            unknown = [row for row in rows if not self._knows(row)]
+            for batch in in_batches(unknown, SCAN_PAGE, lambda row: row.size):
+                reads = await self._read([Read(row.name) for row in batch])
+                for row, read in zip(batch, reads, strict=True):
                     if read is not None:
                         self._begin(row.name, read)
-            if not (cursor := reply.cursor):
+            cursor = reply.cursor
+            if not cursor:
                 break
             await asyncio.sleep(0)  # the memory back end never gives way to other tasks
             if between_pages is not None:

@@ -113,11 +113,14 @@ def declare(
     grace: Duration = GRACE,
     formerly: str | Sequence[str] = (),
 ) -> Decorator[Any]:
-    name, *former = map(_checked_name, [name, *([formerly] if isinstance(formerly, str) else formerly)])
+    if isinstance(formerly, str):
+        formerly = [formerly]
+    name, *former = map(_checked_name, [name, *formerly])
     if start is not None and start not in get_args(Start):
         raise ValueError(f'start must be "oldest" or "newest", not {start!r}')
     most = None if tries is None else whole_number("tries", tries, 1, "tries=10")
-    pause, lag = seconds("backoff", backoff, 0.001), seconds("grace", grace, 0)
+    pause = seconds("backoff", backoff, 0.001)
+    lag = seconds("grace", grace, 0)
     limit = None if time_limit is None else seconds("time_limit", time_limit, 0.001)
 
     def decorator(handler: Callable[[Event[Any]], R]) -> Callable[[Event[Any]], R]:

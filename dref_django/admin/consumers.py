@@ -70,22 +70,22 @@ ACTIONS: Final = {
 }
 
 
-def one(frame: Layout, request: HttpRequest) -> HttpResponse:
+def one(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
-    log = log_in(frame, request)
+    log = log_in(layout, request)
     state = next((each for each in states(log) if each.name == request.GET.get("consumer")), None)
     if state is None:
         raise Http404(f"the log {log.name!r} has no such consumer")
     if request.method == "POST":
-        return _act(frame, request, state)
+        return _act(layout, request, state)
     context = {
         "title": state.label,
         "state": state,
-        "log_url": frame.url("log", name=log.name),
+        "log_url": layout.url("log", name=log.name),
         "held_up": _held_up(state),
         "aside": _aside(request, state),
     }
-    return frame.render("consumer.html", context)
+    return layout.render("consumer.html", context)
 
 
 def _held_up(state: ConsumerState) -> dict[str, Any] | None:
@@ -104,15 +104,15 @@ def _aside(request: HttpRequest, state: ConsumerState) -> list[dict[str, Any]]:
     return [shown(each.event) | {"failure": each.failure} for each in waiting[:EVENTS]]
 
 
-def _act(frame: Layout, request: HttpRequest, state: ConsumerState) -> HttpResponse:
+def _act(layout: Layout, request: HttpRequest, state: ConsumerState) -> HttpResponse:
     action, position = ACTIONS.get(request.POST.get("action", "")), request.POST.get("position", "").strip()
     if action is None:
         raise Http404("there is no such action")
     rights.demand(rights.may(request, action.permission))
-    back, words = frame.url("consumer", name=state.log.name, consumer=state.name), {"name": state.label}
+    back, words = layout.url("consumer", name=state.log.name, consumer=state.name), {"name": state.label}
     words["position"] = "".join(filter(str.isprintable, position[:60]))
     if action.question and "sure" not in request.POST:
-        return asking(frame, request, _(action.question) % words, _(action.consequence), back)
+        return asking(layout, request, _(action.question) % words, _(action.consequence), back)
     try:
         with recorded(request, f"consumer {state.label}", action.done % words):
             if not action.act(state.log, state.name, position, request.user.get_username()):
@@ -124,5 +124,5 @@ def _act(frame: Layout, request: HttpRequest, state: ConsumerState) -> HttpRespo
     else:
         messages.success(request, _(action.done) % words)
         if action is ACTIONS["forget"]:
-            back = frame.url("logs")
+            back = layout.url("logs")
     return HttpResponseRedirect(back)

@@ -137,10 +137,10 @@ class Editor:
 class Sheet:
     """The form of one or more refs of a back end. `refs` has each with the label to use if it has none."""
 
-    def __init__(self, refs: Sequence[tuple[BaseRef[Any], str]], frame: Layout) -> None:
+    def __init__(self, refs: Sequence[tuple[BaseRef[Any], str]], layout: Layout) -> None:
         self._refs = refs
-        self._frame = frame
-        self._using = frame.using
+        self._frame = layout
+        self._using = layout.using
         self._load()
 
     def _load(self) -> None:

@@ -37,14 +37,14 @@ STATES: Final = {OFF: gettext_lazy("Off"), SOME: gettext_lazy("For some"), ON: g
 class Switch:
     """A flag as it is stored at one moment."""
 
-    def __init__(self, frame: Layout, request: HttpRequest, flag: Flag, labels: dict[str, str]) -> None:
+    def __init__(self, layout: Layout, request: HttpRequest, flag: Flag, labels: dict[str, str]) -> None:
         self.flag = flag
         self.name = catalog.label(flag.name)
         unlabelled = self.name if rights.may_see_refs(request) else in_words(self.name)
         self.title = str(flag._label) or labels.get(flag.name) or unlabelled
         self.help_text = flag._help_text
-        self.url = frame.url("change", object_id=flag.name)
-        self.rules_url = frame.url("change", object_id=flag.name, rules=1)
+        self.url = layout.url("change", object_id=flag.name)
+        self.rules_url = layout.url("change", object_id=flag.name, rules=1)
         self.states = {state: text for state, text in STATES.items() if state != SOME or flag.can_roll_out}
         # The versions come first: a change after this line makes the form outdated, and is never overwritten.
         self.version = catalog.find_all([flag.name], using=flag.using)[0].version  # 0 also after a deletion
@@ -90,57 +90,57 @@ def flag_of(name: str, ref: catalog.StoredRef | None, using: str) -> Flag | None
     return flag if is_flag else None
 
 
-def listing(frame: Layout, request: HttpRequest) -> HttpResponse:
+def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see(request, RefFlag))
-    prefix, labels = request.GET.get("q", ""), setting_labels(frame.using)
-    switches = [Switch(frame, request, flag, labels) for flag in _switchable(frame.using)]
+    prefix, labels = request.GET.get("q", ""), setting_labels(layout.using)
+    switches = [Switch(layout, request, flag, labels) for flag in _switchable(layout.using)]
     rows = [each for each in switches if prefix.strip().casefold() in f"{each.name} {each.title}".casefold()]
     rows.sort(key=lambda each: each.title.casefold())
-    return frame.render("flags.html", {"title": _("Flags"), "prefix": prefix, "rows": rows})
+    return layout.render("flags.html", {"title": _("Flags"), "prefix": prefix, "rows": rows})
 
 
-def one(frame: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
+def one(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
     rights.demand(rights.may_see(request, RefFlag))
     name = unquote(object_id)
-    flag = next((each for each in _switchable(frame.using) if each.name == name), None)
+    flag = next((each for each in _switchable(layout.using) if each.name == name), None)
     if flag is None:
         raise Http404("there is no such flag")
-    return page(frame, request, flag)
+    return page(layout, request, flag)
 
 
-def page(frame: Layout, request: HttpRequest, flag: Flag, ref: catalog.StoredRef | None = None) -> HttpResponse:
+def page(layout: Layout, request: HttpRequest, flag: Flag, ref: catalog.StoredRef | None = None) -> HttpResponse:
     """Shows the control, and takes its form, a click in the list, or a revert. `ref`: for the inspector's facts."""
-    switch = Switch(frame, request, flag, setting_labels(frame.using))
+    switch = Switch(layout, request, flag, setting_labels(layout.using))
     if request.method != "POST":
-        return _show(frame, switch, ref, SOME if "rules" in request.GET else switch.state)
-    rights.demand(rights.may_change(request, frame.entry))
+        return _show(layout, switch, ref, SOME if "rules" in request.GET else switch.state)
+    rights.demand(rights.may_change(request, layout.entry))
     if "preview" in request.POST:
         return _preview(request, switch)
     try:
         if request.POST.get("seen") != switch.seen:
             raise NothingDone
         if "revert" in request.POST:
-            _revert(frame, switch, request.POST["revert"])
-        elif not _save(frame, request, switch):
+            _revert(layout, switch, request.POST["revert"])
+        elif not _save(layout, request, switch):
             messages.info(request, _("Nothing was changed."))
-            return _back(frame, request, switch)
+            return _back(layout, request, switch)
     except NothingDone:
         messages.error(request, _("Somebody else changed it while you were looking. Nothing was changed."))
-        return _back(frame, request, switch)
+        return _back(layout, request, switch)
     except (InvalidValue, ValueError) as error:
         refused = _("Nothing was changed: %(error)s") % {"error": error}
-        return _show(frame, switch, ref, SOME, form=form_for(switch.rollout, request.POST), refused=refused)
-    words = Switch(frame, request, flag, {}).words
+        return _show(layout, switch, ref, SOME, form=form_for(switch.rollout, request.POST), refused=refused)
+    words = Switch(layout, request, flag, {}).words
     messages.success(request, _("The flag %(name)s is %(state)s.") % {"name": switch.title, "state": words})
-    return _back(frame, request, switch)
+    return _back(layout, request, switch)
 
 
-def _back(frame: Layout, request: HttpRequest, switch: Switch) -> HttpResponse:
+def _back(layout: Layout, request: HttpRequest, switch: Switch) -> HttpResponse:
     is_from_list = "q" in request.POST
-    return HttpResponseRedirect(frame.url("changelist", q=request.POST["q"]) if is_from_list else switch.url)
+    return HttpResponseRedirect(layout.url("changelist", q=request.POST["q"]) if is_from_list else switch.url)
 
 
-def _save(frame: Layout, request: HttpRequest, switch: Switch) -> bool:
+def _save(layout: Layout, request: HttpRequest, switch: Switch) -> bool:
     """Returns whether anything was edited. The form of an earlier release has only rules."""
     state = request.POST.get("state", switch.state if switch.problem else SOME)
     has_rules = state == SOME and "q" not in request.POST
@@ -150,22 +150,22 @@ def _save(frame: Layout, request: HttpRequest, switch: Switch) -> bool:
     if state not in switch.states:
         raise Http404("this flag has no such state")
     if rules:
-        with frame.changing(switch.flag.name, switch.title, "Rollout changed"):
+        with layout.changing(switch.flag.name, switch.title, "Rollout changed"):
             switch.flag.roll_out(**rules)
     elif state != SOME:
-        _write(frame, switch, state == ON)
+        _write(layout, switch, state == ON)
     elif switch.rollout is not None:
-        _write(frame, switch, UNSET)
+        _write(layout, switch, UNSET)
     else:
         raise InvalidValue(_("say who gets it: a percentage, groups, users or staff."))
     return True
 
 
-def _write(frame: Layout, switch: Switch, value: Any) -> None:
+def _write(layout: Layout, switch: Switch, value: Any) -> None:
     """Sets the value for everybody; UNSET deletes it. Raises `NothingDone` if somebody else was first."""
-    name, using = switch.flag.name, frame.using
+    name, using = switch.flag.name, layout.using
     message = f"Changed from version {switch.version}" if switch.version else "Set for the first time"
-    with frame.changing(name, switch.title, message):
+    with layout.changing(name, switch.title, message):
         if value is UNSET:
             is_done = not switch.version or catalog.remove(name, expect=switch.version, using=using)
         else:
@@ -175,16 +175,16 @@ def _write(frame: Layout, switch: Switch, value: Any) -> None:
             raise NothingDone
 
 
-def _revert(frame: Layout, switch: Switch, moment: str) -> None:
+def _revert(layout: Layout, switch: Switch, moment: str) -> None:
     change = next((each for each in _changes(switch) if each["revert"] == moment), None)
     if change is None:
         raise Http404("there is no such change")
     old = change["record"].old
     if change["is_of_rules"]:
-        with frame.changing(switch.flag.name, switch.title, "Rollout changed"):
+        with layout.changing(switch.flag.name, switch.title, "Rollout changed"):
             switch.flag.rollout.get_and_set(old)  # unlike set(), it keeps the rules of a later release
     else:
-        _write(frame, switch, old)
+        _write(layout, switch, old)
 
 
 def _preview(request: HttpRequest, switch: Switch) -> HttpResponse:
@@ -202,7 +202,7 @@ def _sentence(rollout: Rollout | None) -> str:
     return _("With these rules it is on for %(rules)s.") % {"rules": rollout.describe(_)}
 
 
-def _show(frame: Layout, switch: Switch, ref: catalog.StoredRef | None, chosen: str, **more: Any) -> HttpResponse:
+def _show(layout: Layout, switch: Switch, ref: catalog.StoredRef | None, chosen: str, **more: Any) -> HttpResponse:
     rollout, changes = switch.rollout, _changes(switch)
     users = () if rollout is None else rollout.users | rollout.exclude_users
     context = {
@@ -219,16 +219,16 @@ def _show(frame: Layout, switch: Switch, ref: catalog.StoredRef | None, chosen: 
         "version": switch.version,
         **more,
     }
-    if frame.is_inspector:
+    if layout.is_inspector:
         context |= {
             "ref": ref,
             "stored_name": switch.name,
-            "removal": frame.url("remove", object_id=switch.flag.name),
+            "removal": layout.url("remove", object_id=switch.flag.name),
             "has_default": _is_declared(switch.flag),
         }
         if rollout is None:  # a line of on and off cannot show a rollout
-            context["sparkline"] = sparkline(catalog.records(switch.flag.name, using=frame.using))
-    return frame.render("flag.html", context)
+            context["sparkline"] = sparkline(catalog.records(switch.flag.name, using=layout.using))
+    return layout.render("flag.html", context)
 
 
 def _changes(switch: Switch) -> list[dict[str, Any]]:

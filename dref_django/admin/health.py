@@ -25,27 +25,27 @@ RAFT: Final = "raft"
 LEVELS = {checks.INFO: "note", checks.WARNING: "warning", checks.ERROR: "error"}
 
 
-def health(frame: Layout, request: HttpRequest) -> HttpResponse:
+def health(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
-    return frame.render("health.html", {"title": _("Health"), "rows": [_row(each) for each in check_all()]})
+    return layout.render("health.html", {"title": _("Health"), "rows": [_row(each) for each in check_all()]})
 
 
-def accept_store(frame: Layout, request: HttpRequest) -> HttpResponse:
+def accept_store(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may(request, rights.CHANGE))
     if request.method != "POST":
         return HttpResponseNotAllowed(["POST"])
     try:
-        with recorded(request, f"back end {frame.using}", "Accepted another store"):
-            if accept(backends.get_backend(frame.using), request.POST.get("store", "")) is None:
+        with recorded(request, f"back end {layout.using}", "Accepted another store"):
+            if accept(backends.get_backend(layout.using), request.POST.get("store", "")) is None:
                 raise NothingDone
-            ownership.settle(frame.using)
+            ownership.settle(layout.using)
     except NothingDone:
         messages.info(request, _("There is nothing to accept any more."))
     except Conflict as error:
         messages.error(request, str(error))
     else:
         messages.success(request, _("The store was accepted."))
-    return HttpResponseRedirect(frame.url("health"))
+    return HttpResponseRedirect(layout.url("health"))
 
 
 def _row(each: Health) -> dict[str, Any]:

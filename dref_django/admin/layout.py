@@ -1,4 +1,4 @@
-"""What every page shows around its own content."""
+"""The layout of the admin's pages: what each shows around its own content."""
 
 from __future__ import annotations
 

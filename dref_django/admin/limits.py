@@ -18,25 +18,25 @@ from .layout import Layout
 PAGE: Final = 100
 
 
-def listing(frame: Layout, request: HttpRequest) -> HttpResponse:
+def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
-    declared = catalog.limits(frame.using)
+    declared = catalog.limits(layout.using)
     if "name" in request.GET:
-        return _one(frame, request, [each for each in declared if each.name == request.GET["name"]])
+        return _one(layout, request, [each for each in declared if each.name == request.GET["name"]])
     prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
     found = [each for each in declared if each.name.startswith(prefix) and each.name > after]
     choices = {"refuse": _("refuses"), "allow": _("allows"), "raise": _("raises an error")}
     context = {
         "title": _("Limits"),
         "prefix": prefix,
-        "rows": [(each, choices[each.unavailable], frame.url("limits", name=each.name)) for each in found[:PAGE]],
-        "first": frame.url("limits", q=prefix) if after else "",
-        "following": frame.url("limits", q=prefix, after=found[PAGE - 1].name) if len(found) > PAGE else "",
+        "rows": [(each, choices[each.unavailable], layout.url("limits", name=each.name)) for each in found[:PAGE]],
+        "first": layout.url("limits", q=prefix) if after else "",
+        "following": layout.url("limits", q=prefix, after=found[PAGE - 1].name) if len(found) > PAGE else "",
     }
-    return frame.render("limits.html", context)
+    return layout.render("limits.html", context)
 
 
-def _one(frame: Layout, request: HttpRequest, alike: list[Limit]) -> HttpResponse:
+def _one(layout: Layout, request: HttpRequest, alike: list[Limit]) -> HttpResponse:
     """`alike`: the limits of one name, which share their counts. Keys are posted, to keep them out of access logs."""
     if not alike:
         raise Http404("this process declares no such limit")
@@ -48,7 +48,7 @@ def _one(frame: Layout, request: HttpRequest, alike: list[Limit]) -> HttpRespons
             _reset(request, limit, key)
         usages = [usage for each in alike for usage in each.usage(key)]
         context |= {"key": key, "usages": usages, "has_counts": any(usage.used for usage in usages)}
-    return frame.render("limit.html", context)
+    return layout.render("limit.html", context)
 
 
 def _reset(request: HttpRequest, limit: Limit, key: str) -> None:

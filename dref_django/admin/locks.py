@@ -30,46 +30,46 @@ KINDS: Final = tuple(TITLES)
 """The kinds on the page of locks. "ref" is a ref's own lock, which `edit()` and queued updates take."""
 
 
-def listing(frame: Layout, request: HttpRequest) -> HttpResponse:
+def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
     kind = request.GET.get("kind", KINDS[0])
     if kind not in KINDS:
         raise Http404(f"there is no kind of lock {kind!r}")
-    return _listing(frame, request, kind, "locks", "locks.html", _("Locks"))
+    return _listing(layout, request, kind, "locks", "locks.html", _("Locks"))
 
 
-def elections(frame: Layout, request: HttpRequest) -> HttpResponse:
-    return _listing(frame, request, ELECTION, "elections", "elections.html", _("Elections"))
+def elections(layout: Layout, request: HttpRequest) -> HttpResponse:
+    return _listing(layout, request, ELECTION, "elections", "elections.html", _("Elections"))
 
 
-def _listing(frame: Layout, request: HttpRequest, kind: str, page: str, template: str, title: str) -> HttpResponse:
+def _listing(layout: Layout, request: HttpRequest, kind: str, page: str, template: str, title: str) -> HttpResponse:
     rights.demand(rights.may_see_locks(request))
     prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
-    found, following = inspection.lock_page(prefix, after, kind=kind, limit=PAGE, using=frame.using)
+    found, following = inspection.lock_page(prefix, after, kind=kind, limit=PAGE, using=layout.using)
     query: dict[str, Any] = {"q": prefix, **({"kind": kind} if page == "locks" and kind != KINDS[0] else {})}
     context = {
         "title": title,
         "prefix": prefix,
         "kind": kind,
-        "kinds": [(each, text, frame.url("locks", kind=each)) for each, text in TITLES.items()],
-        "rows": [_row(frame, info) for info in found],
-        "first": frame.url(page, **query) if after else "",
-        "following": frame.url(page, **query, after=following) if following else "",
+        "kinds": [(each, text, layout.url("locks", kind=each)) for each, text in TITLES.items()],
+        "rows": [_row(layout, info) for info in found],
+        "first": layout.url(page, **query) if after else "",
+        "following": layout.url(page, **query, after=following) if following else "",
     }
-    return frame.render(template, context)
+    return layout.render(template, context)
 
 
-def _row(frame: Layout, info: LockInfo) -> dict[str, Any]:
-    breaking = frame.url("break", kind=info.kind, name=info.name, token=info.token) if info.held else ""
+def _row(layout: Layout, info: LockInfo) -> dict[str, Any]:
+    breaking = layout.url("break", kind=info.kind, name=info.name, token=info.token) if info.held else ""
     return {"info": info, "label": label(info.name), "break": breaking}
 
 
-def breaking(frame: Layout, request: HttpRequest) -> HttpResponse:
+def breaking(layout: Layout, request: HttpRequest) -> HttpResponse:
     """Asks for confirmation, then breaks the lock only if it still has the holder that the user saw."""
     rights.demand(rights.may(request, rights.BREAK))
     kind, name, token = _named(request)
-    back = frame.url("elections" if kind == ELECTION else "locks", kind="" if kind in (KINDS[0], ELECTION) else kind)
+    back = layout.url("elections" if kind == ELECTION else "locks", kind="" if kind in (KINDS[0], ELECTION) else kind)
     try:
-        info = inspection.lock_info(name, kind=kind, using=frame.using)
+        info = inspection.lock_info(name, kind=kind, using=layout.using)
     except InvalidName as error:
         raise Http404(str(error)) from error
     what = f"{kind} {label(name)}"
@@ -79,10 +79,10 @@ def breaking(frame: Layout, request: HttpRequest) -> HttpResponse:
         return HttpResponseRedirect(back)
     if request.method != "POST":
         title = _("Take %(what)s from its holder?") % {"what": what}
-        return frame.render("break.html", {"title": title, "info": info, "what": what, "back": back})
+        return layout.render("break.html", {"title": title, "info": info, "what": what, "back": back})
     try:
         with recorded(request, what, f"Taken from {info.host} pid {info.pid} (token {token})"):
-            if not inspection.break_lock(name, token=token, kind=kind, using=frame.using):
+            if not inspection.break_lock(name, token=token, kind=kind, using=layout.using):
                 raise NothingDone
         text = _("%(what)s was taken from %(host)s pid %(pid)s.")
         messages.success(request, text % {"what": what, "host": info.host, "pid": info.pid})

@@ -30,39 +30,39 @@ SHOWN: Final = 2000
 """Characters of its text."""
 
 
-def listing(frame: Layout, request: HttpRequest) -> HttpResponse:
+def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
     prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
-    names = [name for name in catalog.names(prefix, frame.using) if name > after]
+    names = [name for name in catalog.names(prefix, layout.using) if name > after]
     context = {
         "title": _("Logs"),
         "prefix": prefix,
-        "rows": [_row(frame, catalog.log_for(name, frame.using)) for name in names[:LOGS]],
-        "first": frame.url("logs", q=prefix) if after else "",
-        "following": frame.url("logs", q=prefix, after=names[LOGS - 1]) if len(names) > LOGS else "",
+        "rows": [_row(layout, catalog.log_for(name, layout.using)) for name in names[:LOGS]],
+        "first": layout.url("logs", q=prefix) if after else "",
+        "following": layout.url("logs", q=prefix, after=names[LOGS - 1]) if len(names) > LOGS else "",
     }
-    return frame.render("logs.html", context)
+    return layout.render("logs.html", context)
 
 
-def _row(frame: Layout, log: Log[Any]) -> dict[str, Any]:
-    row = {"name": log.name, "url": frame.url("log", name=log.name)}
+def _row(layout: Layout, log: Log[Any]) -> dict[str, Any]:
+    row = {"name": log.name, "url": layout.url("log", name=log.name)}
     try:
-        return {**row, "info": log.info(), "consumers": _consumers(frame, log)}
+        return {**row, "info": log.info(), "consumers": _consumers(layout, log)}
     except InvalidValue as error:
         return {**row, "problem": str(error)}
 
 
-def _consumers(frame: Layout, log: Log[Any]) -> list[dict[str, Any]]:
-    return [{"state": each, "url": frame.url("consumer", name=log.name, consumer=each.name)} for each in states(log)]
+def _consumers(layout: Layout, log: Log[Any]) -> list[dict[str, Any]]:
+    return [{"state": each, "url": layout.url("consumer", name=log.name, consumer=each.name)} for each in states(log)]
 
 
-def one(frame: Layout, request: HttpRequest) -> HttpResponse:
+def one(layout: Layout, request: HttpRequest) -> HttpResponse:
     """Shows the events before the number `before`, the newest first. It reads only their pages."""
     rights.demand(rights.may_see_refs(request))
-    log = log_in(frame, request)
+    log = log_in(layout, request)
     if request.method == "POST":
         rights.demand(rights.may(request, rights.DELETE))
-        return _clear(frame, request, log)
+        return _clear(layout, request, log)
     before = request.GET.get("before", "")
     if before and not (before.isdecimal() and len(before) < 20):
         raise Http404("`before` must be the number of an event")
@@ -74,31 +74,31 @@ def one(frame: Layout, request: HttpRequest) -> HttpResponse:
     context = {
         "title": log.name,
         "info": info,
-        "consumers": _consumers(frame, log),
+        "consumers": _consumers(layout, log),
         "events": [shown(each) for each in reversed(events) if not each.gap and each.position.number < end],
-        "first": frame.url("log", name=log.name) if before else "",
-        "following": frame.url("log", name=log.name, before=start) if has_older else "",
+        "first": layout.url("log", name=log.name) if before else "",
+        "following": layout.url("log", name=log.name, before=start) if has_older else "",
     }
-    return frame.render("log.html", context)
+    return layout.render("log.html", context)
 
 
-def _clear(frame: Layout, request: HttpRequest, log: Log[Any]) -> HttpResponse:
+def _clear(layout: Layout, request: HttpRequest, log: Log[Any]) -> HttpResponse:
     if request.POST.get("action") != "clear":
         raise Http404("there is no such action")
-    back = frame.url("log", name=log.name)
+    back = layout.url("log", name=log.name)
     if "sure" not in request.POST:
         question = _("Remove all events of the log %(name)s?") % {"name": log.name}
-        return asking(frame, request, question, _("Its readers get a gap, and its consumers stop there."), back)
+        return asking(layout, request, question, _("Its readers get a gap, and its consumers stop there."), back)
     with recorded(request, f"log {log.name}", "It was cleared."):
         log.clear()
     messages.success(request, _("The log %(name)s was cleared.") % {"name": log.name})
     return HttpResponseRedirect(back)
 
 
-def log_in(frame: Layout, request: HttpRequest) -> Log[Any]:
+def log_in(layout: Layout, request: HttpRequest) -> Log[Any]:
     """The log that the address names. Its consumers may have outlived it."""
     try:
-        log = catalog.log_for(request.GET.get("name", ""), frame.using)
+        log = catalog.log_for(request.GET.get("name", ""), layout.using)
     except InvalidName as error:
         raise Http404(str(error)) from error
     if not (known_log(log.name, log.using) or catalog.is_stored(log.name, log.using) or stored_names(log)):
@@ -106,11 +106,11 @@ def log_in(frame: Layout, request: HttpRequest) -> Log[Any]:
     return log
 
 
-def asking(frame: Layout, request: HttpRequest, question: str, consequence: str, back: str) -> HttpResponse:
+def asking(layout: Layout, request: HttpRequest, question: str, consequence: str, back: str) -> HttpResponse:
     """A page that sends the same form again, with `sure`."""
     fields = [(name, request.POST[name]) for name in ("action", "position") if name in request.POST]
     context = {"title": _("Are you sure?"), "question": question, "consequence": consequence}
-    return frame.render("log_question.html", {**context, "fields": fields, "back": back})
+    return layout.render("log_question.html", {**context, "fields": fields, "back": back})
 
 
 def shown(event: Event[Any]) -> dict[str, Any]:

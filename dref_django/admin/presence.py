@@ -25,18 +25,18 @@ NAMED: Final = 20
 _LAST: Final = "\U0010ffff"
 
 
-def presence(frame: Layout, request: HttpRequest) -> HttpResponse:
+def presence(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
     prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
-    rooms, more = _rooms(prefix, after, frame.using)
+    rooms, more = _rooms(prefix, after, layout.using)
     context = {
         "title": _("Presence"),
         "prefix": prefix,
-        "rows": [row for room in rooms if (row := _row(room, frame.using))["count"]],
-        "first": frame.url("presence", q=prefix) if after else "",
-        "following": frame.url("presence", q=prefix, after=rooms[-1]) if more else "",
+        "rows": [row for room in rooms if (row := _row(room, layout.using))["count"]],
+        "first": layout.url("presence", q=prefix) if after else "",
+        "following": layout.url("presence", q=prefix, after=rooms[-1]) if more else "",
     }
-    return frame.render("presence.html", context)
+    return layout.render("presence.html", context)
 
 
 def _rooms(prefix: str, after: str, using: str) -> tuple[list[str], bool]:

@@ -27,44 +27,44 @@ FOUND: Final = 50
 """Declared refs that a search lists besides those with the prefix."""
 
 
-def listing(frame: Layout, request: HttpRequest) -> HttpResponse:
+def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
     """Shows one page of refs, sorted by name. Reads only the values that it shows."""
     rights.demand(rights.may_see_refs(request))
     prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
-    found, following = catalog.page(prefix, after, PAGE, using=frame.using)
+    found, following = catalog.page(prefix, after, PAGE, using=layout.using)
     found = catalog.with_values(found, largest=SHOWN)
-    branches, complete = ([], True) if after else catalog.branches(prefix, using=frame.using)
-    others = [] if after or not prefix else catalog.containing(prefix, using=frame.using)
+    branches, complete = ([], True) if after else catalog.branches(prefix, using=layout.using)
+    others = [] if after or not prefix else catalog.containing(prefix, using=layout.using)
     others = [name for name in others if not name.startswith(prefix)]
     context = {
         "title": _("Refs"),
-        "others": [(catalog.label(name), frame.url("change", object_id=name)) for name in others[:FOUND]],
+        "others": [(catalog.label(name), layout.url("change", object_id=name)) for name in others[:FOUND]],
         "more_others": len(others) > FOUND,
         "prefix": prefix,
-        "crumbs": _crumbs(frame, prefix),
-        "branches": [(catalog.label(branch[len(prefix) :]), frame.url("changelist", q=branch)) for branch in branches],
+        "crumbs": _crumbs(layout, prefix),
+        "branches": [(catalog.label(branch[len(prefix) :]), layout.url("changelist", q=branch)) for branch in branches],
         "more_branches": not complete,
-        "rows": [_row(frame, ref) for ref in found],
-        "first": frame.url("changelist", q=prefix) if after else "",
-        "following": frame.url("changelist", q=prefix, after=following) if following else "",
+        "rows": [_row(layout, ref) for ref in found],
+        "first": layout.url("changelist", q=prefix) if after else "",
+        "following": layout.url("changelist", q=prefix, after=following) if following else "",
     }
-    return frame.render("refs.html", context)
+    return layout.render("refs.html", context)
 
 
-def _row(frame: Layout, ref: catalog.StoredRef) -> dict[str, Any]:
+def _row(layout: Layout, ref: catalog.StoredRef) -> dict[str, Any]:
     is_large = ref.size > SHOWN
-    shown, attributes = ("", {}) if is_large else _shown(frame, ref)
+    shown, attributes = ("", {}) if is_large else _shown(layout, ref)
     is_live = not is_large and not ref.group
     changed = ref.changed
-    if not ref.version and (state := running_rollout(ref.name, frame.using, _)):
+    if not ref.version and (state := running_rollout(ref.name, layout.using, _)):
         shown, is_live = state, False
-        changed = catalog.find_all([ROLLOUTS + ref.name], using=frame.using)[0].changed
+        changed = catalog.find_all([ROLLOUTS + ref.name], using=layout.using)[0].changed
     if is_live:
-        attributes |= carried(ref_for(ref.name, frame.using), "")
+        attributes |= carried(ref_for(ref.name, layout.using), "")
         del attributes["name"]  # the template writes it
     return {
         "ref": ref,
-        "url": frame.url("change", object_id=ref.name),
+        "url": layout.url("change", object_id=ref.name),
         "changed": changed,
         "is_large": is_large,
         "shown": shown,
@@ -73,8 +73,8 @@ def _row(frame: Layout, ref: catalog.StoredRef) -> dict[str, Any]:
     }
 
 
-def _shown(frame: Layout, ref: catalog.StoredRef) -> tuple[str, dict[str, str]]:
-    declared = known_ref(ref.name, frame.using)
+def _shown(layout: Layout, ref: catalog.StoredRef) -> tuple[str, dict[str, str]]:
+    declared = known_ref(ref.name, layout.using)
     classes = {object} if declared is None else classes_at(declared, "")
     try:
         return render.formatted(ref.value(), classes, {})
@@ -84,11 +84,11 @@ def _shown(frame: Layout, ref: catalog.StoredRef) -> tuple[str, dict[str, str]]:
         return str(error), {}
 
 
-def _crumbs(frame: Layout, prefix: str) -> list[tuple[str, str]]:
+def _crumbs(layout: Layout, prefix: str) -> list[tuple[str, str]]:
     """The shorter prefixes, longest last, each with its address."""
-    crumbs, start = [(_("all"), frame.url("changelist"))], 0
+    crumbs, start = [(_("all"), layout.url("changelist"))], 0
     for place, character in enumerate(prefix, 1):
         if character in catalog.SEPARATORS or place == len(prefix):
-            crumbs.append((catalog.label(prefix[start:place]), frame.url("changelist", q=prefix[:place])))
+            crumbs.append((catalog.label(prefix[start:place]), layout.url("changelist", q=prefix[:place])))
             start = place
     return crumbs

@@ -51,26 +51,26 @@ class TimesForm(forms.Form):
                 raise forms.ValidationError(f"{error}.") from error
 
 
-def form(frame: Layout, request: HttpRequest) -> HttpResponse:
+def form(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may(request, rights.CHANGE))
     schedule = find_schedule(request.GET.get("name", ""))
-    if schedule is None or schedule.using != frame.using:
+    if schedule is None or schedule.using != layout.using:
         raise Http404("there is no such schedule")
     try:
         declared = schedule.timetable
     except (ImportError, ValueError) as error:  # `manage.py check` reports it as well
-        return frame.error_page(error)
-    last = last_change(schedule, changed_times(frame.using).get())
+        return layout.error_page(error)
+    last = last_change(schedule, changed_times(layout.using).get())
     times, seen = (last if last and last.expression else None), (last.at.isoformat() if last else "")
     entered = TimesForm(request.POST if request.method == "POST" else None, initial=_initial(schedule, times))
     if entered.is_valid() and "save" in request.POST:
         if request.POST.get("seen") != seen:
             messages.warning(request, _("Somebody has changed the times meanwhile. Nothing was saved."))
         elif request.POST.get("previewed") == entered.timetable.key:
-            return _save(frame, request, schedule, entered)
+            return _save(layout, request, schedule, entered)
         else:
             messages.warning(request, _("Nothing was saved yet. Look at the next runs of these times, then save."))
-    now = BackendClock(backends.get_backend(frame.using)).now()
+    now = BackendClock(backends.get_backend(layout.using)).now()
     context = {
         "title": _("Times of a schedule"),
         "name": schedule.name,
@@ -79,10 +79,10 @@ def form(frame: Layout, request: HttpRequest) -> HttpResponse:
         "seen": seen,
         "declared": _preview(declared, now),
         "preview": _preview(entered.timetable, now) if entered.is_valid() else None,
-        "older_hosts": sorted({info.host for info in older_schedulers(frame.using)}),
-        "back": frame.url("schedules"),
+        "older_hosts": sorted({info.host for info in older_schedulers(layout.using)}),
+        "back": layout.url("schedules"),
     }
-    return frame.render("schedule_times.html", context)
+    return layout.render("schedule_times.html", context)
 
 
 def _initial(schedule: Schedule, times: Times | None) -> dict[str, str]:
@@ -104,7 +104,7 @@ def _preview(timetable: Timetable, now: datetime) -> dict[str, Any]:
     }
 
 
-def _save(frame: Layout, request: HttpRequest, schedule: Schedule, entered: TimesForm) -> HttpResponse:
+def _save(layout: Layout, request: HttpRequest, schedule: Schedule, entered: TimesForm) -> HttpResponse:
     name = schedule.name
     try:
         with recorded(request, f"schedule {name}", f"It was given the times: {entered.timetable.words}."):
@@ -117,4 +117,4 @@ def _save(frame: Layout, request: HttpRequest, schedule: Schedule, entered: Time
         messages.warning(
             request, _("The schedule %(name)s has these times already. Nothing was done.") % {"name": name}
         )
-    return HttpResponseRedirect(frame.url("schedules"))
+    return HttpResponseRedirect(layout.url("schedules"))

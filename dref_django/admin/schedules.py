@@ -54,31 +54,31 @@ ACTIONS: Final = {
 }
 
 
-def listing(frame: Layout, request: HttpRequest) -> HttpResponse:
+def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
     if request.method == "POST" and request.POST.get("action") == "forget":
         rights.demand(rights.may(request, rights.DELETE))
-        return _forget(frame, request)
+        return _forget(layout, request)
     if request.method == "POST":
         rights.demand(rights.may(request, rights.CHANGE))
-        return _act(frame, request)
+        return _act(layout, request)
     prefix = request.GET.get("q", "")
     try:
-        rows = [_row(frame, each) for each in records.statuses(frame.using) if each.schedule.name.startswith(prefix)]
+        rows = [_row(layout, each) for each in records.statuses(layout.using) if each.schedule.name.startswith(prefix)]
     except (ImportError, ValueError) as error:  # an invalid timetable, which `manage.py check` reports as well
-        return frame.error_page(error)
-    schedulers = [f"{info.host} pid {info.pid}" for info in records.schedulers(frame.using)]
-    left = [each for each in undeclared.find(frame.using) if each.name.startswith(prefix)]
+        return layout.error_page(error)
+    schedulers = [f"{info.host} pid {info.pid}" for info in records.schedulers(layout.using)]
+    left = [each for each in undeclared.find(layout.using) if each.name.startswith(prefix)]
     context = {"title": _("Schedules"), "prefix": prefix, "rows": rows, "hosts": schedulers, "leftovers": left}
-    return frame.render("schedules.html", context)
+    return layout.render("schedules.html", context)
 
 
-def _row(frame: Layout, status: records.ScheduleStatus) -> dict[str, Any]:
+def _row(layout: Layout, status: records.ScheduleStatus) -> dict[str, Any]:
     last = status.last
     return {
         "status": status,
         "when": status.schedule.timetable.words,
-        "times_url": frame.url("schedule_times", name=status.schedule.name),
+        "times_url": layout.url("schedule_times", name=status.schedule.name),
         "last": [] if last is None else [(last, _seconds(last))],
         "others": [run for run in reversed(status.state.runs) if run is not last],
     }
@@ -88,7 +88,7 @@ def _seconds(run: Run) -> float | None:
     return None if run.ended is None else (run.ended - run.started).total_seconds()
 
 
-def _act(frame: Layout, request: HttpRequest) -> HttpResponse:
+def _act(layout: Layout, request: HttpRequest) -> HttpResponse:
     name, action = request.POST.get("name", ""), ACTIONS.get(request.POST.get("action", ""))
     if action is None:
         raise Http404("there is no such action")
@@ -103,17 +103,17 @@ def _act(frame: Layout, request: HttpRequest) -> HttpResponse:
         messages.warning(request, _(action.refused) % {"name": name})
     except LookupError as error:
         raise Http404(str(error)) from error
-    return HttpResponseRedirect(frame.url("schedules", q=request.GET.get("q", "")))
+    return HttpResponseRedirect(layout.url("schedules", q=request.GET.get("q", "")))
 
 
-def _forget(frame: Layout, request: HttpRequest) -> HttpResponse:
+def _forget(layout: Layout, request: HttpRequest) -> HttpResponse:
     name = request.POST.get("name", "")
     try:
         with recorded(request, f"schedule {name}", "It was forgotten."):
-            if not undeclared.forget(name, request.user.get_username(), frame.using):
+            if not undeclared.forget(name, request.user.get_username(), layout.using):
                 raise NothingDone
         messages.success(request, _("The schedule %(name)s was forgotten.") % {"name": name})
     except NothingDone:
         refused = _("The schedule %(name)s is declared, or forgotten already. Nothing was done.")
         messages.warning(request, refused % {"name": name})
-    return HttpResponseRedirect(frame.url("schedules", q=request.GET.get("q", "")))
+    return HttpResponseRedirect(layout.url("schedules", q=request.GET.get("q", "")))

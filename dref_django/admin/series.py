@@ -28,24 +28,24 @@ POINTS: Final = 100
 WINDOWS: Final = (3600, DAY, 7 * DAY, 30 * DAY, 90 * DAY, 365 * DAY)
 
 
-def listing(frame: Layout, request: HttpRequest) -> HttpResponse:
+def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
     prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
-    sizes = [(name, size) for name, size in catalog.sizes(prefix, frame.using).items() if name > after]
+    sizes = [(name, size) for name, size in catalog.sizes(prefix, layout.using).items() if name > after]
     context = {
         "title": _("Series"),
         "prefix": prefix,
-        "rows": [_row(frame, name, size) for name, size in sizes[:PAGE]],
-        "first": frame.url("series", q=prefix) if after else "",
-        "following": frame.url("series", q=prefix, after=sizes[PAGE - 1][0]) if len(sizes) > PAGE else "",
+        "rows": [_row(layout, name, size) for name, size in sizes[:PAGE]],
+        "first": layout.url("series", q=prefix) if after else "",
+        "following": layout.url("series", q=prefix, after=sizes[PAGE - 1][0]) if len(sizes) > PAGE else "",
     }
-    return frame.render("series_list.html", context)
+    return layout.render("series_list.html", context)
 
 
-def _row(frame: Layout, name: str, size: int) -> dict[str, Any]:
-    row: dict[str, Any] = {"name": name, "size": size, "url": frame.url("one_series", name=name)}
+def _row(layout: Layout, name: str, size: int) -> dict[str, Any]:
+    row: dict[str, Any] = {"name": name, "size": size, "url": layout.url("one_series", name=name)}
     try:
-        listed = catalog.listed(name, frame.using)
+        listed = catalog.listed(name, layout.using)
         found = _read(listed, listed.usual_window)
     except (InvalidValue, ValueError) as error:
         return row | {"problem": str(error)}
@@ -53,12 +53,12 @@ def _row(frame: Layout, name: str, size: int) -> dict[str, Any]:
     return row | figures | {"keep": listed.keep, "line": _line(found.values("sum"))}
 
 
-def one(frame: Layout, request: HttpRequest) -> HttpResponse:
+def one(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
     name = request.GET.get("name", "")
     of: Statistic = next((each for each in STATISTICS if each == request.GET.get("of")), "sum")
     try:
-        listed = catalog.listed(name, frame.using)
+        listed = catalog.listed(name, layout.using)
         window = span("window", request.GET.get("window") or listed.usual_window)
         found = _read(listed, window)
     except (InvalidName, ValueError) as error:
@@ -67,7 +67,7 @@ def one(frame: Layout, request: HttpRequest) -> HttpResponse:
     titles = {"sum": _("Sum"), "count": _("Count"), "mean": _("Mean"), "min": _("Minimum"), "max": _("Maximum")}
 
     def url(window: int, of: str) -> str:
-        return frame.url("one_series", name=name, window=spelt(window), of=of)
+        return layout.url("one_series", name=name, window=spelt(window), of=of)
 
     columns = [[_shown(value, each) for value in found.values(each)] for each in STATISTICS]
     context = {
@@ -83,7 +83,7 @@ def one(frame: Layout, request: HttpRequest) -> HttpResponse:
         "totals": [(titles[each], _shown(found.total(each), each)) for each in STATISTICS],
         "points": [*zip(found.times(), *columns, strict=True)][::-1],
     }
-    return frame.render("series.html", context)
+    return layout.render("series.html", context)
 
 
 def _can_draw(listed: catalog.Listed, window: int) -> bool:

@@ -20,48 +20,48 @@ from .labels import refs_of, title_of
 from .layout import Layout
 
 
-def listing(frame: Layout, request: HttpRequest) -> HttpResponse:
+def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see(request, RefSettings))
     prefix = request.GET.get("q", "")
     rows = []
     for path, owner in sorted(declared_classes().items()):
-        labels = [label for _ref, label in refs_of(owner, frame.using)]
+        labels = [label for _ref, label in refs_of(owner, layout.using)]
         if labels and any(prefix.casefold() in text.casefold() for text in (path, title_of(owner), *labels)):
-            rows.append((title_of(owner), frame.url("form", object_id=path), path, ", ".join(labels)))
+            rows.append((title_of(owner), layout.url("form", object_id=path), path, ", ".join(labels)))
     if len(rows) == 1 and not prefix and len(conf.aliases()) == 1:  # there is nothing to choose
         return HttpResponseRedirect(rows[0][1])
-    return frame.render("settings_list.html", {"title": _("Settings"), "prefix": prefix, "rows": rows})
+    return layout.render("settings_list.html", {"title": _("Settings"), "prefix": prefix, "rows": rows})
 
 
-def form(frame: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
+def form(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
     rights.demand(rights.may_see(request, RefSettings))
     path = unquote(object_id)
     owner = declared_classes().get(path)
-    if owner is None or not (refs := refs_of(owner, frame.using)):
+    if owner is None or not (refs := refs_of(owner, layout.using)):
         raise Http404(f"no class {path} with refs is declared in this process")
-    sheet = Sheet(refs, frame)
+    sheet = Sheet(refs, layout)
     if request.method == "POST":
         rights.demand(rights.may_change(request, RefSettings))
         if any(isinstance(editor.ref, Flag) and editor.is_in(request.POST) for editor in sheet.editors):
             rights.demand(rights.may_change(request, RefFlag))
         if sheet.save(request):
-            return HttpResponseRedirect(frame.url("form", object_id=path))
+            return HttpResponseRedirect(layout.url("form", object_id=path))
     context = {
         "title": title_of(owner),
         "sheet": sheet,
-        "rows": [_row(frame, request, editor) for editor in sheet.editors],
+        "rows": [_row(layout, request, editor) for editor in sheet.editors],
     }
-    return frame.render("settings.html", context, HTTPStatus.CONFLICT if sheet.is_contested else HTTPStatus.OK)
+    return layout.render("settings.html", context, HTTPStatus.CONFLICT if sheet.is_contested else HTTPStatus.OK)
 
 
-def _row(frame: Layout, request: HttpRequest, editor: Editor) -> dict[str, Any]:
+def _row(layout: Layout, request: HttpRequest, editor: Editor) -> dict[str, Any]:
     """A flag keeps the permissions of flags. One that is on for some has no checkbox, which would say "off"."""
     name = editor.stored.name
     entry = RefFlag if isinstance(editor.ref, Flag) else RefSettings
     state = ""
     if isinstance(editor.ref, Flag):
         is_locked = not rights.may_change(request, RefSettings) or not rights.may_change(request, RefFlag)
-        if is_locked or (running_rollout(name, frame.using) and not editor.is_edited):
+        if is_locked or (running_rollout(name, layout.using) and not editor.is_edited):
             state = editor.ref._state(_)
-    address = frame.url("change", object_id=name, entry=entry) if rights.may_see(request, entry) else ""
+    address = layout.url("change", object_id=name, entry=entry) if rights.may_see(request, entry) else ""
     return {"editor": editor, "address": address, "state": state}

@@ -1,4 +1,4 @@
-"""The frame of the admin's pages: their addresses, who may see them, and what they have in common."""
+"""The URLs of the admin's pages, and the model admins that list them in the index."""
 
 from __future__ import annotations
 
@@ -47,8 +47,8 @@ class RefAdmin(EntryAdmin):
 
     def get_urls(self) -> list[URLPattern]:
         def page(route: str, view: str, name: str, entry: type[Ref] = Ref) -> URLPattern:
-            framed = self.admin_site.admin_view(self._framed(view, entry))
-            return path(route, framed, name=f"dref_django_{entry._meta.model_name}_{name}")
+            wrapped = self.admin_site.admin_view(self._with_layout(view, entry))
+            return path(route, wrapped, name=f"dref_django_{entry._meta.model_name}_{name}")
 
         def also_named(pattern: URLPattern, name: str) -> list[URLPattern]:
             """Projects may reverse the name that the page has among those of refs."""
@@ -84,7 +84,7 @@ class RefAdmin(EntryAdmin):
         """Whether the user may see at least one page. Each page also checks its own permission."""
         return rights.may_see_locks(request)
 
-    def _framed(self, dotted: str, entry: type[Ref]) -> View:
+    def _with_layout(self, dotted: str, entry: type[Ref]) -> View:
         """Imports the page with the URLconf. Not earlier: every process of a project with the admin loads this module.
 
         Not at its first request either: threads that import one package at the same time may get it half loaded.
@@ -93,16 +93,16 @@ class RefAdmin(EntryAdmin):
 
         view: View = import_string(f"{__package__}.{dotted}")
 
-        def framed(request: HttpRequest, **kwargs: Any) -> HttpResponse:
+        def wrapped(request: HttpRequest, **kwargs: Any) -> HttpResponse:
             if dotted == "ref_list.listing" and rights.may_see_locks(request) and not rights.may_see_refs(request):
                 return HttpResponseRedirect(reverse("admin:dref_django_ref_locks", current_app=self.admin_site.name))
-            frame = Layout(self, request, _alias(request), entry)
+            layout = Layout(self, request, _alias(request), entry)
             try:
-                return view(frame, request, **kwargs)
+                return view(layout, request, **kwargs)
             except DRefError as error:
-                return frame.error_page(error)
+                return layout.error_page(error)
 
-        return framed
+        return wrapped
 
 
 def _alias(request: HttpRequest) -> str:

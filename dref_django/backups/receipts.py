@@ -47,7 +47,7 @@ class Receipts:
 
     @property
     def overwrites(self) -> bool:
-        """Whether the first pass replaces counters, and has not ended yet."""
+        """True during the first pass of a copy with `--overwrite`."""
         return bool(self._move["overwrites"])
 
     def exist(self) -> bool:

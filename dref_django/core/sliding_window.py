@@ -1,4 +1,4 @@
-"""The rule of `Take`: never more than `limit` in any span of `period`. Pure functions; Lua and SQL follow them.
+"""The sliding window of `Take`: never more than `limit` in any span of `period`. Pure; Lua and SQL follow it.
 
 An entry holds a flat JSON array of triples (period, end, count), times in milliseconds: `count` was taken, and counts
 in the window of this period until `end`. `take` does this:

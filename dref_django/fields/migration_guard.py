@@ -1,4 +1,4 @@
-"""Looks at the columns that `migrate` is about to copy or drop, and stops it before values are lost.
+"""Guards `migrate`: checks the columns that it is about to copy or drop, and stops it before values are lost.
 
 `makemigrations` cannot see a ref field. So for a changed field class it writes a bare `RemoveField`, where it would
 keep the values of any other field.

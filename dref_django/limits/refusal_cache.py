@@ -1,4 +1,4 @@
-"""Remembers refusals for a moment, so that a client who keeps asking costs the back end one request a second."""
+"""Caches refusals for a moment, so that a client who keeps asking costs the back end one request a second."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dref_django.core.commands import Take
 from dref_django.core.process.lifecycle import PerBackend, Stage
 
 LONGEST: Final = 1_000_000
-"""Microseconds. So long another process's `reset` may go unnoticed."""
+"""How long a refusal is cached, in microseconds. A `reset` in another process can take this long to work."""
 MOST: Final = 10_000
 """Refusals of one process and back end. When there are more, all are forgotten, which only costs round trips."""
 

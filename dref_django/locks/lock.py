@@ -33,7 +33,7 @@ from .handle import LockHandle, hold, notify_lost
 from .inspection import this_holder_json
 from .lease import DEFAULT_TTL, MIN_TTL, Grant, acquire_lease, release_all_soon
 from .scope import Blocks, LockScope
-from .until_commit import KeptLocks, check_at_commit, current_keeper, keeper_of
+from .until_commit import KeptLocks, check_at_commit, current_kept_locks, kept_locks_of
 
 logger = logging.getLogger("dref_django")
 
@@ -193,7 +193,7 @@ class Lock(Generic[OtherwiseT]):
                 left = max(deadline - clock(), 0) if taken else timeout
                 attempt = partial(self._grant, backend, name, left)
                 flow = attempt() if left < math.inf else outlasting(attempt, self.lease(name), Waker())
-                if left and self._holders == 1 and (taken or call_chain.blocks() or current_keeper()):
+                if left and self._holders == 1 and (taken or call_chain.blocks() or current_kept_locks()):
                     flow = watching(backend, flow, self.lease(name), partial(self._held_meanwhile, taken), left)
                 grant = yield from flow
                 taken.append(hold(backend, name, grant, self.ttl))
@@ -217,7 +217,7 @@ class Lock(Generic[OtherwiseT]):
 
     def _held_meanwhile(self, taken: Sequence[LockHandle]) -> list[str]:
         """The leases on this back end that stay taken for as long as the caller waits."""
-        keys = [] if (keeper := current_keeper()) is None else list(keeper.handles)
+        keys = [] if (kept_locks := current_kept_locks()) is None else list(kept_locks.handles)
         keys += [key for scope in _surrounding() for key in scope.keys]
         return [lease for using, lease in keys if using == self.using] + [self.lease(held.name) for held in taken]
 
@@ -323,15 +323,15 @@ class Lock(Generic[OtherwiseT]):
     def _enter(self) -> Flow[LockScope]:
         scope = LockScope(self._identity)
         scope.keys = tuple((self.using, self.lease(name)) for name in self._names())
-        keeper = current_keeper()
-        if keeper is None:
+        kept_locks = current_kept_locks()
+        if kept_locks is None:
             scope.handles = scope.owned = yield from self._acquire(self._limit())
             return scope
-        scope.end_turn = keeper.end_turn
+        scope.end_turn = kept_locks.end_turn
         try:
-            yield from self._adopt(scope, keeper)
+            yield from self._adopt(scope, kept_locks)
         except BaseException:
-            keeper.end_turn(scope)
+            kept_locks.end_turn(scope)
             raise
         return scope
 
@@ -355,7 +355,7 @@ class Lock(Generic[OtherwiseT]):
         calls = list(scope.calls)
         if transactions is not None:
             check_at_commit(scope, error, transactions)
-            keeper_of(transactions.thread).keep(scope, transactions, partial(self._release_late, scope.owned))
+            kept_locks_of(transactions.thread).keep(scope, transactions, partial(self._release_late, scope.owned))
         elif calls and scope.owned:
             call_chain.after(calls, lambda: self._release_late(scope.owned))  # keeps the scope alive for `_reentered`
         if scope.end_turn is not None:
@@ -364,11 +364,11 @@ class Lock(Generic[OtherwiseT]):
 
     # --- transactions -------------------------------------------------------------------------------------------
 
-    def _adopt(self, scope: LockScope, keeper: KeptLocks) -> Flow[None]:
+    def _adopt(self, scope: LockScope, kept_locks: KeptLocks) -> Flow[None]:
         """Reuses the locks that the transaction keeps, once `at_least` is over, and acquires the others."""
         deadline = clock() + self._limit()
         for key in scope.keys:
-            yield from keeper.take_turn(scope, key, self._holders, deadline)
+            yield from kept_locks.take_turn(scope, key, self._holders, deadline)
         while True:
             kept = {name: held for name in self.names if (held := self._kept_by_transaction(name)) is not None}
             adopted = {name: held for name, held in kept.items() if not held.kept_for()}
@@ -393,8 +393,8 @@ class Lock(Generic[OtherwiseT]):
         return self._kept(self.lease(name))
 
     def _kept(self, lease: str) -> LockHandle | None:
-        keeper = current_keeper()
-        return None if keeper is None else keeper.find((self.using, lease), unused=self._holders > 1)
+        kept_locks = current_kept_locks()
+        return None if kept_locks is None else kept_locks.find((self.using, lease), unused=self._holders > 1)
 
     # --- names and options --------------------------------------------------------------------------------------
 

@@ -1,4 +1,4 @@
-"""The locks that a thread keeps until its database transactions end.
+"""The locks that a thread keeps until its database transactions commit or roll back.
 
 Later blocks of these transactions adopt a kept lock. Under `async_to_sync` several tasks may want it at once. The
 server would let them wait until the commit, so they take turns here.
@@ -119,16 +119,16 @@ def check_at_commit(scope: LockScope, error: BaseException | None, transactions:
     transactions.in_own_thread(partial(transaction_end.before_commit, transactions.connections, check))
 
 
-_keepers: Final[weakref.WeakKeyDictionary[threading.Thread, KeptLocks]] = weakref.WeakKeyDictionary()
+_kept_locks: Final[weakref.WeakKeyDictionary[threading.Thread, KeptLocks]] = weakref.WeakKeyDictionary()
 
 
-def keeper_of(thread: threading.Thread) -> KeptLocks:
-    return _keepers.get(thread) or _keepers.setdefault(thread, KeptLocks())
+def kept_locks_of(thread: threading.Thread) -> KeptLocks:
+    return _kept_locks.get(thread) or _kept_locks.setdefault(thread, KeptLocks())
 
 
-def current_keeper() -> KeptLocks | None:
-    """The keeper that a block must ask before it asks the server, if any."""
+def current_kept_locks() -> KeptLocks | None:
+    """The kept locks that a block must consult before it asks the server, if any."""
     if (lent := call_chain.lent_transactions()) is not None:
-        return keeper_of(lent.thread)
-    keeper = _keepers.get(threading.current_thread())
-    return keeper if keeper is not None and keeper.handles else None
+        return kept_locks_of(lent.thread)
+    kept_locks = _kept_locks.get(threading.current_thread())
+    return kept_locks if kept_locks is not None and kept_locks.handles else None

@@ -1,4 +1,4 @@
-"""Reads all entries of a log as one state, for a backup or a copy, while the log is written and trimmed.
+"""Backs up a log: reads all its entries as one state, while the log is written and trimmed.
 
 A scan is not of one moment: it may miss pages that were removed under it, and find an index that is newer than the
 open page. Each page names its predecessor and the key of that one's last event, which proves whether none is missing.
@@ -76,7 +76,7 @@ def _filed_pages(execute: Execute, log: str, entries: Entries) -> list[LogPage]:
         if is_complete:
             break
         head, now = head_of(log, entries), LogPage.of(log, execute([Read(open_name(log))])[0].data)
-        if now._replace(last=head.last, body=head.body) == head:  # no turn has removed them: they have expired
+        if now._replace(last=head.last, body=head.body) == head:  # no rotation has removed them: they have expired
             living = (LogPage.of(log, entries[name].data) for name in stored if name in entries)
             return sorted((page for page in living if head.oldest <= page.first < head.first), key=lambda p: p.first)
     return pages

@@ -22,7 +22,7 @@ MOST_EVENTS: Final = (AT_ONCE - 2) * SPAN
 MOST_PAGES: Final = 100
 """Of one request."""
 ELSEWHERE: Final = -1
-"""In the place of a number: the reader comes from events that this log does not have."""
+"""Marks a position that is not in this log, as after a restore."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""Turns the page: one compare-and-set batch files the open page, begins the next, and removes the oldest ones.
+"""Rotates a log: one compare-and-set batch files the open page, begins the next, and removes the oldest ones.
 
 With a `ttl`, a filed page expires by itself, `ttl` after it was filed. So no entry but the open page is ever renewed.
 """
@@ -21,11 +21,11 @@ from .pages import EMPTY_SIZE, FORMAT, REGISTER, LogPage, index_name, key_of_sta
 logger = logging.getLogger("dref_django")
 
 MOST_REMOVED: Final = 200
-"""Pages that one batch deletes. The next turns remove the rest."""
+"""Pages that one batch deletes. The next rotations remove the rest."""
 
 
 class Rotation:
-    """One wish to turn the page, for as many attempts as it takes.
+    """Rotates the open page. Retried after a conflict.
 
     `record`, whose idempotency key is `key`, becomes the first event of the new page. `clear` removes all events.
     `at_once` does not wait with removing what only former bounds have kept.

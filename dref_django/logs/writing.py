@@ -1,4 +1,4 @@
-"""The recipes that change a log. Most appends are one `Append`; all else is a turn of the page (`rotation.py`)."""
+"""The recipes that change a log. Most appends are one `Append`; all else is a rotation (`rotation.py`)."""
 
 from __future__ import annotations
 
@@ -50,14 +50,14 @@ def append(binding: Binding, codec: int, value: bytes) -> Flow[Position]:
 
 def _make_room(binding: Binding, command: Append, reply: Reply) -> Flow[Reply]:
     """The open page is full or absent. Begins the next one with the event, unless another writer has done that."""
-    turn, attempts = Rotation(binding, command.record, command.op), _attempts(binding)
+    rotation, attempts = Rotation(binding, command.record, command.op), _attempts(binding)
     while reply.status is not Status.APPLIED:
         next(attempts)
         has_room = isinstance(reply.data, bytes) and len(reply.data) + len(command.record) <= command.max_size
         if has_room and reply.status is Status.CONFLICT:
             reply = yield command
         else:
-            reply = yield from turn.attempt(reply)
+            reply = yield from rotation.attempt(reply)
     return reply
 
 
@@ -100,7 +100,7 @@ def keep_alive(binding: Binding, *, create: bool = True) -> Flow[None]:
     asked = binding.backend.clock.monotonic()
     if asked < binding.lives_until:
         return
-    turn = Rotation(binding)
+    rotation = Rotation(binding)
     for _ in _attempts(binding):
         reply: Reply = yield Read(binding.open)
         if reply.data is None and not create:
@@ -110,7 +110,7 @@ def keep_alive(binding: Binding, *, create: bool = True) -> Flow[None]:
                 binding.lives_until = asked + spare / SECOND
             return
         with suppress(OutcomeUnknown):  # the next read shows it
-            if (yield from turn.attempt(reply)).status is Status.APPLIED:
+            if (yield from rotation.attempt(reply)).status is Status.APPLIED:
                 return
 
 
@@ -141,14 +141,14 @@ def _outlive(binding: Binding, left: int) -> Flow[None]:
 def trim(binding: Binding, *, clear: bool = False) -> Flow[None]:
     """Removes the pages beyond the declared bounds now; with `clear`, all of them."""
     reply: Reply = yield Read(binding.open)
-    turn, attempts = Rotation(binding, clear=clear, at_once=not clear), _attempts(binding)
+    rotation, attempts = Rotation(binding, clear=clear, at_once=not clear), _attempts(binding)
     while reply.data is not None:
         next(attempts)
-        reply = yield from turn.attempt(reply)
+        reply = yield from rotation.attempt(reply)
         if reply.status is Status.APPLIED:
-            if not turn.has_more:
+            if not rotation.has_more:
                 return
-            turn, attempts = Rotation(binding), _attempts(binding)
+            rotation, attempts = Rotation(binding), _attempts(binding)
             reply = yield Read(binding.open)
 
 

@@ -1,4 +1,4 @@
-"""Records which changes of a ref were made by the refresh of a page: its echoes.
+"""Records which writes of a ref were made by the refresh of a page.
 
 A view may change a ref that its own blocks watch. If every such change caused a refresh, open pages would keep each
 other busy for ever. So the versions that a refresh writes are noted beside the ref, for a short time, and pages treat

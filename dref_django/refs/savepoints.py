@@ -1,4 +1,4 @@
-"""Nested blocks of a `transaction()`, and how a failed one is undone while other tasks go on.
+"""Savepoints: undoes a failed inner block of a `transaction()` while other tasks go on.
 
 Once an inner block has changed a ref, every use of that ref is written to a journal. To undo the block, the journal is
 replayed without that block's steps. A step of another task that then finds a different value was based on a change that

@@ -1,4 +1,4 @@
-"""When a scheduler checks each of its schedules next."""
+"""The queue in which a scheduler keeps its schedules, ordered by when each is due for a check."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ class Looks:
     def __init__(self) -> None:
         self._by_name: dict[str, DueCheck] = {}
         self._heap: list[DueCheck] = []
-        """Also has replaced looks, until they come first or outnumber the others."""
+        """Also has replaced checks, until they come first or outnumber the others."""
 
     def __getitem__(self, name: str) -> datetime:
         return self._by_name[name].at if name in self._by_name else EPOCH
 
     def __setitem__(self, name: str, at: datetime) -> None:
-        look = self._by_name[name] = DueCheck(at, chance.random(), name)
-        heappush(self._heap, look)
+        check = self._by_name[name] = DueCheck(at, chance.random(), name)
+        heappush(self._heap, check)
         if len(self._heap) > 2 * len(self._by_name):
             self._heap = sorted(self._by_name.values())
 
@@ -45,6 +45,6 @@ class Looks:
         found: list[DueCheck] = []
         while len(found) < most and (at := self.first()) is not None and at <= now:
             found.append(heappop(self._heap))
-        for look in found:
-            heappush(self._heap, look)
-        return [look.name for look in found]
+        for check in found:
+            heappush(self._heap, check)
+        return [check.name for check in found]

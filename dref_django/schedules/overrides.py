@@ -1,4 +1,4 @@
-"""Times that an operator has given to a schedule, in place of the declared ones.
+"""Overrides of a schedule's declared times, which an operator has made.
 
 They count only while all running schedulers know of changed times. One of an earlier release would go on by the
 declared times, and the job would run at both.

@@ -1,4 +1,4 @@
-"""Finds stored schedules that this process does not declare: their functions were moved, renamed or removed."""
+"""Finds schedules that are stored, but undeclared in this process: their functions were moved, renamed or removed."""
 
 from __future__ import annotations
 

@@ -41,7 +41,7 @@ class Receipt(NamedTuple):
     """Proves a write after its reply was lost, however many writes of others have followed."""
 
     writer: bytes
-    parcel: int
+    delta: int
     serial: int
 
 
@@ -112,9 +112,9 @@ class Head:
     def receipt_of(self, writer: bytes) -> Receipt | None:
         return next((Receipt(*each) for each in self.receipts if each[0] == writer), None)
 
-    def sign(self, writer: bytes, parcel: int) -> None:
+    def sign(self, writer: bytes, delta: int) -> None:
         self.serial += 1
-        self.receipts = [[writer, parcel, self.serial], *(each for each in self.receipts if each[0] != writer)]
+        self.receipts = [[writer, delta, self.serial], *(each for each in self.receipts if each[0] != writer)]
         if len(self.receipts) > MOST_RECEIPTS:
             self.forgotten = Receipt(*self.receipts.pop()).serial
 

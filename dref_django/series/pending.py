@@ -51,7 +51,7 @@ class UnwrittenValues:
     interval: float
     due: float
     buckets: dict[int, Bucket] = field(default_factory=dict)
-    parcel: writing.BucketBatch | None = None
+    delta: writing.Delta | None = None
     """Taken out of `buckets`. It may have been written, so it is never mixed with other values."""
     room: int = ROOM
     slowdown: int = 1
@@ -68,7 +68,7 @@ class UnwrittenValues:
         self.room = max(ROOM, 2 * len(self.buckets))
 
     def described(self) -> str:
-        everything = all_merged([*self.buckets.values(), *(self.parcel.buckets.values() if self.parcel else ())])
+        everything = all_merged([*self.buckets.values(), *(self.delta.buckets.values() if self.delta else ())])
         return _described(everything)
 
 
@@ -84,7 +84,7 @@ class PendingSeries(WriteBehind[UnwrittenValues]):
     def forget(self) -> None:
         super().forget()
         self._writer = secrets.token_bytes(8)
-        self._parcels = itertools.count()
+        self._deltas = itertools.count()
         self._logging: set[int] = set()
 
     def add(
@@ -148,25 +148,25 @@ class PendingSeries(WriteBehind[UnwrittenValues]):
         attempts = BACKGROUND_ATTEMPTS if self._is_background() else writing.ATTEMPTS
         head, too_old = None, 0
         seconds = iter(sorted(pending.buckets))
-        while pending.parcel or pending.buckets:
-            if pending.parcel is None:
+        while pending.delta or pending.buckets:
+            if pending.delta is None:
                 taken = {second: pending.buckets.pop(second) for second in itertools.islice(seconds, PER_PARCEL)}
-                pending.parcel = writing.BucketBatch(self._writer, next(self._parcels), taken)
-            flow = writing.write(name, pending.declared, pending.parcel, now_of(backend), attempts)
+                pending.delta = writing.Delta(self._writer, next(self._deltas), taken)
+            flow = writing.write(name, pending.declared, pending.delta, now_of(backend), attempts)
             try:
                 head = drive(backend, flow, in_loop=True)
             except writing.Unprovable as error:
-                values = _described(all_merged(pending.parcel.buckets.values()))
+                values = _described(all_merged(pending.delta.buckets.values()))
                 errors.append(OutcomeUnknown(f"the series {name!r} may lack {values}. {error}", name=name))
-            too_old += pending.parcel.too_old
-            pending.parcel = None
+            too_old += pending.delta.too_old
+            pending.delta = None
         if too_old:
             logger.warning("dref: the series %r has left out %d values that are older than its keep", name, too_old)
         if head is not None and not head.is_ready_for(pending.declared, now_of(backend)):
             drive(backend, writing.adopt(name, pending.declared, now_of(backend)), in_loop=True)
 
     def _put_back(self, backend: Backend, name: str, pending: UnwrittenValues) -> None:
-        if not (pending.parcel or pending.buckets):
+        if not (pending.delta or pending.buckets):
             return
         pending.slowdown = min(2 * pending.slowdown, SLOWEST)
         pending.due = _due(pending.interval * pending.slowdown)
@@ -188,7 +188,7 @@ def _due(interval: float) -> float:
 
 
 def _explained(name: str, pending: UnwrittenValues, error: DRefError) -> DRefError:
-    if not (pending.parcel or pending.buckets):
+    if not (pending.delta or pending.buckets):
         return type(error)(f"the series {name!r} is written, but its changed keep is not applied yet. {error}")
     fate = "may be lost, since the process ends" if lifecycle.is_exiting() else "will be written later"
     return type(error)(f"the series {name!r}: {pending.described()} {fate}. {error}")

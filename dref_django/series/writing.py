@@ -31,7 +31,7 @@ class Unprovable(OutcomeUnknown):
 
 
 @dataclass(slots=True)
-class BucketBatch:
+class Delta:
     """Buckets, by their second, that are written together and exactly once."""
 
     writer: bytes
@@ -43,8 +43,8 @@ class BucketBatch:
     """How many of its values no resolution keeps any more."""
 
 
-def write(series: str, declared: Collection[Resolution], parcel: BucketBatch, now: int, most: int) -> Flow[Head]:
-    """Adds the parcel unless the series has it already. After an error, call it again with the same parcel.
+def write(series: str, declared: Collection[Resolution], delta: Delta, now: int, most: int) -> Flow[Head]:
+    """Adds the delta unless the series has it already. After an error, call it again with the same delta.
 
     `most`: the number of attempts.
     """
@@ -52,55 +52,55 @@ def write(series: str, declared: Collection[Resolution], parcel: BucketBatch, no
     attempts = AttemptLimit(series, most)
     while True:
         yield from attempts.next()
-        changes = _by_page(series, steps, parcel, now)
+        changes = _by_page(series, steps, delta, now)
         read, *pages = yield [Read(head_name(series)), *(Read(page.name) for page in changes)]
         head = Head.of(series, read.data)
-        if _has_arrived(parcel, head):
+        if _has_arrived(delta, head):
             return head
         head.declare(declared, now)
         if head.steps() != steps:  # another release has other resolutions
             steps = head.steps()
-            changes = _by_page(series, steps, parcel, now)
+            changes = _by_page(series, steps, delta, now)
             pages = yield from read_pages(list(changes))
-        if parcel.buckets:
-            head.first = min(*parcel.buckets, now if head.first is None else head.first)
-        head.sign(parcel.writer, parcel.number)
+        if delta.buckets:
+            head.first = min(*delta.buckets, now if head.first is None else head.first)
+        head.sign(delta.writer, delta.number)
         batch = [replacement(head_name(series), read, head.stored(), head.ttl)]
         for (page, buckets), stored in zip(changes.items(), pages, strict=True):
             slots = slots_of(page, stored.data)
             for place, bucket in buckets.items():
                 slots[place] = packed(merged(unpacked(slots[place]), bucket))
             batch.append(replacement(page.name, stored, slots, page.end + steps[page.step] - now))
-        before, parcel.sent_as = parcel.sent_as, parcel.sent_as or head.serial
+        before, delta.sent_as = delta.sent_as, delta.sent_as or head.serial
         try:
             if (yield from _is_applied(batch)):
                 return head
         except OutcomeUnknown:
             continue
-        parcel.sent_as = before
+        delta.sent_as = before
 
 
-def _by_page(series: str, steps: dict[int, int], parcel: BucketBatch, now: int) -> dict[SeriesPage, dict[int, Bucket]]:
+def _by_page(series: str, steps: dict[int, int], delta: Delta, now: int) -> dict[SeriesPage, dict[int, Bucket]]:
     changes: dict[SeriesPage, dict[int, Bucket]] = {}
-    parcel.too_old = 0
-    for second, bucket in parcel.buckets.items():
+    delta.too_old = 0
+    for second, bucket in delta.buckets.items():
         is_kept = False
         for step, keep in steps.items():
             number, place = divmod(second // step, SIZE)
             if (page := SeriesPage(series, step, number)).end + keep > now:
                 buckets = changes.setdefault(page, {})
                 buckets[place], is_kept = merged(buckets.get(place), bucket), True
-        parcel.too_old += 0 if is_kept else bucket[0]
+        delta.too_old += 0 if is_kept else bucket[0]
     return changes
 
 
-def _has_arrived(parcel: BucketBatch, head: Head) -> bool:
-    if parcel.sent_as is None:
+def _has_arrived(delta: Delta, head: Head) -> bool:
+    if delta.sent_as is None:
         return False
-    receipt = head.receipt_of(parcel.writer)
-    if receipt is None and head.forgotten >= parcel.sent_as:
+    receipt = head.receipt_of(delta.writer)
+    if receipt is None and head.forgotten >= delta.sent_as:
         raise Unprovable("A reply was lost, and too many other processes have written since to tell.")
-    return receipt is not None and receipt.parcel == parcel.number
+    return receipt is not None and receipt.delta == delta.number
 
 
 def adopt(series: str, declared: Collection[Resolution], now: int) -> Flow[Head]:

@@ -25,8 +25,8 @@ from tests.support.proxy import TcpProxy
 def others_write(backend, to, count):
     """As many other processes add 1 each."""
     for number in range(count):
-        parcel = writing.BucketBatch(b"%d" % number, 0, {now_of(backend): (1, 1, 1, 1)})
-        drive(backend, writing.write(to.name, to.resolutions, parcel, now_of(backend), 1))
+        delta = writing.Delta(b"%d" % number, 0, {now_of(backend): (1, 1, 1, 1)})
+        drive(backend, writing.write(to.name, to.resolutions, delta, now_of(backend), 1))
 
 
 def lose_next_reply(backend, monkeypatch, meanwhile):

@@ -16,8 +16,7 @@ from dref_django.backends.contents import MOVE
 from dref_django.core.commands import Read
 from dref_django.exceptions import Conflict, Unavailable
 
-from . import damage, database
-from . import store_id as marks
+from . import damage, database, store_id
 from .damage import Cause
 
 # docs: the store was emptied, exchanged, evicted from or set back; see docs/operations/lost_store.md
@@ -36,12 +35,12 @@ class Loss(NamedTuple):
 
     @property
     def label(self) -> str:
-        return marks.label(self.found)
+        return store_id.label(self.found)
 
     @property
     def message(self) -> str:
         happened = {
-            Cause.EXCHANGED: f"was emptied or exchanged: its id is {self.label}, not {marks.label(self.expected)}",
+            Cause.EXCHANGED: f"was emptied or exchanged: its id is {self.label}, not {store_id.label(self.expected)}",
             Cause.SET_BACK: "has lost its latest changes, as after a crash, a fail-over or a start from a snapshot",
             Cause.EVICTED: "may be incomplete: its server has evicted keys",
         }
@@ -79,9 +78,9 @@ def database_in_use() -> str | None:
 def compare(backend: Backend, found: int, remembered: Mapping[str, int] | None) -> Loss | None:
     """Judges by the id that is remembered for the key prefix, else by what a process saw, else by other prefixes."""
     remembered = remembered or {}
-    own = remembered.get(backend.params.key_prefix) or marks.replaced(backend, found)
+    own = remembered.get(backend.params.key_prefix) or store_id.replaced(backend, found)
     expected = [own] if own else list(remembered.values())
-    if not expected or any(marks.continues(backend, found, each) for each in expected):
+    if not expected or any(store_id.continues(backend, found, each) for each in expected):
         return None
     return exchange(backend, expected[0], found)
 
@@ -95,10 +94,10 @@ def find_loss(backend: Backend) -> Loss | None:
     """The loss that nobody has accepted yet, if any. Raises `Unavailable` if store or database cannot be read."""
     if backend.guard is None or not backend.guard.is_active():
         return find_damage(backend)
-    found, remembered, seen = marks.identify(backend).id, None, 0
+    found, remembered, seen = store_id.identify(backend).id, None, 0
     with _database() as using:
         if using and (remembered := database.remembered(using, backend.params.alias)) is not None:
-            seen = database.tally(using, marks.label(found))
+            seen = database.tally(using, store_id.label(found))
     return compare(backend, found, remembered) or find_damage(backend, seen)
 
 
@@ -106,36 +105,36 @@ def find_damage(backend: Backend, seen: int = 0) -> Loss | None:
     """The loss that a store shows without the database. `seen` is a tally that it has had."""
     if (cause := damage.find(backend, seen)) is None:
         return None
-    (found, *_) = marks.lineage(backend) or [0]  # a full server cannot be given an id
+    (found, *_) = store_id.lineage(backend) or [0]  # a full server cannot be given an id
     return Loss(backend.params.alias, found, found, cause)
 
 
-def remembered_tally(store_id: int) -> int:
+def remembered_tally(found: int) -> int:
     """For a store of any alias, or of none. Raises `Unavailable`."""
     if conf.is_test_run():
         return 0
     with _database() as using:
         has_table = using and database.remembered(using, database.TALLIES) is not None
-        return database.tally(using, marks.label(store_id)) if using and has_table else 0
+        return database.tally(using, store_id.label(found)) if using and has_table else 0
 
 
 def has_taken_over(backend: Backend, found: int, former: int) -> bool:
     """Whether a move from the store `former` is over, and workers have changed values in this one."""
-    if found == former or not marks.continues(backend, found, former):
+    if found == former or not store_id.continues(backend, found, former):
         return False
     return damage.tally(backend).number > 0 and backend.execute([Read(MOVE)])[0].data is None
 
 
 def end_move(source: Backend, target: Backend) -> None:
     """Makes the hosts that still use the source report it, unless the move was only a rehearsal."""
-    former, found = marks.lineage(source), marks.lineage(target)
+    former, found = store_id.lineage(source), store_id.lineage(target)
     if conf.is_test_run() or not former or not found or not has_taken_over(target, found[0], former[0]):
         return
     alias, prefix = target.params.alias, source.params.key_prefix
     with _database() as using:
         if using and (database.remembered(using, alias) or {}).get(prefix) == former[0]:
             database.remember(using, alias, prefix, found[0], replace=True)
-    marks.inherit(source, [])  # its running processes compare again
+    store_id.inherit(source, [])  # its running processes compare again
 
 
 def has_had_a_store(backend: Backend) -> bool:
@@ -160,7 +159,7 @@ def accept(backend: Backend, shown: str | None = None) -> Loss | None:
         damage.accept(backend)
     if loss.cause is Cause.EXCHANGED:
         _remember_instead(backend, loss.found)
-    marks.inherit(backend, [loss.expected, marks.replaced(backend, loss.found) or loss.expected])
+    store_id.inherit(backend, [loss.expected, store_id.replaced(backend, loss.found) or loss.expected])
     return loss
 
 
@@ -169,7 +168,7 @@ def _remember_instead(backend: Backend, found: int) -> None:
     with _database() as using:
         if not using or (remembered := database.remembered(using, alias)) is None:
             return
-        if remembered.keys() - {prefix} or damage.tally(backend).number or marks.holds_values(backend):
+        if remembered.keys() - {prefix} or damage.tally(backend).number or store_id.holds_values(backend):
             database.remember(using, alias, prefix, found, replace=True)
         else:  # there is nothing to lose until its first value
             database.forget(using, alias, prefix)

@@ -1,4 +1,4 @@
-"""The entries by which a store is recognised. They are integers, so they do not depend on the codec."""
+"""The id by which a store is recognised. Its entries are integers, so they do not depend on the codec."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Keeps a pool from connecting again and again to a server that refuses, however many callers it has."""
+"""Makes a pool back off from a server that refuses connections, however many callers the pool has."""
 
 from __future__ import annotations
 

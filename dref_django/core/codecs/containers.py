@@ -1,4 +1,4 @@
-"""Plans of list, tuple, set, frozenset and dict.
+"""Converters of list, tuple, set, frozenset and dict.
 
 A typed tuple or set is stored as a plain array (a set's in a stable order), since the type says what it is.
 """
@@ -15,8 +15,8 @@ _ARRAYS: Final = (list, tuple, set, frozenset)
 """Stored types that can be read as a tuple or set. The last three were written while the ref was untyped."""
 
 
-def array_plan(title: str, kind: Any, item: Converter, encode: Callable[[object], bytes]) -> Converter:
-    """The plan of a list, tuple, set or frozenset of any length."""
+def array_converter(title: str, kind: Any, item: Converter, encode: Callable[[object], bytes]) -> Converter:
+    """The converter of a list, tuple, set or frozenset of any length."""
     keeps = {list: _keep_items(item, encode, positional=kind in (list, tuple))} if item.keeps else {}
     if kind is list:
         return converter_of(title, {list: item.lower.each}, {list: item.lift.each}, keeps)
@@ -28,7 +28,7 @@ def array_plan(title: str, kind: Any, item: Converter, encode: Callable[[object]
     return converter_of(title, {kind: lambda value: sorted(item.lower.each(value), key=order)}, lifts, keeps)
 
 
-def fixed_tuple_plan(title: str, items: list[Converter]) -> Converter:
+def fixed_tuple_converter(title: str, items: list[Converter]) -> Converter:
     def convert(conversions: list[Conversion], values: Any) -> list[Any]:
         if len(values) != len(items):
             raise Refused(f"expected {title}, got {len(values)} items")
@@ -54,12 +54,12 @@ def fixed_tuple_plan(title: str, items: list[Converter]) -> Converter:
     )
 
 
-def dict_plan(title: str, keys: Converter, items: Converter, any_keys: bool) -> Converter:
+def dict_converter(title: str, keys: Converter, items: Converter, any_keys: bool) -> Converter:
     """A map when the codec's maps can have these keys, else an array of [key, value] pairs."""
     stored_keys = keys.lift.by_type.keys()
     fits = stored_keys.isdisjoint({list, dict}) if any_keys else stored_keys <= {str}
     if keys is not ANY and not fits:
-        return _pairs_plan(title, keys, items)
+        return _pairs_converter(title, keys, items)
 
     def converter(key_of: Conversion, item_of: Conversion) -> Callable[[dict[Any, Any]], dict[Any, Any]]:
         def convert(value: dict[Any, Any]) -> dict[Any, Any]:
@@ -76,7 +76,7 @@ def dict_plan(title: str, keys: Converter, items: Converter, any_keys: bool) -> 
     return converter_of(title, {dict: lower}, {dict: lift}, {dict: keep} if items.keeps else {})
 
 
-def _pairs_plan(title: str, keys: Converter, items: Converter) -> Converter:
+def _pairs_converter(title: str, keys: Converter, items: Converter) -> Converter:
     def lift(plain: list[Any]) -> dict[Any, Any]:
         if not all(type(pair) is list and len(pair) == 2 for pair in plain):
             raise Refused(f"expected {title} as a list of [key, value] pairs, got {describe(plain)}")

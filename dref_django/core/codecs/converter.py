@@ -1,4 +1,4 @@
-"""How the values of one type turn into the plain data that a codec stores, and back."""
+"""A converter turns the values of one type into the plain data that a codec stores, and back."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SEVERAL_KINDS: Final = "; for several kinds of records, use a union of msgspec S
 
 
 class UnsupportedAnnotation(Exception):
-    """An annotation that no plan can be made for, with the reason."""
+    """An annotation that no converter can be made for, with the reason."""
 
 
 def mismatch(title: str, value: object) -> Refused:
@@ -27,7 +27,7 @@ def unchanged(value: Any) -> Any:
 
 
 class Conversion:
-    """One direction of a plan: a function for each exact type that it takes. Anything else is refused."""
+    """One direction of a converter: a function for each exact type that it takes. Anything else is refused."""
 
     __slots__ = ("by_type", "same", "title")
 

@@ -1,4 +1,4 @@
-"""Plans of types with named fields: dataclasses, NamedTuples and TypedDicts. All are stored as maps.
+"""Converters of types with named fields: dataclasses, NamedTuples and TypedDicts. All are stored as maps.
 
 On reading, a missing field gets its default and an unknown field is ignored. So a field with a default may be added or
 removed while old and new processes run side by side. An update keeps unknown fields.
@@ -28,7 +28,7 @@ def is_record(kind: type) -> bool:
 
 
 class RecordType:
-    """One dataclass, NamedTuple or TypedDict. Its plan is created before its fields' plans, for recursive types."""
+    """One dataclass, NamedTuple or TypedDict. Its converter exists before those of its fields, for recursion."""
 
     def __init__(self, kind: Any) -> None:
         self.kind = kind
@@ -40,17 +40,17 @@ class RecordType:
         self.lowers: dict[str, Conversion] = {}
         self.lifts: dict[str, Conversion] = {}
         value_type = dict if is_typed_dict(kind) else kind
-        self.plan = converter_of(self.title, {value_type: self._lower}, {dict: self._lift}, {dict: self._keep})
+        self.converter = converter_of(self.title, {value_type: self._lower}, {dict: self._lift}, {dict: self._keep})
 
     def compile_fields(self, compile_: Callable[[Any], Converter]) -> None:
         for name, type_, required in fields_of(self.kind):
             try:
-                self.fields[name] = plan = compile_(type_)
+                self.fields[name] = converter = compile_(type_)
             except UnsupportedAnnotation as unsupported:
                 raise UnsupportedAnnotation(f"{self.title}.{name}: {unsupported}") from unsupported
-            self.lowers[name], self.lifts[name] = plan.lower, plan.lift
+            self.lowers[name], self.lifts[name] = converter.lower, converter.lift
             if required:
-                self.required[name] = plan
+                self.required[name] = converter
 
     def _lower(self, value: Any) -> dict[str, Any]:
         if type(value) is not dict:

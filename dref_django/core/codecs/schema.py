@@ -33,7 +33,7 @@ class Schema:
     `docs/internals/format.md` lists those that can.
     """
 
-    __slots__ = ("_plan", "codec", "max_size", "name", "type_")
+    __slots__ = ("_converter", "codec", "max_size", "name", "type_")
 
     def __init__(self, name: str, type_: object | None, codec: Codec, max_size: int) -> None:
         self.name = name
@@ -41,7 +41,7 @@ class Schema:
         self.codec = codec
         self.max_size = max_size
         try:
-            self._plan = ANY if type_ is None else _plan(type_, codec)
+            self._converter = ANY if type_ is None else _converter(type_, codec)
         except UnsupportedAnnotation as unsupported:
             raise InvalidValue(f"{name}: a ref cannot have the type {title_of(type_)}: {unsupported}") from unsupported
 
@@ -55,10 +55,10 @@ class Schema:
         `CounterOverflow` for an int beyond signed 64 bits, `ValueTooLarge` beyond `max_size` bytes.
         """
         try:
-            plain = self._plan.lower(value)
+            plain = self._converter.lower(value)
             if type(plain) is int:
                 return self._counter(plain)
-            if self._plan.keeps and type(base) is bytes:
+            if self._converter.keeps and type(base) is bytes:
                 plain = self._with_unknown_fields(plain, base)
             data = self.codec.encode(plain)
         except DRefError as error:
@@ -83,7 +83,7 @@ class Schema:
         """Decodes `data` into a new value. Raises `InvalidValue` with ref and path if it does not fit the type."""
         try:
             plain = data if type(data) is int else self.codec.decode(data)  # type: ignore[arg-type]
-            return self._plan.lift(plain)
+            return self._converter.lift(plain)
         except DRefError as error:
             self._refuse(error)
         except Exception as error:  # a third party's codec may raise anything, deep data a RecursionError
@@ -92,7 +92,7 @@ class Schema:
     @property
     def has_records(self) -> bool:
         """Whether stored data may have fields that this process does not know."""
-        return bool(self._plan.keeps)
+        return bool(self._converter.keeps)
 
     def keeping(self, data: Data, base: Data | None) -> Data:
         """Like `encode` with `base`, for a value that is encoded already. Raises `ValueTooLarge`."""
@@ -104,7 +104,7 @@ class Schema:
         """Like `decode`, but refuses an unknown field: if it is misspelt, the one that was meant would be reset."""
         value = self.decode(data)
         if self.has_records and type(data) is bytes:
-            known = self._plan.lower(value)
+            known = self._converter.lower(value)
             for path in _added(known, self._with_unknown_fields(known, data)):
                 raise InvalidValue(f"{self.name}{path}: {title_of(self.type_)} has no such field")
         return value
@@ -122,7 +122,7 @@ class Schema:
 
     def _with_unknown_fields(self, plain: Any, base: bytes) -> Any:
         try:
-            return self._plan.keep(plain, self.codec.decode(base))
+            return self._converter.keep(plain, self.codec.decode(base))
         except Exception:  # unreadable: another codec's, another type's, or damaged
             return plain
 
@@ -178,7 +178,7 @@ def type_of_default(default: object) -> type | None:
     return kind
 
 
-def _plan(type_: object, codec: Codec) -> Converter:
+def _converter(type_: object, codec: Codec) -> Converter:
     natives: frozenset[type] = frozenset(getattr(codec, "natives", ()))
     any_keys = bool(getattr(codec, "any_keys", False))
     try:

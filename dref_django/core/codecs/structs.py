@@ -1,4 +1,4 @@
-"""Plans of msgspec Structs. msgspec converts and checks them, so its own rules hold: rename, tag, constraints."""
+"""Converters of msgspec Structs. msgspec converts and checks them, so its own rules hold: rename, tag, constraints."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ def is_struct(kind: Any) -> bool:
     return msgspec is not None and isinstance(kind, type) and issubclass(kind, msgspec.Struct)
 
 
-def struct_plan(type_: Any, kinds: list[Any], natives: frozenset[type], any_keys: bool, keep: Keep) -> Converter:
-    """The plan of one Struct, or of a union of tagged ones.
+def struct_converter(type_: Any, kinds: list[Any], natives: frozenset[type], any_keys: bool, keep: Keep) -> Converter:
+    """The converter of one Struct, or of a union of tagged ones.
 
     If the type may hold a set, its dicts are also stored sorted by key: msgspec's option for sorting sets does both.
     """

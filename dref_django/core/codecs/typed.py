@@ -1,4 +1,4 @@
-"""Compiles annotations into plans. Scalars, enums, literals and unions are made here.
+"""Compiles annotations into converters. Scalars, enums, literals and unions are made here.
 
 Nothing is coerced: a bool is not an int, and '5' is not 5. The one exception: an int is accepted as the equal float.
 
@@ -17,7 +17,7 @@ import types
 from collections.abc import Callable, Iterable
 from typing import Any, Final, Literal, Union, get_args, get_origin
 
-from .containers import array_plan, dict_plan, fixed_tuple_plan
+from .containers import array_converter, dict_converter, fixed_tuple_converter
 from .converter import (
     ANY,
     SEVERAL_KINDS,
@@ -32,7 +32,7 @@ from .converter import (
 from .errors import Refused, short
 from .records import RecordType, is_record
 from .scalars import TEXT, zone_objection
-from .structs import is_struct, keep_struct_fields, stored_fields, struct_plan
+from .structs import is_struct, keep_struct_fields, stored_fields, struct_converter
 
 _ANNOTATION_WRAPPERS: Final = frozenset({"Annotated", "Required", "NotRequired", "ReadOnly", "Final"})
 _PLAIN: Final = frozenset({type(None), bool, int, str})
@@ -40,8 +40,8 @@ _PLAIN: Final = frozenset({type(None), bool, int, str})
 
 @functools.lru_cache(maxsize=1024)
 def compiled(type_: Any, natives: frozenset[type], any_keys: bool, encode: Callable[[object], bytes]) -> Converter:
-    """The plan for `type_` under a codec with these abilities. Raises `UnsupportedAnnotation`."""
-    return _Compiler(natives, any_keys, encode).plan(type_)
+    """The converter for `type_` under a codec with these abilities. Raises `UnsupportedAnnotation`."""
+    return _Compiler(natives, any_keys, encode).converter(type_)
 
 
 class _Compiler:
@@ -51,7 +51,7 @@ class _Compiler:
         self.encode = encode
         self.records: dict[type, Converter] = {}
 
-    def plan(self, type_: Any) -> Converter:
+    def converter(self, type_: Any) -> Converter:
         type_ = unwrapped(type_)
         if type_ is Any or type_ is object:
             return ANY
@@ -59,7 +59,7 @@ class _Compiler:
         if origin in (Union, types.UnionType):
             return self._union(type_, args)
         if origin is Literal:
-            return _table(title_of(type_), [(value, self.plan(type(value)).lower(value)) for value in args])
+            return _table(title_of(type_), [(value, self.converter(type(value)).lower(value)) for value in args])
         kind = origin or type_
         if kind in (dict, list, tuple, set, frozenset):
             return self._container(kind, args, type_)
@@ -82,46 +82,46 @@ class _Compiler:
             return self._struct(kind)
         if is_record(kind):
             record = RecordType(kind)
-            self.records[kind] = record.plan
-            record.compile_fields(self.plan)
-            return record.plan
+            self.records[kind] = record.converter
+            record.compile_fields(self.converter)
+            return record.converter
         raise UnsupportedAnnotation(f"{title_of(kind)} is not supported{_advice(kind)}")
 
     def _struct(self, kind: type) -> Converter:
         fields: dict[str, Converter] = {}
         keep = functools.partial(keep_struct_fields, kind, fields)
-        plan = self.records[kind] = struct_plan(kind, [kind], self.natives, self.any_keys, keep)
+        converter = self.records[kind] = struct_converter(kind, [kind], self.natives, self.any_keys, keep)
         for name, type_ in stored_fields(kind).items():
             finished = dict(self.records)
             try:
-                fields[name] = self.plan(type_)
+                fields[name] = self.converter(type_)
             except (
                 UnsupportedAnnotation
             ):  # msgspec supports more types than we do; an update replaces such a field whole
                 fields[name], self.records = ANY, finished
-        return plan
+        return converter
 
     def _container(self, kind: type, args: tuple[Any, ...], type_: Any) -> Converter:
         title = title_of(type_)
         if kind is dict:
-            keys, items = (self.plan(arg) for arg in args or (Any, Any))
-            return dict_plan(title, keys, items, self.any_keys)
+            keys, items = (self.converter(arg) for arg in args or (Any, Any))
+            return dict_converter(title, keys, items, self.any_keys)
         if kind is tuple and ((args and args[-1] is not Ellipsis) or type_ == tuple[()]):
-            return fixed_tuple_plan(title, [self.plan(arg) for arg in args])
-        return array_plan(title, kind, self.plan(args[0]) if args else ANY, self.encode)
+            return fixed_tuple_converter(title, [self.converter(arg) for arg in args])
+        return array_converter(title, kind, self.converter(args[0]) if args else ANY, self.encode)
 
     def _union(self, type_: Any, args: tuple[Any, ...]) -> Converter:
         structs = [arg for arg in args if is_struct(arg)]
-        plans = [self.plan(arg) for arg in args if arg not in structs]
+        converters = [self.converter(arg) for arg in args if arg not in structs]
         if structs:  # all Structs count as one member; msgspec distinguishes them by their tags
-            members = [self.plan(struct) for struct in structs]
+            members = [self.converter(struct) for struct in structs]
 
             def keep(new: Any, stored: Any) -> Any:
                 return functools.reduce(lambda merged, member: member.keep(merged, stored), members, new)
 
             union = functools.reduce(operator.or_, structs)
-            plans.append(struct_plan(union, structs, self.natives, self.any_keys, keep))
-        return _union(title_of(type_), plans)
+            converters.append(struct_converter(union, structs, self.natives, self.any_keys, keep))
+        return _union(title_of(type_), converters)
 
 
 def title_of(type_: Any) -> str:
@@ -205,7 +205,7 @@ def _enum(kind: type[enum.Enum]) -> Converter:
 
 
 def _table(title: str, pairs: list[tuple[Any, Any]]) -> Converter:
-    """A plan of these values and their plain forms. Looks up by type as well, since 1 == True == 1.0."""
+    """A converter of these values and their plain forms. Looks up by type as well, since 1 == True == 1.0."""
 
     def conversions(pairs: Iterable[tuple[Any, Any]]) -> dict[type, Convert]:
         table = {(type(source), source): target for source, target in pairs}
@@ -221,8 +221,8 @@ def _table(title: str, pairs: list[tuple[Any, Any]]) -> Converter:
     return converter_of(title, conversions(pairs), conversions((plain, value) for value, plain in pairs))
 
 
-def _union(title: str, plans: list[Converter]) -> Converter:
-    if ANY in plans:
+def _union(title: str, converters: list[Converter]) -> Converter:
+    if ANY in converters:
         return ANY
 
     def members(conversions: list[Conversion]) -> dict[type, Convert]:
@@ -240,5 +240,10 @@ def _union(title: str, plans: list[Converter]) -> Converter:
             table.setdefault(int, _exact_float)
         return table
 
-    lowers, lifts = members([plan.lower for plan in plans]), members([plan.lift for plan in plans])
-    return converter_of(title, lowers, lifts, functools.reduce(operator.or_, (dict(plan.keeps) for plan in plans)))
+    lowers, lifts = (
+        members([converter.lower for converter in converters]),
+        members([converter.lift for converter in converters]),
+    )
+    return converter_of(
+        title, lowers, lifts, functools.reduce(operator.or_, (dict(converter.keeps) for converter in converters))
+    )

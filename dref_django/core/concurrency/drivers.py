@@ -1,4 +1,4 @@
-"""Runs an operation that is written as a generator: `run` blocks the thread, `arun` awaits.
+"""The two drivers of an operation that is written as a generator: `run` blocks the thread, `arun` awaits.
 
 The generator yields what it needs (a request to the server, a wait) and gets the result back. So each operation is
 written once for sync and async callers.

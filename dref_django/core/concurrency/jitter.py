@@ -1,4 +1,4 @@
-"""Random numbers for spreading load. They differ in each forked process and ignore the project's `random.seed()`."""
+"""Random numbers for jitter. They differ in each forked process and ignore the project's `random.seed()`."""
 
 from __future__ import annotations
 

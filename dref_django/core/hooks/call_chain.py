@@ -1,4 +1,4 @@
-"""Follows a caller through `sync_to_async` and `async_to_sync`.
+"""Follows a chain of calls through `sync_to_async` and `async_to_sync`.
 
 A lock must know which threads work for its block, who waits for whom, and whether async code runs inside a database
 transaction. asgiref has no hook for that, so both calls are wrapped: `async_to_sync` by `install()`, `sync_to_async`
@@ -106,9 +106,9 @@ class Block:
         _guard_commits()
 
     def close(self, error: BaseException | None) -> None:
-        """Leaves in `calls` what is still part of the block's work.
+        """Removes the calls that no longer belong to this block.
 
-        After a normal end, a call that a task still awaits is not: the body has left that task running on purpose.
+        After a normal end, that is each call that a task still awaits: the body has left that task running on purpose.
         Nor is it when a generator is closed: such calls are those of the code that iterated over it.
         """
         self.is_open = False

@@ -1,4 +1,4 @@
-"""Keeps a project's site-wide settings, which are meant for its pages, from breaking the views that programs call."""
+"""Exempts the views that programs call from a project's site-wide settings, which are meant for its pages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Clears the values that a former row has left under the key of a new one: after `flush`, a restore or a rollback.
+"""Clears a former row's values when a new row reuses its key: after `flush`, a restore or a rollback.
 
 It runs within the transaction of the INSERT. No other process can see the row yet, so a value found is the row's own
 only if it was written ahead; see `early_writes.py`.

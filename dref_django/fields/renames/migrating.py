@@ -157,8 +157,8 @@ def after(plan: Plan, alias: str, report: Report, warn: Report) -> None:
             must_succeed = must_succeed or bool(journal.due())
             journal.finish(report)
         if not any(backwards for _, backwards in plan):  # else the running code is not the one that will serve
-            for stray in unclaimed.find(sample=True):
-                warn(f"dref: {stray.text} {stray.hint}")
+            for values in unclaimed.find(sample=True):
+                warn(f"dref: {values.text} {values.hint}")
     except (DRefError, ImproperlyConfigured) as error:
         if must_succeed:
             error.add_note("The values of renamed models or fields are not all moved yet. Run migrate again.")

@@ -1,4 +1,4 @@
-"""Finds stored values that look like those of a field or class attribute, under a name that none has.
+"""Finds unclaimed values: they look like those of a field or class attribute, but have a name that none has.
 
 Refs may have any name, and most are not declared. So a name counts only if it differs from a declared one in just one
 of app, class and attribute, or only in its group, its back end, its key's type, or a second alias of its database.
@@ -109,13 +109,13 @@ def find(*, sample: bool = False) -> list[Unclaimed]:
         if sample and would_found(backends.get_backend(using)):
             continue
         search = Search(using)
-        for _, stray in search.names(sample=sample):
-            found.setdefault((stray.old, stray.group), stray).count += 1
+        for _, values in search.names(sample=sample):
+            found.setdefault((values.old, values.group), values).count += 1
         for other in conf.aliases():
             with suppress(DRefError, ImproperlyConfigured):  # a back end that this process does not need may be away
                 if other != using and not would_found(backends.get_backend(other)):
-                    for stray in search.left_in(other, sample=sample):
-                        found.setdefault((stray.old, stray.using), stray).count += 1
+                    for values in search.left_in(other, sample=sample):
+                        found.setdefault((values.old, values.using), values).count += 1
     return list(found.values())
 
 
@@ -131,7 +131,7 @@ def would_found(backend: Backend) -> bool:
 def check_unclaimed() -> list[checks.CheckMessage]:
     with suppress(DRefError, ImproperlyConfigured):  # the checks of the back end report these
         # docs: `--deploy`: values have a name that no field or declared ref has; see docs/guide/renames.md
-        return [checks.Warning(stray.text, hint=stray.hint, id="dref.W121") for stray in find(sample=True)]
+        return [checks.Warning(values.text, hint=values.hint, id="dref.W121") for values in find(sample=True)]
     return []
 
 
@@ -168,20 +168,20 @@ class Search:
         self._shapes = [(shape, shape.regex(), fields) for shape, fields in shapes.items()]
 
     def names(self, *, sample: bool = False) -> Iterator[tuple[str, Unclaimed]]:
-        """The stored name of each stray value, and what it may belong to."""
+        """The stored name of each unclaimed value, and what it may belong to."""
         for stored, name in self._unknown(self._using, sample):
             if any(known_ref(name, other) is not None for other in conf.aliases() if other != self._using):
                 continue  # no rename; `left_in` reports it
-            if (stray := self._with_former_key(name)) is not None:
-                yield stored, stray
+            if (values := self._with_former_key(name)) is not None:
+                yield stored, values
             elif matches := sorted({*self._as_field(name), *self._as_attribute(name)}):
                 best, old, _ = matches[0]
                 yield (
                     stored,
                     Unclaimed(old, [new for distance, same, new in matches if (distance, same) == (best, old)]),
                 )
-            elif (stray := self._in_other_group(name)) is not None:
-                yield stored, stray
+            elif (values := self._in_other_group(name)) is not None:
+                yield stored, values
 
     def left_in(self, other: str, *, sample: bool) -> Iterator[Unclaimed]:
         """One for each value that a ref of this back end lacks, while the back end `other` has it."""

@@ -1,4 +1,4 @@
-"""Logs why pages do not get values, without a line for each page of a crowd."""
+"""Logs why pages are denied values, without a line for each page of a crowd."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Makes calls that may query the database for many pages, over one connection.
+"""Makes sync calls that may query the database for many pages, over one connection.
 
 With CONN_MAX_AGE = 0 a connection is opened for each request. If each page that asks about its rights did the same,
 a process would spend all its time on connecting.

@@ -39,9 +39,9 @@ from .outbox import Outbox
 logger = logging.getLogger("dref_django")
 
 LOOK: Final = 1.0
-"""Seconds between two looks at whether the back end is lost or back."""
+"""Seconds between two status checks, which ask whether the back end is lost or back."""
 CATCHING_UP: Final = 5
-"""Looks for which a hub may start or catch up before pages are told, unless it reports a failure."""
+"""Number of status checks to wait for a hub to catch up before pages are marked stale. A failure counts at once."""
 
 Source: TypeAlias = MemberList | ChangeSource | Points
 _SOURCES: Final[dict[Callable[[str], str | None], type[Source]]] = {

@@ -1,4 +1,4 @@
-"""The second log of a consumer, which keeps the events that were set aside.
+"""The dead letters of a consumer: a second log, which keeps the events that were set aside.
 
 An event is appended there first. It counts as set aside only when one write of the checkpoint moves past it and lists
 its entry. So whichever step fails, or loses a race, the event is neither lost nor handled twice.

@@ -34,7 +34,7 @@ def stopped(label: str, why: str) -> None:
     logger.error("dref: %s", why, extra={"dref_event": "consumer_stopped", "dref_name": label})
 
 
-def leftovers(log: Log[Any]) -> None:
+def undeclared(log: Log[Any]) -> None:
     """Reports the stored consumers that nobody runs and this process does not declare."""
     try:
         names = [name for name in undeclared_names(log) if election_of(log, name).leader() is None]

@@ -246,7 +246,7 @@ class Workers:
                 self.busy.discard(worker)
                 self.stop()
         for log in dict.fromkeys(each.consumer.log for each in self.workers):
-            reports.leftovers(log)
+            reports.undeclared(log)
         stuck: set[ConsumerWorker] = set()
         while (working := self.busy.copy() - stuck) and (self._stop_at is None or clock() < self._stop_at):
             self._wakes.wait(POLL / 4)

@@ -49,8 +49,8 @@ class RenameCommand(BaseCommand):
         elif old or options["keep"] or options["discard"]:
             raise CommandError("Give OLD and NEW, or OLD and --discard, or no argument.", returncode=exits.USAGE)
         elif found := unclaimed.find():
-            for stray in found:
-                self.stdout.write(f"{stray.text}\n    {stray.hint}")
+            for values in found:
+                self.stdout.write(f"{values.text}\n    {values.hint}")
             sys.exit(exits.NO)
         else:
             self.stdout.write("No values were found under a former name.")
@@ -85,8 +85,8 @@ class RenameCommand(BaseCommand):
         for using in conf.aliases():
             for each in ownership.of_all_fields(using):  # the owner's code may still have that name
                 each.require()
-            for name, stray in unclaimed.Search(using).names():
-                if stray.group is None and stray.old in (old, by_hand.stored_label(old)):
+            for name, values in unclaimed.Search(using).names():
+                if values.group is None and values.old in (old, by_hand.stored_label(old)):
                     deletions = [Delete(each, op=new_idempotency_key()) for each in (name, name + HISTORY_SUFFIX)]
                     backends.get_backend(using).execute(deletions)
                     count += 1

@@ -107,7 +107,7 @@ class SchedulesCommand(BaseCommand):
         for status in found:
             if status.times is not None:
                 self.stderr.write(_changed(status, status.times))
-        for each in _leftovers():
+        for each in _undeclared():
             self.stderr.write(f"The {each}.")
         reasons = [reason for alias in used for reason in why_late(backends.get_backend(alias))]
         for reason in reasons:
@@ -134,14 +134,14 @@ class SchedulesCommand(BaseCommand):
                 self.stderr.write(f"Warning: the times were changed, but note that {doubt}.")
 
     def _forget(self, name: str) -> None:
-        stored = [each for each in _leftovers() if each.name == name]
+        stored = [each for each in _undeclared() if each.name == name]
         if not stored:
             raise CommandError(f"{name!r} is still declared, or nothing is stored of it.", returncode=exits.USAGE)
         for each in stored:
             undeclared.forget(name, user_name(), each.using)
 
 
-def _leftovers() -> list[undeclared.UndeclaredSchedule]:
+def _undeclared() -> list[undeclared.UndeclaredSchedule]:
     """On the back ends that have schedules, and the default one: another may be down, or belong to another site."""
     used = {conf.DEFAULT_ALIAS, *(schedule.using for schedule in schedules())}
     found = []

@@ -24,7 +24,7 @@ from django.core.management import CommandError, call_command
 from django.db import connection, transaction as database
 from dref_django import Counter, lock
 from dref_django.backends import get_backend
-from dref_django.backends.identity import guard, store_id as marks
+from dref_django.backends.identity import guard, store_id
 from dref_django.monitoring import health
 
 class Log(logging.Handler):

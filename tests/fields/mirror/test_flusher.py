@@ -13,7 +13,6 @@ from dref_django.backends.identity import comparison, guard, store_id
 from dref_django.core.commands import Write
 from dref_django.core.concurrency.supervisor import failures
 from dref_django.fields.mirror import changes
-from dref_django.fields.mirror import columns as mirror_columns
 from dref_django.fields.mirror.columns import Columns, Target
 from dref_django.fields.mirror.flusher import Flusher, reported_trouble
 from dref_django.fields.names import Pattern
@@ -125,7 +124,7 @@ class TestFollowing:
                     raise Unavailable("too slow")
             return execute(commands, **options)
 
-        monkeypatch.setattr(mirror_columns, "PAGE", 1)
+        monkeypatch.setattr("dref_django.fields.mirror.columns.PAGE", 1)
         monkeypatch.setattr(backend, "execute", fail_once)
         with flushing():
             assert (read[:4], columns()) == ([0, 1, 1, 2], [10, 20, 30])

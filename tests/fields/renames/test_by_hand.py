@@ -100,7 +100,7 @@ class TestNames:
 
     def test_model_with_groups_and_a_new_pattern(self):
         store({"theme.a.b\x1fshop.theme.a.b.hits": 4, "shop.topic.a.b.followers": 5})
-        assert [stray.old for stray in unclaimed.find()] == ["shop.topic.{pk}.followers", "shop.theme.hits"]
+        assert [values.old for values in unclaimed.find()] == ["shop.topic.{pk}.followers", "shop.theme.hits"]
         dref("rename", "shop.Theme", "shop.Topic")
         dref("rename", "shop.topic.{pk}.followers", "shop.Topic.followers")
         assert (Topic.hits.at("a.b").get(), Topic.followers.at("a.b").get()) == (4, 5)
@@ -109,8 +109,8 @@ class TestNames:
         stall = type("Stall", (), {"__module__": "fair", "sold": Counter(group="new")})
         store({"article.7\x1fshop.article.7.views": 4, "all\x1fshop.topic.x.hits": 5, "fair.stall.sold": 6})
         store({"pg/article.7\x1fshop.article.7.views": 7, "tenant/article.7\x1fshop.article.7.views": 8})
-        for stray in unclaimed.find():
-            assert dref(*shlex.split(stray.hint.split("`")[1])[2:]).code == 0
+        for values in unclaimed.find():
+            assert dref(*shlex.split(values.hint.split("`")[1])[2:]).code == 0
         refs = [Article.views.at(7), Topic.hits.at("x"), stall.sold, Article.views.at(7, using="pg")]
         assert ([ref.get() for ref in refs], unclaimed.find()) == ([4, 5, 6, 7], [])
         del stall, refs
@@ -118,19 +118,19 @@ class TestNames:
 
     def test_keys_of_a_former_type_are_noticed(self):
         store({"shop.product.7.ref": 41, "shop.product.all.ref": 1})
-        (stray,) = unclaimed.find()
-        assert "primary keys of another type (1 found)" in stray.text
+        (values,) = unclaimed.find()
+        assert "primary keys of another type (1 found)" in values.text
         assert dref("rename", "shop.Product.ref", "--discard").out == "1 values deleted\n"
 
     def test_field_that_became_a_column_is_not_advised_to_be_renamed(self):
         store({"shop.article.7.title": 41})
-        (stray,) = unclaimed.find()
-        assert stray.hint.startswith("It is a column now")
-        assert dref(*shlex.split(stray.hint.split("`")[1])[2:]).out == "1 values deleted\n"
+        (values,) = unclaimed.find()
+        assert values.hint.startswith("It is a column now")
+        assert dref(*shlex.split(values.hint.split("`")[1])[2:]).out == "1 values deleted\n"
 
-    def test_only_strays_are_listed_and_discarded(self):
+    def test_only_unclaimed_values_are_listed_and_discarded(self):
         store({"shop.article.1.gone": 1, "shop.article.1.views": 2, "shop.cart.1.items": 3, "user:1": 4})
-        assert [stray.old for stray in unclaimed.find()] == ["shop.article.gone"]
+        assert [values.old for values in unclaimed.find()] == ["shop.article.gone"]
         assert dref("rename", "shop.Article.views", "--discard").out == "0 values deleted\n"
         assert dref("rename", "shop.Article.gone", "--discard").out == "1 values deleted\n"
         assert (unclaimed.find(), Article.views.at(1).get()) == ([], 2)
@@ -138,7 +138,7 @@ class TestNames:
     def test_sample_looks_beyond_a_large_model(self, monkeypatch):
         monkeypatch.setattr(unclaimed, "PAGE", 1)
         store({f"shop.article.{pk}.views": 1 for pk in range(200)} | {"shop.ticket.1.rank": 1})
-        assert [stray.old for stray in unclaimed.find(sample=True)] == ["shop.ticket.rank"]
+        assert [values.old for values in unclaimed.find(sample=True)] == ["shop.ticket.rank"]
 
     @pytest.mark.parametrize(
         "line",
@@ -160,9 +160,9 @@ def test_values_in_a_former_back_end_are_noticed(settings, request, monkeypatch)
     monkeypatch.setattr(Article.stock.field, "ref_using", "former")  # must not be offered as the new name
     with installed(make("memory", request)), installed(make("memory", request), "former") as former:
         former.execute([Write("shop.article.1.views", 41), Write("other", 1)])
-        (stray,) = unclaimed.find()
-        assert "shop.Article.views" in stray.text
-        assert "dref copy --from former --to default" in stray.hint
+        (values,) = unclaimed.find()
+        assert "shop.Article.views" in values.text
+        assert "dref copy --from former --to default" in values.hint
         Article.views.at(1).set(41)
         assert unclaimed.find() == []
 

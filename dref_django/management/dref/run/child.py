@@ -1,4 +1,4 @@
-"""Runs a command for as long as a lease is held, through the watchdog process."""
+"""Runs a command as a child process for as long as a lease is held, through the watchdog process."""
 
 from __future__ import annotations
 

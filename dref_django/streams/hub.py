@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
@@ -21,7 +22,7 @@ from typing import Final
 from dref_django.backends.base import Backend
 from dref_django.backends.identity import store_id
 from dref_django.core import event_loop
-from dref_django.core.commands import Notice, Wake
+from dref_django.core.commands import Notice, Read, Wake
 from dref_django.core.concurrency.futures import Future
 from dref_django.core.concurrency.supervisor import Supervisor
 from dref_django.core.concurrency.waker import Waker
@@ -38,6 +39,8 @@ logger = logging.getLogger("dref_django")
 
 NEAR_LIMIT: Final = 10_000
 """Names that stay in the near cache only because of `peek`; the oldest are dropped first."""
+RECENT: Final = 1.0
+"""Seconds for which the answer to a `probe` shows that the server is there."""
 
 
 class FeedStatus(StrEnum):
@@ -76,6 +79,8 @@ class Hub:
         self.reconnects = 0
         self._unreachable: set[object] = set()
         """The shards for whose unread values `peek` returns the default at once. Reset when the back end responds."""
+        self._probed_at: dict[object, float] = {}
+        """By shard: when it has last answered a `probe`."""
         backend.clock.on_move(self._wake_all)
 
     @property
@@ -147,6 +152,13 @@ class Hub:
             extra = {"dref_event": "unreachable", "dref_alias": alias}
             text = "dref: back end %r cannot be reached; peek() returns defaults for what was never read: %s"
             logger.warning(text, alias, error, extra=extra)
+
+    def probe(self, name: str | None) -> Future[None] | None:
+        """Asks the server of a name (None: any server) whether it is there. Returns None if it has just answered."""
+        name = name or store_id.ID
+        if time.monotonic() - self._probed_at.get(self.backend.shard(name), -math.inf) < RECENT:
+            return None
+        return event_loop.submit(self._probe(name))
 
     def expect_wake(self, owner: str) -> Waker:
         """A waker for `owner`, who waits for a lease. Call `forget_wake` afterwards."""
@@ -247,6 +259,11 @@ class Hub:
             waiting = asyncio.get_running_loop().create_future()
             entry.waiting.append(waiting)
             await waiting
+
+    async def _probe(self, name: str) -> None:
+        known = self.entries[name].version if name in self.entries else None  # so that the value is not sent again
+        await self.backend.aexecute([Read(name, known)])
+        self._probed_at[self.backend.shard(name)] = time.monotonic()
 
     def _on_confirmed(self, topic: Topic) -> None:
         if not topic.is_prefix and (entry := self.entries.get(topic.text)) is not None:

@@ -96,16 +96,20 @@ class Watcher(ABC, Generic[T]):
             if deadline < math.inf:
                 left = deadline - clock()
                 if left <= 0:
-                    self._check_listener()
+                    yield from self._check_server()
                     return None
                 pause = left if pause is None else min(pause, left)
             yield Pause(pause, self._waker)
 
-    def _check_listener(self) -> None:
-        """Without a listener, silence does not mean that nothing has changed."""
-        if self._hub is not None and (trouble := self._hub.trouble):
-            what = self._name or self._prefix + "*"
-            raise Unavailable(f"the wait for a change of {what!r} ended while the listener was disconnected: {trouble}")
+    def _check_server(self) -> Flow[None]:
+        """Silence does not mean that nothing has changed if the listener is disconnected, or the server is frozen."""
+        if self._hub is None:
+            return
+        ended = f"the wait for a change of {self._name or self._prefix + '*'!r} ended"
+        if trouble := self._hub.trouble:
+            raise Unavailable(f"{ended} while the listener was disconnected: {trouble}")
+        if probe := self._hub.probe(self._name):
+            yield Await(probe, f"{ended}, and reaching the server")
 
     def _start(self) -> Flow[None]:
         if self._timeout < math.inf:

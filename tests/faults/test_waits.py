@@ -128,18 +128,24 @@ def test_time_that_ends_in_an_outage_raises_unavailable(redis_lab, caplog, monke
             assert isinstance(wait.exception(PATIENCE), Unavailable)
 
 
+def drained_streams(direct, alias):
+    """One stream of each kind, with `timeout=0` and nothing left to read."""
+    Counter("shop.visits", using=direct).set(5)
+    Log("orders", using=direct).append(5)
+    streams = [
+        Counter("shop.visits", using=alias).changes(timeout=0),
+        watch("shop.*", using=alias, timeout=0),
+        Log("orders", using=alias).follow(timeout=0),
+        Election("job", using=alias).observe(timeout=0),
+        Presence("room", using=alias).changes(timeout=0),
+    ]
+    assert [len(list(stream)) for stream in streams] == [1] * len(streams)
+    return streams
+
+
 def test_stream_whose_time_ends_in_an_outage_raises_unavailable_and_can_go_on(lab, caplog):
     with lab.here(proxied=False) as direct, lab.here() as alias:
-        Counter("shop.visits", using=direct).set(5)
-        Log("orders", using=direct).append(5)
-        streams = [
-            Counter("shop.visits", using=alias).changes(timeout=0),
-            watch("shop.*", using=alias, timeout=0),
-            Log("orders", using=alias).follow(timeout=0),
-            Election("job", using=alias).observe(timeout=0),
-            Presence("room", using=alias).changes(timeout=0),
-        ]
-        assert [len(list(stream)) for stream in streams] == [1] * len(streams)
+        streams = drained_streams(direct, alias)
         with outage(lab, alias):
             wait_until(lambda: "lost its listener" in caplog.text, "the outage to be noticed", PATIENCE)
             for stream in streams:
@@ -147,6 +153,38 @@ def test_stream_whose_time_ends_in_an_outage_raises_unavailable_and_can_go_on(la
                     next(stream, None)
         wait_until(lambda: all(map(ends_quietly, streams)), "the outage to end", PATIENCE)
         for stream in streams:
+            stream.close()
+
+
+def test_stream_whose_time_ends_while_the_server_is_silent_raises_unavailable(lab, monkeypatch):
+    """The connections stay open, so the listener notices nothing before its next heartbeats."""
+
+    async def read_all(stream):
+        return [item async for item in stream]
+
+    monkeypatch.setattr("dref_django.streams.hub.RECENT", 0)
+    with lab.here(proxied=False) as direct, lab.here() as alias:
+        streams = drained_streams(direct, alias)
+        lab.proxy.blackhole()
+        with time_limit(0.05, alias):
+            for stream in streams:
+                with pytest.raises(Unavailable):
+                    list(stream)
+                with pytest.raises(Unavailable):
+                    asyncio.run(read_all(stream))
+        lab.proxy.heal()
+        for stream in streams:
+            stream.close()
+
+
+def test_quiet_timeouts_share_one_request(redis_lab, monkeypatch):
+    monkeypatch.setattr("dref_django.streams.hub.RECENT", FOR_EVER)
+    with redis_lab.here(proxied=False) as direct, redis_lab.here() as alias:
+        changes, *others = drained_streams(direct, alias)
+        redis_lab.proxy.blackhole()
+        assert list(changes) == []
+        redis_lab.proxy.heal()
+        for stream in (changes, *others):
             stream.close()
 
 

@@ -25,6 +25,7 @@ from dref_django.core.clock import SYSTEM, Clock
 from dref_django.core.commands import SINCE, Acquire, Command, Notice, Release, Reply, Wake, check_batch
 from dref_django.core.concurrency.drivers import arun, run
 from dref_django.core.deprecation import OldMember
+from dref_django.core.parsing import bare
 from dref_django.core.process.lifecycle import Stage, current_pid, register, same_process
 from dref_django.core.reserved import STORE
 from dref_django.exceptions import DRefError, Unavailable, Unsupported
@@ -70,6 +71,11 @@ class Params:
     def setting(self) -> str:
         """The setting that configures this back end, for messages."""
         return f"DREF_BACKENDS[{self.alias!r}]" if getattr(settings, "DREF_BACKENDS", None) else "DREF_BACKEND"
+
+    @property
+    def database_alias(self) -> str:
+        """The alias in DATABASES that a back end with `supports_join` uses."""
+        return bare(self.options.get("DATABASE_ALIAS", "default"))
 
 
 class Sink(Protocol):
@@ -132,6 +138,8 @@ class Backend(ABC):
 
     ordered_notices: ClassVar[bool] = True
     """Whether notifications of a name arrive in the order of their versions. If not, the hub waits briefly at a gap."""
+    is_process_local: ClassVar[bool] = False
+    """Whether its values are seen by this process alone, and end with it."""
     supports_join: ClassVar[bool] = False
     """Whether `join_transaction()` works."""
     inline_size: ClassVar[int] = 0

@@ -21,6 +21,8 @@ from .contents import Contents, all_rows
 class MemoryBackend(Backend):
     """Linearizable within the process; nothing survives it. A forked child starts with an empty store."""
 
+    is_process_local = True
+
     def __init__(self, params: Params) -> None:
         super().__init__(params)
         self._start_anew()

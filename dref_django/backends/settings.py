@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, cast
 from django.conf import settings
 from django.core import mail
 from django.core.exceptions import ImproperlyConfigured
+from django.utils.module_loading import import_string
 
 from dref_django.core.parsing import as_number, as_seconds, bare, may_be_secret, shown
 
@@ -192,3 +193,13 @@ def _number(where: str, entry: Mapping[str, Any], key: str) -> float:
             f"{where}[{key!r}] must be a number of {unit}, {least} or more; it is {shown(entry[key])}."
         )
     return cast("float", number)
+
+
+def imported(setting: str, value: Any) -> Any:
+    """What the dotted path in a setting names. A value that is not text is returned as it is."""
+    if not isinstance(value, str):
+        return value
+    try:
+        return import_string(bare(value))
+    except ImportError as error:
+        raise ImproperlyConfigured(f"{setting}: {value!r} cannot be imported: {error}") from error

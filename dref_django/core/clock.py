@@ -27,6 +27,10 @@ class Clock:
         """Microseconds since 1970 that the back end uses as `now`. None: the server's own clock."""
         return None
 
+    def timestamp(self) -> int:
+        """Microseconds since 1970, by this host's clock or by that of a test."""
+        return self.now() or time.time_ns() // 1000
+
     def monotonic(self) -> float:
         """Seconds on a monotonic clock. The clock also runs during suspend, if the system supports that."""
         return time.monotonic() if _MONOTONIC is None else time.clock_gettime(_MONOTONIC)

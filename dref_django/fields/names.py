@@ -13,14 +13,13 @@ from functools import cache, partial
 from typing import Any, Final, NamedTuple
 
 from django.conf import settings
-from django.core.exceptions import ImproperlyConfigured, ValidationError
+from django.core.exceptions import ValidationError
 from django.core.signals import setting_changed
 from django.db import DEFAULT_DB_ALIAS, models
-from django.utils.module_loading import import_string
 
+from dref_django.backends.settings import imported
 from dref_django.core.commands import MAX_NAME_LENGTH, check_name
 from dref_django.core.names import GROUP_SEPARATOR, grouped
-from dref_django.core.parsing import bare
 from dref_django.exceptions import InvalidName
 
 from .databases.aliases import naming_alias
@@ -234,10 +233,7 @@ def _function() -> Namespace:
     path = getattr(settings, SETTING, None)
     if path is None:
         return by_database
-    try:
-        function: Namespace = import_string(bare(str(path)))
-    except ImportError as error:
-        raise ImproperlyConfigured(f"{SETTING}: {path!r} cannot be imported: {error}") from error
+    function: Namespace = imported(SETTING, str(path))
     return function
 
 

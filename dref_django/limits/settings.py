@@ -13,8 +13,8 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 from django.utils.encoding import force_bytes
-from django.utils.module_loading import import_string
 
+from dref_django.backends.settings import imported
 from dref_django.core.parsing import as_list, as_number, bare
 
 WhenUnavailable: TypeAlias = Literal["refuse", "allow", "raise"]
@@ -117,10 +117,7 @@ def _choice(value: Any) -> WhenUnavailable:
 
 
 def _response(value: Any) -> Callable[..., Any] | None:
-    try:
-        function: Callable[..., Any] | None = import_string(bare(value)) if isinstance(value, str) else value
-    except ImportError as error:
-        raise ImproperlyConfigured(f"DREF_LIMITS['RESPONSE'] cannot be imported: {error}") from error
+    function: Callable[..., Any] | None = imported("DREF_LIMITS['RESPONSE']", value)
     if function is None or callable(function):
         return function
     raise _wrong("RESPONSE", "the dotted path of a function (request, verdict)", value)

@@ -16,9 +16,9 @@ from django.contrib.auth.models import AnonymousUser
 from django.core.exceptions import ImproperlyConfigured
 from django.http import HttpRequest
 from django.utils.functional import lazy
-from django.utils.module_loading import import_string
 from django.views.decorators.debug import sensitive_variables
 
+from dref_django.backends.settings import imported
 from dref_django.core.hooks.view_exemptions import V, endpoint, has_login_middleware
 from dref_django.core.parsing import bare
 
@@ -73,10 +73,8 @@ def configured_keys() -> list[tuple[str, bytes]]:
 def configured_authentication() -> Authentication | None:
     """The function that `DREF_OFREP_AUTHENTICATION` names. Raises ImproperlyConfigured."""
     path = getattr(settings, "DREF_OFREP_AUTHENTICATION", None)
-    try:
-        return import_string(bare(path)) if isinstance(path, str) else path
-    except ImportError as error:
-        raise ImproperlyConfigured(f"DREF_OFREP_AUTHENTICATION: {path!r} cannot be imported: {error}") from error
+    function: Authentication | None = imported("DREF_OFREP_AUTHENTICATION", path)
+    return function
 
 
 def _takes_credentials() -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from typing import Any, Final
 
 from dref_django import backends
@@ -41,8 +40,7 @@ class Binding:
         self._largest, self._limit = min((most - EMPTY_SIZE, "MAX_VALUE_SIZE"), (max_bytes, "its max_bytes"))
 
     def now(self) -> int:
-        """Microseconds since 1970, by this process's clock or by that of a test."""
-        return self.backend.clock.now() or time.time_ns() // 1000
+        return self.backend.clock.timestamp()
 
     def page_size_for(self, record: bytes) -> int:
         """How large the open page may become by this record. Readers and other writers cope with any size."""

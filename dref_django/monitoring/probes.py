@@ -12,7 +12,6 @@ from typing import Final, NamedTuple
 
 from dref_django.backends import Backend
 from dref_django.backends.identity import comparison, guard
-from dref_django.backends.memory import MemoryBackend
 from dref_django.backups import unfinished
 from dref_django.core.concurrency.supervisor import failures
 from dref_django.exceptions import DRefError
@@ -99,7 +98,7 @@ def _server_warnings(backend: Backend, timeout: float) -> tuple[str, ...]:
 
 def why_late(backend: Backend, timeout: float | None = None) -> tuple[str, ...]:
     """Returns the reasons why this process's declared schedules are not started on time. Ignores paused schedules."""
-    alias, is_shared = backend.params.alias, not isinstance(backend, MemoryBackend)
+    alias, is_shared = backend.params.alias, not backend.is_process_local
     try:
         active = [each for each in records.statuses(alias) if not each.state.paused_by]
         nobody_runs = is_shared and bool(active) and not records.schedulers(alias)
@@ -128,7 +127,7 @@ def _why_behind(backend: Backend, timeout: float) -> list[str]:
     reasons = [problem for each in found for problem in each.problems]
     if len(reasons) > NAMED:
         reasons[NAMED:] = [f"and {len(reasons) - NAMED} more problems of consumers"]
-    if not isinstance(backend, MemoryBackend) and (idle := [each.label for each in found if each.holder is None]):
+    if not backend.is_process_local and (idle := [each.label for each in found if each.holder is None]):
         reasons.append(f"no host runs `manage.py dref consume` for {_listed(idle)}")
     return reasons
 

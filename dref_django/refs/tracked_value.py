@@ -71,10 +71,6 @@ class TrackedValue:
         """False if it was neither read nor set."""
         return self.changed or not self.unread
 
-    @property
-    def expected(self) -> int:
-        return self.seen.expected_version
-
     def is_current(self, reply: Reply) -> bool:
         """Whether a later read found the same value."""
         return reply.version == self.seen.version or (not reply.existed and self.seen.data is None)
@@ -83,8 +79,8 @@ class TrackedValue:
         """The command that the end of the transaction sends for this ref."""
         data = self.data if self.changed else None
         if not self.changed or (data is None and self.seen.data is None and not self.unread):
-            return Check(self.name, self.expected)
-        expect = None if self.unread else self.expected
+            return Check(self.name, self.seen.expected_version)
+        expect = None if self.unread else self.seen.expected_version
         if data is None:
             return Delete(self.name, expect, new_idempotency_key())
         splice = None

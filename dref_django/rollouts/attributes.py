@@ -9,9 +9,8 @@ from typing import Any, Final, NoReturn, Self
 from asgiref.sync import async_to_sync, iscoroutinefunction
 from django.conf import settings
 from django.db import connections, transaction
-from django.utils.module_loading import import_string
 
-from dref_django.core.parsing import bare
+from dref_django.backends.settings import imported
 
 from .facts import MissingFact
 
@@ -64,7 +63,7 @@ def is_configured() -> bool:
 
 def attributes_of(request: Any) -> dict[str, Any]:
     """Calls the project's function, which may be a coroutine function. Not for use on an event loop."""
-    function = import_string(bare(getattr(settings, SETTING)))
+    function = imported(SETTING, getattr(settings, SETTING))
     with ExitStack() as stack:
         for connection in connections.all(initialized_only=True):
             if connection.in_atomic_block and connection.vendor == "postgresql":

@@ -14,15 +14,12 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from django.db import DEFAULT_DB_ALIAS
-
 from dref_django import backends
 from dref_django.core.clock import clock as monotonic
 from dref_django.core.concurrency.backoff import RETRY
 from dref_django.core.concurrency.jitter import chance
 from dref_django.core.concurrency.supervisor import Supervisor
 from dref_django.core.concurrency.waker import Waker
-from dref_django.core.parsing import bare
 from dref_django.exceptions import Conflict, DRefError
 from dref_django.locks.handle import LockHandle
 from dref_django.locks.inspection import this_holder
@@ -297,8 +294,7 @@ class Scheduler:
         """Whether the task is a row in the database that also has the state of the schedule."""
         if not self._backend.supports_join or schedule.name in self._join_failed:
             return False
-        database = bare(self._backend.params.options.get("DATABASE_ALIAS", DEFAULT_DB_ALIAS))
-        return bool(database_of(schedule.job) == database)
+        return database_of(schedule.job) == self._backend.params.database_alias
 
     def _claim_and_enqueue(self, runner: Runner, known: KnownState) -> None:
         """Runs on a worker thread."""

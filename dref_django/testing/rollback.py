@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 
 from django.conf import ENVIRONMENT_VARIABLE, settings
 from django.core.exceptions import ImproperlyConfigured
-from django.db import DEFAULT_DB_ALIAS, connections
+from django.db import connections
 from django.db.backends.base.creation import TEST_DATABASE_PREFIX
 from django.test import SimpleTestCase
 
@@ -28,7 +28,6 @@ from dref_django.backends import settings as conf
 from dref_django.backends.memory import MemoryBackend
 from dref_django.backends.recipes import new_idempotency_key, pages
 from dref_django.core.commands import Break, Delete, Row, Scan, ScanLeases, Write
-from dref_django.core.parsing import bare
 from dref_django.exceptions import DRefError
 
 _is_installed = False
@@ -73,13 +72,13 @@ def _servers() -> list[tuple[str, Backend]]:
             if conf.configuration_in_use(alias).path == conf.SHORT_NAMES["memory"]:
                 continue
             backend = backends.get_backend(alias)
-            if not isinstance(backend, MemoryBackend) and (not backend.supports_join or _has_test_database(backend)):
+            if not backend.is_process_local and (not backend.supports_join or _has_test_database(backend)):
                 found.append((alias, backend))
     return found
 
 
 def _has_test_database(backend: Backend) -> bool:
-    database = connections[bare(backend.params.options.get("DATABASE_ALIAS", DEFAULT_DB_ALIAS))].settings_dict
+    database = connections[backend.params.database_alias].settings_dict
     return str(database["NAME"]).startswith(database["TEST"]["NAME"] or TEST_DATABASE_PREFIX)
 
 

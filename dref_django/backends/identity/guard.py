@@ -21,7 +21,6 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from dref_django.backends import settings as conf
 from dref_django.backends.base import Backend
-from dref_django.backends.memory import MemoryBackend
 from dref_django.core.commands import Add, Append, Command, Reply, Status, Write
 from dref_django.core.concurrency.job_thread import Worker
 from dref_django.core.concurrency.supervisor import Supervisor
@@ -258,7 +257,7 @@ class Guard:
 
 def guarded(backend: Backend) -> Backend:
     """Gives the back end of an alias its guard, unless its store ends with the process anyway."""
-    if not isinstance(backend, MemoryBackend) and not conf.is_test_run():
+    if not backend.is_process_local and not conf.is_test_run():
         backend.guard = Guard(backend)
     return backend
 

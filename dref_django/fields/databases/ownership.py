@@ -24,7 +24,6 @@ from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.base import Backend
 from dref_django.backends.identity import comparison, store_id
-from dref_django.backends.memory import MemoryBackend
 from dref_django.backends.recipes import pages
 from dref_django.core.commands import Scan
 from dref_django.core.names import is_reserved
@@ -162,7 +161,7 @@ class Ownership:
 
     def _is_private(self) -> bool:
         """Whether no other database can share the back end."""
-        return isinstance(self._backend, MemoryBackend) or alias_of(self._backend) in aliases.same_database(self._alias)
+        return self._backend.is_process_local or alias_of(self._backend) in aliases.same_database(self._alias)
 
     def _has_values(self) -> bool:
         fields = definitions.declared_fields(tuple(apps.get_models()))

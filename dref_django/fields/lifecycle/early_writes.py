@@ -6,7 +6,6 @@ Of a name that it does not know, only the key can tell: a random UUID is never g
 
 from __future__ import annotations
 
-import time
 import uuid
 import weakref
 from collections import OrderedDict
@@ -77,7 +76,7 @@ def is_early(backend: Backend, name: str, pk: Any, version: int, *, is_fixture: 
     """Whether the stored value was meant for the row that is being inserted. A version is the time of a change."""
     if (seen := _names(backend).get(hash(name))) is not None:
         return seen is Seen.EARLY
-    now = backend.clock.now() or time.time_ns() // 1000
+    now = backend.clock.timestamp()
     return not is_fixture and _is_random(pk) and now - version < FRESH * 1e6
 
 

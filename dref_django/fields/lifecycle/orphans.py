@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
@@ -79,7 +78,7 @@ def orphans(field: DRefField[Any], databases: list[str], older_than: float) -> I
     committed yet. (A version is the time of the change, by the back end's clock.)
     """
     backend = backends.get_backend(field.ref_using)
-    newest = (backend.clock.now() or time.time_ns() // 1000) - older_than * 1e6
+    newest = backend.clock.timestamp() - older_than * 1e6
     for page in pages(backend, Scan(field.pattern.prefix(databases[0]), limit=PAGE)):
         rows = [row for row in page if row.version <= newest]
         keys = {row: field.pattern.pk(row.name, databases[0]) for row in rows}

@@ -14,7 +14,6 @@ from typing import Any, NamedTuple
 
 from dref_django.backends.base import Backend
 from dref_django.backends.identity.comparison import Loss, find_loss
-from dref_django.backends.memory import MemoryBackend
 from dref_django.core.commands import Read, Reply, Write
 from dref_django.exceptions import InvalidName, InvalidValue
 
@@ -74,7 +73,7 @@ class Comparison:
         self._default = self._field.decode(None)
         self._pages = source.columns.pages(database)
         self._page: Sequence[tuple[Any, Any, int]] | None = None
-        self._keeps = not reset_missing and not isinstance(backend, MemoryBackend)  # which is meant to lose its values
+        self._keeps = not reset_missing and not backend.is_process_local  # which is meant to lose its values
         self._ahead = 0
         self._invalid = ""
 

@@ -91,7 +91,7 @@ class Report:
         record = decode(flusher.data) if isinstance(flusher.data, bytes) else None
         self._record: dict[str, Any] = record if isinstance(record, dict) else {}
         self._at = flusher.version / 1e6
-        self._age = max(0.0, (backend.clock.now() or time.time() * 1e6) / 1e6 - self._at)
+        self._age = max(0.0, backend.clock.timestamp() / 1e6 - self._at)
         self.lock: str | None = self._record.get("lock")
         self.troubles: list[str] = []
         """What needs an operator."""

@@ -36,7 +36,7 @@ def check_consumers(**_: Any) -> list[checks.CheckMessage]:
 def why_not_atomic(consumer: Consumer) -> str:
     """Why the back end in use cannot run the consumer; "" if it can. In tests, memory stands in for postgres."""
     backend = backends.get_backend(consumer.log.using)
-    if not consumer.atomic or backend.supports_join or (isinstance(backend, MemoryBackend) and conf.is_test_run()):
+    if not consumer.atomic or backend.supports_join or (backend.is_process_local and conf.is_test_run()):
         return ""
     return _needs_postgres(consumer, backend.params.setting)
 

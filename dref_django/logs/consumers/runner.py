@@ -16,12 +16,11 @@ from enum import Enum, auto
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from django.db import DEFAULT_DB_ALIAS, connections, transaction
+from django.db import connections, transaction
 
 from dref_django.backends import settings as conf
 from dref_django.core.concurrency.jobs import text_of
 from dref_django.core.concurrency.user_functions import checked_result
-from dref_django.core.parsing import bare
 from dref_django.locks.inspection import this_holder
 from dref_django.logs.events import Event, Position, origin
 from dref_django.logs.pages import key_of_start
@@ -266,7 +265,7 @@ class Runner:
         """The checkpoint is written last, so that a handler which hangs does not keep its row locked."""
         backend = self._log._bind().backend
         params = backend.params if backend.supports_join else conf.configuration(self._log.using).params
-        database = bare(params.options.get("DATABASE_ALIAS", DEFAULT_DB_ALIAS))
+        database = params.database_alias
         # Only in tests is there another back end, or a transaction around this one, which never commits.
         joins = backend.supports_join and not connections[database].in_atomic_block
         committed = threading.Event()

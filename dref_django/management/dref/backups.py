@@ -12,7 +12,6 @@ from django.core.management.base import CommandParser
 from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.identity import comparison
-from dref_django.backends.memory import MemoryBackend
 from dref_django.backups import clocks, restore
 from dref_django.backups.backup import back_up
 from dref_django.backups.entries import Refused
@@ -87,7 +86,7 @@ class Restore(Transfer):
                 )
         except DRefError as error:
             self.warn(f"If the store is still reported as lost, run `manage.py dref accept`. {error}")
-        if isinstance(target, MemoryBackend):
+        if target.is_process_local:
             self.warn("The target is the memory back end: the refs end with this process.")
 
 

@@ -11,7 +11,6 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from dref_django import backends
 from dref_django.backends import settings as conf
-from dref_django.backends.memory import MemoryBackend
 from dref_django.logs import discovery
 from dref_django.logs.consumers.declared import Consumer, consumers
 from dref_django.logs.consumers.worker import STOP_WITHIN, Workers
@@ -47,7 +46,7 @@ class Consume(BaseCommand):
         chosen = _chosen(options["names"])
         workers = Workers(chosen, drain=options["drain"], stop_within=options["grace"])
         in_use = [backends.get_backend(each.log.using) for each in chosen]
-        if any(isinstance(each, MemoryBackend) for each in in_use) and not conf.is_test_run():
+        if any(each.is_process_local for each in in_use) and not conf.is_test_run():
             self.stderr.write("Warning: on the memory back end, this process sees no events of other processes.")
         show_log(options["verbosity"])
         run_until_ended([workers])

@@ -13,7 +13,6 @@ from django.core.checks import CheckMessage, Error, Info, Warning  # noqa: A004 
 
 from dref_django import backends
 from dref_django.backends import Backend
-from dref_django.backends.memory import MemoryBackend
 from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core.commands import Acquire, Delete, Inspect, Release, Write
 from dref_django.core.names import grouped
@@ -42,7 +41,7 @@ def examine(alias: str) -> Iterator[CheckMessage]:
     """Takes a lease, then writes a value and waits for its notification. Reports only problems."""
     backend = backends.get_backend(alias)
     where = backend.params.setting
-    if isinstance(backend, MemoryBackend):
+    if backend.is_process_local:
         yield from _memory(where)
         return
     try:

@@ -91,7 +91,13 @@ class RefFormField(forms.Field):
             raise ValidationError(str(error), code="invalid") from error
         row = getattr(self._form, "instance", None)
         if isinstance(row, models.Model):
-            shown = NEW if row._state.adding else DONE if self.disabled else self._shown()
+            shown: Any
+            if row._state.adding:
+                shown = NEW
+            elif self.disabled:
+                shown = DONE
+            else:
+                shown = self._shown()
             if shown is not NEW and shown is not DONE and new != shown:
                 shown = self._stored(row, shown)
             vars(row).setdefault(SHOWN, {})[self.ref_field.name] = shown

@@ -117,7 +117,9 @@ class Choice(Scalar):
     def text(self, value: Any) -> str:
         if isinstance(value, enum.Enum):
             return str(value.value) if type(value.value) in (str, int) else value.name
-        return "" if value is None else str(value).lower() if isinstance(value, bool) else str(value)
+        if value is None:
+            return ""
+        return str(value).lower() if isinstance(value, bool) else str(value)
 
     def read(self, text: str, like: Any = None) -> Any:
         exact = [value for value in self.values if self.text(value) == text]

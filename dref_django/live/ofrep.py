@@ -162,15 +162,20 @@ async def _result(ref: DRef[Any], visitor: Visitor) -> dict[str, Any] | None:
     try:
         if isinstance(ref, Flag):
             decision = await ref.aexplain(visitor)
-            value, variant = decision.on, decision.variant or ("on" if decision.on else "off")
+            value = decision.on
+            variant = decision.variant or ("on" if decision.on else "off")
             reason = _REASONS.get(decision.reason, "UNKNOWN")
         else:
-            value, variant, reason = await aplain_value(ref), "current", Reason.STATIC.value
+            value = await aplain_value(ref)
+            variant = "current"
+            reason = Reason.STATIC.value
             json.dumps(value, allow_nan=False)  # a NaN would make the whole answer unreadable
     except Exception:  # the text may show the stored value, or the project's code
         logger.exception("dref: %r could not be evaluated for OFREP; the client uses its default", ref.name)
         return {"key": ref.name, "errorCode": "GENERAL", "errorDetails": "the evaluation failed; see the server's log"}
-    return None if value is None else {"key": ref.name, "value": value, "reason": reason, "variant": variant}
+    if value is None:
+        return None
+    return {"key": ref.name, "value": value, "reason": reason, "variant": variant}
 
 
 def _changes(request: HttpRequest, refs: list[DRef[Any]]) -> HttpResponseBase:

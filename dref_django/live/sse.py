@@ -140,7 +140,8 @@ class _Stream:
         elif name is None or version is None or self._positions is None:
             return f"data: {text}\n\n"
         else:
-            self._positions[name] = [message.get("epoch", self._positions.get(name, [""])[0]), version]
+            former_epoch = self._positions.get(name, [""])[0]
+            self._positions[name] = [message.get("epoch", former_epoch), version]
         places = {LOGS: self._places} if self._places else {}
         known = to_json({**(self._positions or {}), **places})
         if len(known) > MAX_ID:

@@ -101,7 +101,8 @@ class BlockNode(template.Node):
         if prefixes := [ref.name for ref in refs if ref.name.endswith("*")]:
             warn_once(f"dref_block takes no prefix: it follows only a ref whose very name is {prefixes[0]!r}")
         options = {name: each.resolve(context) for name, each in self._options.items()}
-        request, serving = getattr(context, "request", None) or context.get("request"), served()
+        request = getattr(context, "request", None) or context.get("request")
+        serving = served()
         refresh = serving.refresh if serving else ""
         if hasattr(request, "META"):
             _prepare(request)

@@ -70,7 +70,10 @@ def dref_flag(
     if when not in {"on", "off"}:
         raise template.TemplateSyntaxError(f"dref_flag: when must be 'on' or 'off', not {when!r}.")
     own, is_on = _condition(as_ref(ref, attributes.pop("using", conf.DEFAULT_ALIAS)), field, context)
-    own |= {**({"field": field} if field else {}), **({"when": when} if when == "off" else {})}
+    if field:
+        own["field"] = field
+    if when == "off":
+        own["when"] = when
     hidden = " hidden" if is_on == (when == "off") else ""
     if part := needs_its_parent(content):
         warn_once(

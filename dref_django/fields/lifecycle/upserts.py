@@ -54,7 +54,8 @@ class Upsert:
             raise ValueError("bulk_create(ignore_conflicts=...) does not return the rows it made; assign no ref values")
 
     def _take_out_refs(self) -> None:
-        named, unique = (list(self.options.get(option) or ()) for option in ("update_fields", "unique_fields"))
+        named = list(self.options.get("update_fields") or ())
+        unique = list(self.options.get("unique_fields") or ())
         for name in unique:
             self._unique += self._meta.pk_fields if name == "pk" else [self._meta.get_field(name)]
         fields = [field for field in own_fields(self._table.model) if field.name in named]
@@ -67,7 +68,8 @@ class Upsert:
         self.options = {**self.options, "update_fields": columns, "unique_fields": unique}
         for field in fields:
             for row in self._rows:
-                if not (ref := getattr(row, field.name)).is_assigned:
+                ref = getattr(row, field.name)
+                if not ref.is_assigned:
                     continue  # a loaded row that was not changed
                 if field.ref_default is UNSET and row_state.note_of(row, field.name) is None:
                     raise ValueError(f"bulk_create(): {field} is in update_fields and has no default; assign a value")

@@ -75,21 +75,27 @@ def _former(current: str, old: str, new: str) -> str | None:
 def _of_fields(old: str, new: str, group: str | None) -> Iterator[tuple[str, Move]]:
     only, slash, rest = old.partition(names.NAMESPACE_END)
     has_alias = bool(slash) and ("{pk}" not in old or only in connections)
+    old_label = rest if has_alias else old
+    aliases = [only] if has_alias else connections
+    namespace = names.own_namespace if has_alias else names.namespace
     for field in all_fields():
-        if (former := _former(str(field.pattern.label), rest if has_alias else old, new)) is None:
+        former = _former(str(field.pattern.label), old_label, new)
+        if former is None:
             continue
         if "{pk}" not in former:
             if former.count(".") != len(Label._fields) - 1:
                 raise InvalidName(f"{old!r} and {new!r} must both name a field, a model or an app")
             pattern, its_group = field.pattern.template
-            template = names.grouped_pattern(pattern, its_group if group is None else group or None)
+            if group is not None:
+                its_group = group or None
+            template = names.grouped_pattern(pattern, its_group)
             former = Label(*former.split(".")).fill(template)
         elif stored_label(new) != str(field.pattern.label):
             raise InvalidName(f"{old!r} is the pattern of one field, but {new!r} is no field")
         else:
             former = names.grouped_pattern(former, group or None)
-        for alias in [only] if has_alias else connections:
-            space = (names.own_namespace if has_alias else names.namespace)(field.owner, alias)
+        for alias in aliases:
+            space = namespace(field.owner, alias)
             database = alias if alias in connections else field.database_of(None)  # an alias that was removed
             Ownership(field, database).require()
             yield field.ref_using, field_move(field, database, space + former, field.pattern.label)
@@ -98,9 +104,13 @@ def _of_fields(old: str, new: str, group: str | None) -> Iterator[tuple[str, Mov
 def _of_refs(old: str, new: str, former_group: str | None) -> Iterator[tuple[str, Move]]:
     for ref in all_refs():
         group, _, name = ref.name.rpartition(GROUP_SEPARATOR)
-        former = _former(name, old, new) if ref.attribute else old if name == new else None
+        former = old if name == new else None
+        if ref.attribute:
+            former = _former(name, old, new)
         if former is not None:
-            source = names.grouped_pattern(former, (group if former_group is None else former_group) or None)
+            if former_group is not None:
+                group = former_group
+            source = names.grouped_pattern(former, group or None)
             start = ref._decode_or_fail(None) if isinstance(ref, Counter | BufferedCounter) else None
             yield ref.using, Move(source, ref.name, start)
             for before, behind in (("", HISTORY_SUFFIX), (ROLLOUTS, ""), (ROLLOUTS, HISTORY_SUFFIX)):

@@ -99,12 +99,14 @@ class FieldHistory:
 
     def _paths(self, app: str, operation: Any, only_state: bool) -> tuple[Path, Path] | None:
         if isinstance(operation, migrations.CreateModel):
-            return self._origin(app, operation) if only_state else (), (app, operation.name_lower)
+            origin = self._origin(app, operation) if only_state else ()
+            return origin, (app, operation.name_lower)
         if isinstance(operation, migrations.RenameModel):
             return (app, operation.old_name_lower), (app, operation.new_name_lower)
         if isinstance(operation, RenameRefField | migrations.RenameField):
             suffix = "" if isinstance(operation, RenameRefField) else "_mirror"
-            model, old, new = operation.model_name.lower(), operation.old_name, operation.new_name
+            model = operation.model_name.lower()
+            old, new = operation.old_name, operation.new_name
             if old.endswith(suffix) and new.endswith(suffix):
                 return (app, model, old.removesuffix(suffix)), (app, model, new.removesuffix(suffix))
         return None

@@ -99,12 +99,15 @@ class LogFeed:
 
     async def _read(self, place: StartingPoint) -> Piece:
         changed = self._changed  # before the copy is looked at, so that no change goes unnoticed
-        cursor, copy = Cursor[Any](self._binding, place.after, place.last), self._copy
+        cursor = Cursor[Any](self._binding, place.after, place.last)
+        copy = self._copy
         events = None
         if copy is not None and place.version is not None and copy.version >= place.version:
-            events, version = cursor.take(copy.data, MOST_EVENTS), copy.version
+            events = cursor.take(copy.data, MOST_EVENTS)
+            version = copy.version
         if events is None:
-            events, version = await adrive(self._binding.backend, cursor.fetch(self._count)), cursor.version
+            events = await adrive(self._binding.backend, cursor.fetch(self._count))
+            version = cursor.version
         texts = await _encoded(partial(self._texts.of, events, self._most_characters)) if events else []
         if len(texts) < len(events):
             self._count = len(texts)

@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Container, Coroutine, Iterable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, Final
 
@@ -146,7 +146,8 @@ class PageConnection:
         """Counts a message; a page that sends too many is disconnected."""
         now = time.monotonic()
         refill = (now - self._refilled) * self._limits.rate
-        self._refilled, self._tokens = now, min(self._tokens + refill, self._limits.burst) - 1
+        self._refilled = now
+        self._tokens = min(self._tokens + refill, self._limits.burst) - 1
         if self._tokens < 0:
             self._fail(wire.TOO_MANY_REQUESTS, "rate", f"at most {self._limits.rate:g} messages per second")
         return self._tokens >= 0
@@ -207,7 +208,8 @@ class PageConnection:
         if not may:
             return self._reply(wire.error("forbidden", "you may not change this", request.id, names=[name]))
         try:
-            with acting(user.get_username() if getattr(user, "is_authenticated", False) else ""):  # for the history
+            actor = user.get_username() if getattr(user, "is_authenticated", False) else ""
+            with acting(actor):  # for the history
                 done = await make(name, self._alias, *values)
         except DRefError as error:
             return self._reply(wire.error(writes.code_of(error), str(error), request.id, names=[name]))
@@ -218,24 +220,24 @@ class PageConnection:
         self._reply(wire.answer("written", request.id, name=name, **done))
 
     async def _watch(self, request: wire.ClientRequest) -> None:
-        watches, shown = self._watches, request.tickets()
-        asked, asked_prefixes, resume = (
-            [*dict.fromkeys([*request.names(), *shown])],
-            request.prefixes(),
-            request.positions(),
-        )
-        keys = [key for key in asked if key not in watches.keys]
-        prefixes = [prefix for prefix in asked_prefixes if prefix not in watches.prefixes]
+        watches = self._watches
+        shown = request.tickets()
+        asked = list(dict.fromkeys([*request.names(), *shown]))
+        asked_prefixes = request.prefixes()
+        resume = request.positions()
+        keys = _without(asked, watches.keys)
+        prefixes = _without(asked_prefixes, watches.prefixes)
         if text := self._exceeded(len(keys), len(prefixes)):
             return self._refuse("too-many", text, text, keys, prefixes, request.id)
+
         may = await self._watchable(self._user, keys)
         may_prefixes = await policies.allowed(self._policy.allows_prefix, self._user, prefixes, WATCH)
-        refs, unusable = await self._redeem({key: shown[key] for key in keys if key in may and key in shown})
+        allowed_tickets = {key: shown[key] for key in keys if key in may and key in shown}
+        refs, unusable = await self._redeem(allowed_tickets)
         if self._closing:
             return
-        self._forbid(
-            [key for key in keys if key not in may], [p for p in prefixes if p not in may_prefixes], request.id
-        )
+
+        self._forbid(_without(keys, may), _without(prefixes, may_prefixes), request.id)
         if unusable:
             self._reply(wire.error("invalid-ticket", "load the page again", request.id, names=unusable))
         self._tokens -= len(may_prefixes) + len(may) / NAMES_PER_MESSAGE
@@ -270,26 +272,33 @@ class PageConnection:
         """Returns the keys that the user may watch: refs, their changes, flag results, series and members of rooms."""
         rendered = self._held.valid(user, keys)
         # In two rounds: a right for one part of a ref must not answer for the whole.
-        return await self._allowed(user, rendered, Rendered) | await self._allowed(user, {*keys} - rendered, str)
+        by_right = await self._allowed(user, rendered, Rendered)
+        by_name = await self._allowed(user, {*keys} - rendered, str)
+        return by_right | by_name
 
     async def _allowed(self, user: Any, keys: Iterable[str], kind: type[str]) -> set[str]:
         """Asks the policy about what the keys are derived from, with names of that `kind`."""
-        names = {key: Part.named(wire.split_key(key)[0]).whole for key in keys}
-        rooms = {key: room for key, name in names.items() if (room := room_of(name)) is not None}
-        logs = {key: log for key, name in names.items() if (log := changed_log_of(name)) is not None}
-        refs = {
-            key: flag_of(name) or changed_of(name) or series_of(name) or name
-            for key, name in names.items()
-            if key not in rooms and key not in logs
-        }
-        seen = await policies.allowed(self._policy.allows, user, set(map(kind, rooms.values())), PRESENCE)
-        watchable = await policies.allowed(self._policy.allows, user, set(map(kind, refs.values())), WATCH)
-        followable = await policies.allowed(self._policy.allows_log, user, set(map(kind, logs.values())), FOLLOW)
-        answers = (rooms, seen), (refs, watchable), (logs, followable)
-        return {key for asked, may in answers for key, name in asked.items() if name in may}
+        rooms, logs, refs = {}, {}, {}
+        for key in keys:
+            name = Part.named(wire.split_key(key)[0]).whole
+            if (room := room_of(name)) is not None:
+                rooms[key] = room
+            elif (log := changed_log_of(name)) is not None:
+                logs[key] = log
+            else:
+                refs[key] = flag_of(name) or changed_of(name) or series_of(name) or name
+
+        async def ask(question: Callable[..., Any], names: dict[str, str], action: str) -> set[str]:
+            may = await policies.allowed(question, user, set(map(kind, names.values())), action)
+            return {key for key, name in names.items() if name in may}
+
+        allowed = await ask(self._policy.allows, rooms, PRESENCE)
+        allowed |= await ask(self._policy.allows, refs, WATCH)
+        allowed |= await ask(self._policy.allows_log, logs, FOLLOW)
+        return allowed
 
     async def _join(self, rooms: Sequence[str], request_id: wire.RequestId = None) -> None:
-        wanted = [room for room in rooms if room not in self._rooms]
+        wanted = _without(rooms, self._rooms)
         if self.subscriptions + self.rooms + len(wanted) > self._limits.max_subscriptions:
             text = (
                 f"a page may have at most {self._limits.max_subscriptions} rooms and subscriptions in total "
@@ -304,7 +313,7 @@ class PageConnection:
             logger.exception("dref: a page could not join its rooms")
             text = "you have not joined; the server's log says why"
             return self._reply(wire.error("failed", text, request_id, rooms=wanted))
-        if refused := [room for room in wanted if room not in joined]:
+        if refused := _without(wanted, joined):
             self._reply(wire.error("forbidden", "you may not join", request_id, rooms=refused))
         joined = [room for room in rooms if room in self._rooms]
         self._reply(wire.answer("joined", request_id, rooms=joined))
@@ -322,10 +331,11 @@ class PageConnection:
     def _forbid(self, keys: list[str], prefixes: list[str], request: wire.RequestId = None) -> None:
         if expired := {key for key in keys if self._held.has_expired(self._user, key)}:  # routine, so not logged
             self._reply(wire.error("forbidden", "your right has expired", request, names=sorted(expired)))
-            keys = [key for key in keys if key not in expired]
+            keys = _without(keys, expired)
         if keys or prefixes:
             are_logs = not prefixes and all(changed_log_of(wire.split_key(key)[0]) for key in keys)
-            why = (denials.log_denial if are_logs else denials.denial)(self._policy, self._user)
+            explain = denials.log_denial if are_logs else denials.denial
+            why = explain(self._policy, self._user)
             self._refuse("forbidden", "you may not watch this", why, keys, prefixes, request)
 
     def _refuse(
@@ -341,7 +351,8 @@ class PageConnection:
     async def change_user(self, user: Any, *, is_logout: bool = False) -> None:
         """The user was read again, or has logged out: asks the policy again about everything that the page watches."""
         async with self._rights:
-            watches, is_another = self._watches, getattr(user, "pk", None) != getattr(self._user, "pk", None)
+            watches = self._watches
+            is_another = getattr(user, "pk", None) != getattr(self._user, "pk", None)
             self._user = user
             keys, prefixes = set(watches.keys), set(watches.prefixes)
             lost = keys - await self._watchable(user, keys)
@@ -422,3 +433,7 @@ class PageConnection:
         if not task.cancelled() and (error := task.exception()) is not None:
             logger.error("dref: a task of a live page failed; the page is disconnected", exc_info=error)
             self.drop("the server cannot serve this page now")
+
+
+def _without(names: Iterable[str], others: Container[str]) -> list[str]:
+    return [name for name in names if name not in others]

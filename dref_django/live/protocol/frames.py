@@ -77,14 +77,17 @@ class WatchedName:
         if is_same and described is self._described:
             return False
         self.raw, self._described = raw, described
-        name, is_part = self._part.whole, self._part.whole != self.name
+        name = self._part.whole
+        is_part = name != self.name
         text, problem = None, ""
         try:
             if described is not None and known_ref(name, alias) is None:
                 self._ref = described
             else:
                 self._ref = ref_for(name, alias)  # kept: an undeclared one would be made anew for every change
-            text = to_json(self._part.of(view_of(self._ref._decode(name, raw.data)))).encode("ascii")
+            value = self._ref._decode(name, raw.data)
+            view = self._part.of(view_of(value))
+            text = to_json(view).encode("ascii")
         except DRefError as error:
             problem = SEE_THE_LOG if is_part else str(error)  # an error may quote other parts
             if before is None or before.text is not None:

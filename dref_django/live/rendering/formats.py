@@ -91,11 +91,14 @@ def _numbers(*, grouped: bool, use_l10n: bool | None) -> list[Any] | None:
 def _dates(value: Any, *, use_l10n: bool | None, use_tz: bool | None) -> dict[str, Any]:
     dates: dict[str, Any] = {kind: str(get_format(name, use_l10n=use_l10n)) for kind, name in DATE_FORMATS.items()}
     used = {character for each in dates.values() for character in dateformat.re_formatchars.findall(each)}
-    used |= {"a"} if "P" in used else set()
+    if "P" in used:
+        used.add("a")
     dates["words"] = {character: _words(character, get_language()) for character in SAMPLES if character in used}
     is_named = not used.isdisjoint(ZONE_CHARACTERS)
     aware = value if isinstance(value, datetime) and timezone.is_aware(value) else None
-    if settings.USE_TZ if use_tz is None else use_tz:
+    if use_tz is None:
+        use_tz = settings.USE_TZ
+    if use_tz:
         dates["page"] = _zone(timezone.get_current_timezone(), is_named=is_named)
     elif is_named and aware is not None and aware.tzinfo is not None:
         dates["own"] = _zone(aware.tzinfo, is_named=True)

@@ -65,8 +65,12 @@ def formatted(
     text = next((label for each, label in labels if each == view), None)
     if text is None:
         text = _printed(view if isinstance(value, enum.Enum) else value, grouped=grouped, **switches)
-    written = json.dumps(formats, ensure_ascii=False, separators=(",", ":"), default=str) if formats else ""
-    return display(view, **options) if text is None else text, {"data-formats": written} if written else {}
+    attributes = {}
+    if formats:
+        attributes["data-formats"] = json.dumps(formats, ensure_ascii=False, separators=(",", ":"), default=str)
+    if text is None:
+        text = display(view, **options)
+    return text, attributes
 
 
 def _option_for(view: Any) -> str:

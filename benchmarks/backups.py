@@ -59,7 +59,7 @@ def commands(servers: harness.Servers, kind: str, count: int, folder: Path) -> I
     from dref_django.backends import make_backend
     from dref_django.backends.settings import parse
     from dref_django.backups.entries import is_empty
-    from dref_django.backups.file import Reader
+    from dref_django.backups.file import BackupReader
     from tests.support.servers import postgres_programs
 
     options = {"redis": {"URL": servers.redis}, "postgres": {}, "raft": {"DATA_DIR": str(folder / "node")}}[kind]
@@ -75,7 +75,7 @@ def commands(servers: harness.Servers, kind: str, count: int, folder: Path) -> I
         yield "dref restore", [*dref, "restore", str(ours)]
         yield "dref backup", [*dref, "backup", str(ours)]
     with ours.open("rb") as file:
-        assert sum(1 for _ in Reader(file).entries()) == count
+        assert sum(1 for _ in BackupReader(file).entries()) == count
     if kind == "redis":
         call = f"from benchmarks import backups; backups.%s({servers.redis!r}, {theirs!r})"
         yield "redis-py: SCAN and DUMP", [sys.executable, "-c", call % "dump_keys"]

@@ -20,7 +20,7 @@ def main() -> None:
 
     from dref_django.fields import DRefCounterField, DRefField, DRefManager
     from dref_django.fields.mirror.columns import Columns
-    from dref_django.fields.mirror.comparison import Source
+    from dref_django.fields.mirror.comparison import MirrorSource
     from dref_django.fields.mirror.flusher import Flusher
 
     class Article(models.Model):
@@ -90,7 +90,7 @@ def main() -> None:
     rows.bulk_create([Article(title="m", score=number) for number in range(MIRRORED)], batch_size=1000)
     flusher = Flusher("redis")
     score = cast("DRefField[int]", Article._meta.get_field("score"))
-    source = Source(cast("Columns", score.columns), ["default"])
+    source = MirrorSource(cast("Columns", score.columns), ["default"])
     started = time.perf_counter()
     flusher.compare([source])
     took = time.perf_counter() - started

@@ -12,15 +12,15 @@ from dref_django.backends import Backend
 from dref_django.core.commands import Data
 
 from .clocks import highest_token
-from .entries import EmptySource, Progress, Refused, portable_contents
-from .file import BackupEntry, BackupWriter, Footer, Header, Reader, replacing
+from .entries import EmptySource, Progress, TransferRefused, portable_contents
+from .file import BackupEntry, BackupReader, BackupWriter, Footer, Header, replacing
 from .source import Source
 
 
 def back_up(
     backend: Backend, path: Path, progress: Progress, warn: Callable[[str], None], *, allow_empty: bool = False
 ) -> tuple[Header, Footer]:
-    """Raises `Refused`, `Unavailable` or `OSError`; an earlier file at `path` is then as it was."""
+    """Raises `TransferRefused`, `Unavailable` or `OSError`; an earlier file at `path` is then as it was."""
     params, source = backend.params, Source(backend, warn)
     if not allow_empty and not source.has_refs():
         raise EmptySource(f"{params.setting} holds no refs. If that is as it should be, add --allow-empty.")
@@ -39,7 +39,7 @@ def back_up(
         source.check()
         footer = Footer(count, max(highest, highest_token(backend)))
         writer.finish(footer)
-        deque(Reader(file).entries(), maxlen=0)  # a file that `restore` would refuse must not replace a good one
+        deque(BackupReader(file).entries(), maxlen=0)  # a file that `restore` would refuse must not replace a good one
         _check_earlier(path, source, count, allow_empty)
     return header, footer
 
@@ -48,10 +48,10 @@ def _check_earlier(path: Path, source: Source, count: int, allow_empty: bool) ->
     """The file may be the only witness of a loss, as when store and database were lost or set back together."""
     with ExitStack() as stack:
         try:
-            earlier = Reader(stack.enter_context(path.open("rb")))
-        except (FileNotFoundError, Refused):  # none that could be restored
+            earlier = BackupReader(stack.enter_context(path.open("rb")))
+        except (FileNotFoundError, TransferRefused):  # none that could be restored
             return
         source.check_against(earlier.header)
         is_related = not earlier.header.stores or earlier.header.stores[0] in source.lineage
         if not (is_related or allow_empty) and sum(1 for _ in earlier.entries()) > count:
-            raise Refused(f"{path} is of another store, and has more refs than this one. Choose another name.")
+            raise TransferRefused(f"{path} is of another store, and has more refs than this one. Choose another name.")

@@ -15,7 +15,7 @@ from dref_django.logs.log import known_log
 from dref_django.logs.pages import CODECS, LogPage, entry_name, log_of, open_name
 from dref_django.refs.catalog import label
 
-from .entries import Refused, declaration
+from .entries import TransferRefused, declaration
 
 
 class CodecCheck:
@@ -26,7 +26,7 @@ class CodecCheck:
         self.is_needed = _short_name(codec) != _short_name(target.params.codec)
 
     def check(self, name: str, data: Data | None) -> None:
-        """Raises `Refused`. Integers need no codec, and refs with a `codec=` of their own ignore the setting."""
+        """Raises `TransferRefused`. Integers need no codec, and refs with their own `codec=` ignore the setting."""
         if not self.is_needed or not isinstance(data, bytes):
             return
         if not group_of(name).uses_codec or _is_history_of_integers(name, data):
@@ -41,8 +41,8 @@ class CodecCheck:
             if not any(each and each._codec for each in declared):
                 raise self._refusal(f"The log {log!r}")
 
-    def _refusal(self, what: str) -> Refused:
-        return Refused(
+    def _refusal(self, what: str) -> TransferRefused:
+        return TransferRefused(
             f"{what} was written with CODEC {self._codec!r}, and {self._target.setting} has CODEC "
             f"{self._target.codec!r}, which could not read it. Give the target the same CODEC."
         )

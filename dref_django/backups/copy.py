@@ -25,7 +25,7 @@ from .codecs import CodecCheck
 from .entries import (
     BATCH,
     Progress,
-    Refused,
+    TransferRefused,
     apply,
     batches,
     check_no_evictions,
@@ -76,13 +76,13 @@ class Copier:
         return self._receipts.copied
 
     def check(self, progress: Progress = no_progress) -> None:
-        """Raises `Refused` if the copy would do harm."""
+        """Raises `TransferRefused` if the copy would do harm."""
         probe = grouped(secrets.token_hex(8), MARKERS)
         self._target.execute([Write(probe, 1, ttl=PROBE_TTL, op=new_idempotency_key())])
         (found,) = self._source.execute([Read(probe)])
         self._target.execute([Delete(probe, op=new_idempotency_key())])
         if found.data is not None:
-            raise Refused("The source and the target are the same store.")
+            raise TransferRefused("The source and the target are the same store.")
         if self._codecs.is_needed:
             for count, row in enumerate(portable_rows(self._source, values=True), 1):
                 self._codecs.check(row.name, row.data)

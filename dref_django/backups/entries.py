@@ -14,7 +14,7 @@ from dref_django.backends.identity import damage
 from dref_django.backends.recipes import new_idempotency_key, pages
 from dref_django.core.commands import ABSENT, Add, Data, Delete, Read, Row, Scan, Status, Write, in_batches
 from dref_django.core.names import COPIED_SUFFIX, GROUP_SEPARATOR, grouped
-from dref_django.core.reserved import Kind, group_of
+from dref_django.core.reserved import GroupKind, group_of
 from dref_django.exceptions import DRefError, InvalidValue
 from dref_django.logs import backup
 from dref_django.logs.pages import LogPage, log_of, open_name
@@ -38,16 +38,16 @@ _INTERVENTIONS: Final = grouped(states.GROUP, states.GROUP)
 _WAKEUPS: Final = (_INTERVENTIONS, grouped(wakeups.RECENT, states.GROUP))
 
 
-class Refused(DRefError):
+class TransferRefused(DRefError):
     """A backup, restore or copy does not start or go on, because it could do harm. The message says why."""
 
 
-class EmptySource(Refused):
+class EmptySource(TransferRefused):
     """There is nothing to save or copy, which usually means that the settings name the wrong store."""
 
 
 def is_portable(name: str) -> bool:
-    if group_of(name).kind is Kind.LOCAL:
+    if group_of(name).kind is GroupKind.LOCAL:
         return False
     return not (name.startswith(_OWNERS) or is_of_move(name) or name in _WAKEUPS)
 
@@ -71,7 +71,7 @@ def is_empty(backend: Backend) -> bool:
     """Logs without events do not count: consumers write them into any store."""
     damage.repair_listing(backend)
     rows = portable_rows(backend, values=False)
-    return all(group_of(row.name).kind is Kind.RECORD or _is_of_unused_log(backend, row) for row in rows)
+    return all(group_of(row.name).kind is GroupKind.RECORD or _is_of_unused_log(backend, row) for row in rows)
 
 
 def _is_of_unused_log(backend: Backend, row: Row) -> bool:
@@ -122,7 +122,9 @@ def apply(backend: Backend, batch: list[C]) -> None:
 
 def check_no_evictions(target: Backend, before: Mapping[str, int]) -> None:
     if target.evictions() != before:
-        raise Refused("The target's server has evicted keys meanwhile, so refs may be missing there. Make room in it.")
+        raise TransferRefused(
+            "The target's server has evicted keys meanwhile, so refs may be missing there. Make room in it."
+        )
 
 
 def copy_owners(source: Backend, target: Backend) -> None:

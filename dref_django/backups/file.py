@@ -15,7 +15,7 @@ import msgpack
 
 from dref_django.core.commands import INT_MAX, Data
 
-from .entries import Refused
+from .entries import TransferRefused
 
 MAGIC: Final = b"dref_django backup "
 FORMAT: Final = 1
@@ -65,8 +65,8 @@ class BackupWriter:
         self._file.write(self._checksum.digest())
 
 
-class Reader:
-    """Reads an open backup, as often as needed. Raises `Refused` at once unless its checksum is right."""
+class BackupReader:
+    """Reads an open backup, as often as needed. Raises `TransferRefused` at once unless its checksum is right."""
 
     footer: Footer
     """Known once `entries` was read to its end."""
@@ -98,9 +98,11 @@ class Reader:
         self._file.seek(0)
         line = self._file.readline(len(MAGIC) + 10)
         if not line.startswith(MAGIC):
-            raise Refused("The file was not made by `manage.py dref backup`. If it is compressed, unpack it first.")
+            raise TransferRefused(
+                "The file was not made by `manage.py dref backup`. If it is compressed, unpack it first."
+            )
         if (number := line.removeprefix(MAGIC).strip()).isdigit() and int(number) > FORMAT:
-            raise Refused(
+            raise TransferRefused(
                 f"The file has format {int(number)}, and this release reads formats up to {FORMAT}. Upgrade "
                 "dref_django."
             )
@@ -111,7 +113,7 @@ class Reader:
         for start in range(0, size, CHUNK):
             checksum.update(self._file.read(min(CHUNK, size - start)))
         if self._file.read() != checksum.digest():
-            raise Refused("The file is cut off or damaged: its checksum does not match.")
+            raise TransferRefused("The file is cut off or damaged: its checksum does not match.")
         return checksum.digest()
 
     @contextmanager
@@ -120,7 +122,7 @@ class Reader:
         try:
             yield msgpack.Unpacker(self._file, max_buffer_size=0, max_array_len=CHUNK, max_map_len=CHUNK)
         except (ValueError, TypeError, msgpack.UnpackException) as error:
-            raise Refused(f"The file is not a valid backup: {error}.") from error
+            raise TransferRefused(f"The file is not a valid backup: {error}.") from error
 
 
 def _header(record: object) -> Header:
@@ -144,7 +146,7 @@ def replacing(path: Path) -> Iterator[IO[bytes]]:
     """A new file, which takes the place of `path` only when the block has ended well and all is on the disk."""
     path = path.resolve()
     if path.exists() and not _is_backup(path):
-        raise Refused(f"{path} exists and is not a backup. Choose another name.")
+        raise TransferRefused(f"{path} exists and is not a backup. Choose another name.")
     descriptor, name = tempfile.mkstemp(prefix=f".{path.name}.", suffix=".partial", dir=path.parent)
     partial = Path(name)
     try:

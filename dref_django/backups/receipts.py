@@ -18,7 +18,7 @@ from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core.commands import ABSENT, Add, Delete, Read, Row, Status, Write
 from dref_django.core.names import RESERVED, grouped, is_reserved
 
-from .entries import RECEIPT_SUFFIX, Refused, apply, batches, is_of_move
+from .entries import RECEIPT_SUFFIX, TransferRefused, apply, batches, is_of_move
 
 
 class Copied(NamedTuple):
@@ -72,7 +72,9 @@ class Receipts:
     def check(self) -> None:
         move = self._read_move()
         if not move or (self._move and move["id"] != self._move["id"]):
-            raise Refused("The target has lost its record of this move: it was emptied, replaced or told to --forget.")
+            raise TransferRefused(
+                "The target has lost its record of this move: it was emptied, replaced or told to --forget."
+            )
         self._move = move
 
     def end_pass(self) -> None:

@@ -24,7 +24,7 @@ from . import clocks
 from .codecs import CodecCheck
 from .entries import (
     Progress,
-    Refused,
+    TransferRefused,
     batches,
     check_no_evictions,
     is_empty,
@@ -33,7 +33,7 @@ from .entries import (
     portable_rows,
     wake_schedulers,
 )
-from .file import BackupEntry, Reader
+from .file import BackupEntry, BackupReader
 from .receipts import end_move
 from .unfinished import HINT, MARKER, PROBLEM, unfinished_restore
 
@@ -48,11 +48,11 @@ class RestoreResult(NamedTuple):
 
 
 class Restore:
-    def __init__(self, file: Reader, target: Backend, progress: Progress, warn: Callable[[str], None]) -> None:
+    def __init__(self, file: BackupReader, target: Backend, progress: Progress, warn: Callable[[str], None]) -> None:
         self._file, self._target, self._progress, self._warn = file, target, progress, warn
 
     def check_file(self) -> None:
-        """Reads the whole file, without a connection to the target. Raises `Refused`."""
+        """Reads the whole file, without a connection to the target. Raises `TransferRefused`."""
         codecs = CodecCheck(self._file.header.codec, self._file.header.alias, self._target)
         for count, entry in enumerate(self._file.entries(), 1):
             codecs.check(entry.name, entry.data)
@@ -61,17 +61,17 @@ class Restore:
     def run(
         self, *, replace: bool = False, missing: bool = False, wait: float = clocks.WAIT, ignore_clock: bool = False
     ) -> RestoreResult:
-        """Raises `Refused` or `Unavailable` before the first change, and `OutcomeUnknown` after it."""
+        """Raises `TransferRefused` or `Unavailable` before the first change, and `OutcomeUnknown` after it."""
         self.check_file()
         adding = self._file.checksum.hex().encode()
         replacing, filling = adding + b" replace", adding + b" missing"
         interrupted = unfinished_restore(self._target)
         if missing and interrupted not in (None, filling):
-            raise Refused(f"{self._target.params.setting}: {PROBLEM}. {HINT}")
+            raise TransferRefused(f"{self._target.params.setting}: {PROBLEM}. {HINT}")
         replace = replace or interrupted == replacing
         is_in_use = not is_empty(self._target)
         if is_in_use and not (replace or missing) and interrupted != adding:
-            raise Refused(
+            raise TransferRefused(
                 f"{self._target.params.setting} has refs already. --missing adds only those that it lacks. --replace "
                 "overwrites them, and deletes those that are not in the file."
             )
@@ -98,7 +98,7 @@ class Restore:
             return
         problem = f"The target's clock is {behind:,.1f} s behind the backup. For so long {clocks.CONSEQUENCE}."
         if not ignore_clock:
-            raise Refused(f"{problem} Set the clock right, or add --wait {behind + 2:.0f}, or --ignore-clock.")
+            raise TransferRefused(f"{problem} Set the clock right, or add --wait {behind + 2:.0f}, or --ignore-clock.")
         self._warn(problem)
 
     def _change_all(self, ours: Check, replace: bool, missing: bool) -> RestoreResult:

@@ -14,7 +14,7 @@ from dref_django.core.commands import Read
 from dref_django.core.names import grouped
 from dref_django.exceptions import DRefError, Unavailable
 
-from .entries import Refused, portable_rows
+from .entries import TransferRefused, portable_rows
 from .file import Header
 from .unfinished import HINT, MARKER, PROBLEM
 
@@ -24,13 +24,13 @@ _FIELD_RECORDS: Final = grouped("", "dref.fields")
 
 
 class Source:
-    """A store as it was when the reading began. Raises `Refused` if it may lack values."""
+    """A store as it was when the reading began. Raises `TransferRefused` if it may lack values."""
 
     def __init__(self, backend: Backend, warn: Callable[[str], None] = logger.warning) -> None:
         self._backend = backend
         (self._marker,) = backend.execute([Read(MARKER)])
         if self._marker.data is not None:
-            raise Refused(f"{backend.params.setting}: {PROBLEM}. {HINT}")
+            raise TransferRefused(f"{backend.params.setting}: {PROBLEM}. {HINT}")
         with suppress(DRefError):  # a full server cannot be given an id, and needs its backup all the more
             store_id.identify(backend)
         self.lineage = store_id.lineage(backend)
@@ -54,20 +54,20 @@ class Source:
         return any(not row.name.startswith(_FIELD_RECORDS) for row in portable_rows(self._backend, values=False))
 
     def check(self) -> None:
-        """Raises `Refused` if what was read so far may be incomplete."""
+        """Raises `TransferRefused` if what was read so far may be incomplete."""
         if self.lineage and store_id.identify(self._backend).id != self.lineage[0]:
-            raise Refused("The source was emptied or exchanged while it was read.")
+            raise TransferRefused("The source was emptied or exchanged while it was read.")
         if self._backend.execute([Read(MARKER)])[0].version > self._marker.version:
-            raise Refused("A restore has changed the source while it was read.")
+            raise TransferRefused("A restore has changed the source while it was read.")
         _refuse(comparison.find_damage(self._backend, self.tally))
         self.tally = damage.tally(self._backend).number
 
     def check_against(self, earlier: Header) -> None:
-        """Raises `Refused` if an earlier backup shows that this store was set back since."""
+        """Raises `TransferRefused` if an earlier backup shows that this store was set back since."""
         if self.lineage and earlier.stores[:1] == self.lineage[:1]:
             _refuse(comparison.find_damage(self._backend, earlier.tally))
 
 
 def _refuse(loss: Loss | None) -> None:
     if loss is not None:
-        raise Refused(str(loss))
+        raise TransferRefused(str(loss))

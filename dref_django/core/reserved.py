@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from .names import GROUP_SEPARATOR, RESERVED
 
 
-class Kind(Enum):
+class GroupKind(Enum):
     VALUE = auto()
     """The site would miss it. Backups and copies take it along."""
     RECORD = auto()
@@ -18,36 +18,36 @@ class Kind(Enum):
 
 
 class Group(NamedTuple):
-    kind: Kind
+    kind: GroupKind
     uses_codec: bool = False
     """Whether its bytes depend on the setting CODEC."""
 
 
-REFS: Final = Group(Kind.VALUE, uses_codec=True)
+REFS: Final = Group(GroupKind.VALUE, uses_codec=True)
 """For the project's own names."""
 
 STORE: Final = "dref.store"
 """The group in which a store describes itself."""
 
 GROUPS: Final = {
-    "dref.backup": Group(Kind.LOCAL),
-    "dref.doctor": Group(Kind.LOCAL),
-    "dref.echoes": Group(Kind.LOCAL),
-    "dref.election": Group(Kind.LOCAL),
-    "dref.fields": Group(Kind.RECORD),
-    "dref.health": Group(Kind.LOCAL),
-    "dref.limit": Group(Kind.LOCAL),  # Redis does not list these, so no back end takes them along
-    "dref.log": Group(Kind.VALUE, uses_codec=True),
-    "dref.logs": Group(Kind.LOCAL),  # logs and consumers register themselves
-    "dref.logs.consumed": Group(Kind.LOCAL),
-    "dref.mirror": Group(Kind.LOCAL),
-    "dref.once": Group(Kind.VALUE, uses_codec=True),
-    "dref.partitions": Group(Kind.LOCAL),
-    "dref.presence": Group(Kind.LOCAL),
-    "dref.rollout": Group(Kind.VALUE, uses_codec=True),
-    "dref.schedules": Group(Kind.RECORD, uses_codec=True),
-    "dref.series": Group(Kind.VALUE),
-    STORE: Group(Kind.LOCAL),
+    "dref.backup": Group(GroupKind.LOCAL),
+    "dref.doctor": Group(GroupKind.LOCAL),
+    "dref.echoes": Group(GroupKind.LOCAL),
+    "dref.election": Group(GroupKind.LOCAL),
+    "dref.fields": Group(GroupKind.RECORD),
+    "dref.health": Group(GroupKind.LOCAL),
+    "dref.limit": Group(GroupKind.LOCAL),  # Redis does not list these, so no back end takes them along
+    "dref.log": Group(GroupKind.VALUE, uses_codec=True),
+    "dref.logs": Group(GroupKind.LOCAL),  # logs and consumers register themselves
+    "dref.logs.consumed": Group(GroupKind.LOCAL),
+    "dref.mirror": Group(GroupKind.LOCAL),
+    "dref.once": Group(GroupKind.VALUE, uses_codec=True),
+    "dref.partitions": Group(GroupKind.LOCAL),
+    "dref.presence": Group(GroupKind.LOCAL),
+    "dref.rollout": Group(GroupKind.VALUE, uses_codec=True),
+    "dref.schedules": Group(GroupKind.RECORD, uses_codec=True),
+    "dref.series": Group(GroupKind.VALUE),
+    STORE: Group(GroupKind.LOCAL),
 }
 """By the group's name, up to its first colon."""
 

@@ -42,7 +42,7 @@ class Proxies(NamedTuple):
     """So many hops are trusted, whatever their addresses."""
 
 
-class Options(NamedTuple):
+class LimitSettings(NamedTuple):
     proxies: Proxies | None
     header: str
     """As `request.META` spells it."""
@@ -54,7 +54,7 @@ class Options(NamedTuple):
 
 
 @cache
-def configured() -> Options:
+def configured() -> LimitSettings:
     """Raises ImproperlyConfigured with a message that explains the fix."""
     given = getattr(settings, "DREF_LIMITS", {})
     if not isinstance(given, Mapping):
@@ -64,7 +64,7 @@ def configured() -> Options:
             f"DREF_LIMITS has unknown keys {', '.join(map(repr, unknown))}; known are {', '.join(_DEFAULTS)}."
         )
     entry = {**_DEFAULTS, **given}
-    return Options(
+    return LimitSettings(
         _proxies(entry["TRUSTED_PROXIES"]),
         _header(entry["PROXY_HEADER"]),
         _prefix(entry["IPV6_PREFIX"]),

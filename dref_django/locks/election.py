@@ -28,7 +28,7 @@ from dref_django.core.concurrency.user_functions import checked_callback
 from dref_django.core.process.lifecycle import current_pid
 from dref_django.exceptions import DRefError, InvalidValue, LockLost
 from dref_django.streams.callbacks import call_back
-from dref_django.streams.watchers import Look, Watcher
+from dref_django.streams.watchers import PollResult, Watcher
 
 from .handle import LockHandle
 from .inspection import inspect_lease, this_holder
@@ -284,14 +284,14 @@ class LeaderObservation(Watcher["Leader | None"]):
         self._election = election
         self._token: int | None = None  # the token of the last reported leader; 0 for no leader
 
-    def _look(self) -> Flow[Look[Leader | None]]:
+    def _look(self) -> Flow[PollResult[Leader | None]]:
         self._buffer.pop()
         leader = yield from self._election._look()
         token = 0 if leader is None else leader.token
         if token != self._token:
             self._token = token
-            return Look((leader,))
-        return Look(None, RECHECK if leader is None else max(leader.left, SOONEST))
+            return PollResult((leader,))
+        return PollResult(None, RECHECK if leader is None else max(leader.left, SOONEST))
 
 
 def _how(before: dict[str, Any]) -> str:

@@ -22,7 +22,7 @@ from dref_django.core import names as naming
 from dref_django.core.clock import Duration, seconds
 from dref_django.core.commands import Acquire, Add, Reply, Status, check_name
 from dref_django.core.concurrency.backoff import RETRY, Backoff
-from dref_django.core.concurrency.jitter import chance
+from dref_django.core.concurrency.jitter import rng
 from dref_django.core.concurrency.supervisor import Supervisor
 from dref_django.core.concurrency.user_functions import checked_callback
 from dref_django.core.concurrency.waker import Waker
@@ -218,7 +218,7 @@ class Partitions:
             # Skips partitions lost during this round: they are free, but their workers run until the next round.
             free = [number for number in range(self.count) if number not in taken and number not in self._terms]
             owned = len(self._terms)
-            failed = yield from self._take(chance.sample(free, min(wanted, len(free))))
+            failed = yield from self._take(rng.sample(free, min(wanted, len(free))))
             wanted -= len(self._terms) - owned
         if changed:
             yield from self._announce()

@@ -20,7 +20,7 @@ from dref_django.core.clock import Duration, seconds
 from dref_django.core.codecs.errors import TOO_DEEP
 from dref_django.core.commands import Data, Row, Scan, check_name
 from dref_django.exceptions import DRefError, InvalidValue
-from dref_django.streams.watchers import Look, Watcher
+from dref_django.streams.watchers import PollResult, Watcher
 
 from . import presence_publisher
 from .lease import MIN_TTL
@@ -162,11 +162,11 @@ class PresenceStream(Watcher[PresenceChange]):
         self._reported: dict[str, Info] | None = None
         backend.clock.on_move(self._wake)
 
-    def _look(self) -> Flow[Look[PresenceChange]]:
+    def _look(self) -> Flow[PollResult[PresenceChange]]:
         self._read_changes()
         yield from self._drop_dead_sessions()
         change = self._change()
-        return Look(None, self._pause()) if change is None else Look((change,))
+        return PollResult(None, self._pause()) if change is None else PollResult((change,))
 
     def _wake(self) -> None:
         self._waker.set()

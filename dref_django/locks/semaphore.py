@@ -14,7 +14,7 @@ from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Flow
 from dref_django.core.clock import clock
 from dref_django.core.commands import Acquire, Inspect, Release, Reply, Status
-from dref_django.core.concurrency.jitter import chance
+from dref_django.core.concurrency.jitter import rng
 from dref_django.core.names import GROUP_SEPARATOR
 from dref_django.core.parsing import as_number
 from dref_django.exceptions import LockTimeout
@@ -77,9 +77,9 @@ class Semaphore(Lock[OtherwiseT]):
     def _free_permit(self, command: Acquire, permits: list[str], *, barge: bool) -> Flow[Grant | None]:
         """Takes a permit without queuing. Tries a random permit, which is usually free, then those reported as free."""
         backend = self._backend()
-        candidates = [chance.choice(permits)]
+        candidates = [rng.choice(permits)]
         for _ in range(TRIES):
-            wanted = chance.choice(candidates)
+            wanted = rng.choice(candidates)
             sent = backend.clock.monotonic()
             queue, reply = yield [Inspect(command.name), replace(command, name=wanted)]
             may = barge or queue.lease is None

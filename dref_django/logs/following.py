@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 from dref_django.backends.recipes import Flow
 from dref_django.core.clock import Duration, clock
 from dref_django.exceptions import DRefError
-from dref_django.streams.watchers import Look, Watcher
+from dref_django.streams.watchers import PollResult, Watcher
 
 from .events import Event
 from .reading import Cursor
@@ -52,12 +52,12 @@ class Follower(Watcher[Event[T]]):
         if self._cursor.position is None and not self._is_over():
             yield from self._read()
 
-    def _look(self) -> Flow[Look[Event[T]]]:
+    def _look(self) -> Flow[PollResult[Event[T]]]:
         if not self._ready:
             self._take_change()
             if self._must_read or not (self._ready or self._until_poll()):
                 yield from self._read()
-        return Look((self._ready.popleft(),)) if self._ready else Look(None, self._until_poll())
+        return PollResult((self._ready.popleft(),)) if self._ready else PollResult(None, self._until_poll())
 
     def _take_change(self) -> None:
         change = self._buffer.pop()

@@ -6,7 +6,7 @@ from datetime import datetime
 from heapq import heappop, heappush
 from typing import NamedTuple
 
-from dref_django.core.concurrency.jitter import chance
+from dref_django.core.concurrency.jitter import rng
 
 from .timetable import EPOCH
 
@@ -18,7 +18,7 @@ class DueCheck(NamedTuple):
     name: str
 
 
-class Looks:
+class DueQueue:
     """A time for each name. The earliest ones are found without walking the others."""
 
     def __init__(self) -> None:
@@ -30,7 +30,7 @@ class Looks:
         return self._by_name[name].at if name in self._by_name else EPOCH
 
     def __setitem__(self, name: str, at: datetime) -> None:
-        check = self._by_name[name] = DueCheck(at, chance.random(), name)
+        check = self._by_name[name] = DueCheck(at, rng.random(), name)
         heappush(self._heap, check)
         if len(self._heap) > 2 * len(self._by_name):
             self._heap = sorted(self._by_name.values())

@@ -16,7 +16,7 @@ from .clock import BackendClock
 from .cron_line import read_line
 from .declared import Schedule, find_schedule, schedules
 from .overrides import Times, read_times, times_of, with_times, zone_of
-from .rules import Outcome, Run, RunRequest, State, is_late, stuck_run, wake_at
+from .rules import Outcome, Run, RunRequest, ScheduleState, is_late, stuck_run, wake_at
 from .sessions import SESSION as SESSION
 from .sessions import older_schedulers
 from .sessions import schedulers as schedulers
@@ -33,7 +33,7 @@ class ScheduleStatus:
 
     schedule: Schedule
     """With the times that count."""
-    state: State
+    state: ScheduleState
     next: datetime | None
     """Its next due time; None while it is paused or waits for a run to end."""
     is_late: bool
@@ -79,14 +79,14 @@ def statuses(using: str | None = None) -> list[ScheduleStatus]:
     return sorted(found, key=lambda status: status.schedule.name)
 
 
-def _status(schedule: Schedule, state: State, times: Times | None, now: datetime) -> ScheduleStatus:
+def _status(schedule: Schedule, state: ScheduleState, times: Times | None, now: datetime) -> ScheduleStatus:
     if not state.timetable:  # no scheduler has adopted it yet
         return ScheduleStatus(schedule, state, None, is_late=False, times=times)
     late, stuck = is_late(schedule, state, now), stuck_run(schedule, state, now)
     return ScheduleStatus(schedule, state, wake_at(schedule, state), late, stuck, times)
 
 
-def _stored(schedule: Schedule) -> State:
+def _stored(schedule: Schedule) -> ScheduleState:
     return newest((ref.get(), ref.version()) for ref in copies_of(schedule))
 
 
@@ -104,7 +104,7 @@ def run_now(name: str, actor: str) -> bool:
     """Requests an extra run. It starts when a scheduler is free and, unless `overlap` is "allow", the previous run has
     ended. Returns False if a request is already pending, or the schedule is paused."""
 
-    def ask(state: State, now: datetime) -> State | None:
+    def ask(state: ScheduleState, now: datetime) -> ScheduleState | None:
         return None if state.requests or state.paused_by else replace(state, requests=(RunRequest(now, actor),))
 
     return _act(name, actor, "asked to run", ask)
@@ -147,7 +147,7 @@ def _set_times(name: str, actor: str, expression: str, timezone: str, what: str)
     schedule = _declared(name)
     ref, is_mixed = changed_times(schedule.using), bool(older_schedulers(schedule.using))
 
-    def change(state: State, now: datetime) -> State | None:
+    def change(state: ScheduleState, now: datetime) -> ScheduleState | None:
         changes = ref.get()
         before = times_of(schedule, changes)
         if (expression, timezone) == (("", "") if before is None else (before.expression, before.timezone)):
@@ -168,7 +168,7 @@ def _declared(name: str) -> Schedule:
     return schedule
 
 
-def _act(name: str, actor: str, what: str, function: Callable[[State, datetime], State | None]) -> bool:
+def _act(name: str, actor: str, what: str, function: Callable[[ScheduleState, datetime], ScheduleState | None]) -> bool:
     """Raises LookupError for a schedule that this process has not declared, ValueError without an actor."""
     schedule = _declared(name)
     if not actor:

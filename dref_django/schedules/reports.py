@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Any, Final
 
 from .declared import Schedule
-from .rules import Outcome, Run, State, first_due
+from .rules import Outcome, Run, ScheduleState, first_due
 
 logger = logging.getLogger("dref_django")
 
@@ -27,7 +27,7 @@ def skipped(schedule: Schedule, planned: datetime, why: str) -> None:
     log(logging.WARNING, "skipped", schedule, planned, f"is left out: {why}")
 
 
-def step(schedule: Schedule, before: State, after: State) -> None:
+def step(schedule: Schedule, before: ScheduleState, after: ScheduleState) -> None:
     """Logs what a written step has given up: runs of dead hosts, and occurrences that it does not start."""
     was_running = {run.key for run in before.running}
     for run in after.runs:

@@ -1,7 +1,7 @@
 """Decides which occurrence of a schedule starts now. These rules use no clock, thread or back end.
 
-Each schedule has one `State`, a ref that all hosts share. A host claims a due occurrence by adding its own `Run` to the
-state with a compare-and-set. So only one host gets the occurrence, and `State.after` only rises.
+Each schedule has one `ScheduleState`, a ref that all hosts share. A host claims a due occurrence by adding its own
+`Run` to the state with a compare-and-set. So only one host gets the occurrence, and the state's `after` only rises.
 
 A run belongs to the session of a scheduler: a lease that the scheduler holds while it is alive. If the session ends
 before the run does, the run counts as lost.
@@ -34,7 +34,7 @@ MOST_ATTEMPTS: Final = 3
 LONGEST_ERROR: Final = 500
 INSTANT: Final = timedelta(microseconds=1)
 CLOCK_ERROR: Final = timedelta(minutes=1)
-"""Hosts' estimates of the server's time differ by less. If `State.after` is further ahead, that clock was wrong."""
+"""Hosts' estimates of the server's time differ by less. If a state's `after` is further ahead, that clock was wrong."""
 
 
 class Outcome(StrEnum):
@@ -92,7 +92,7 @@ class Queued:
 
 
 @dataclass(frozen=True)
-class State:
+class ScheduleState:
     """The state of a schedule that all hosts share."""
 
     after: datetime = EPOCH
@@ -120,14 +120,14 @@ class Claimant(NamedTuple):
     key: str
 
 
-class Step(NamedTuple):
+class Transition(NamedTuple):
     """The next state, and the run that the claimant has to start, if any."""
 
-    state: State
+    state: ScheduleState
     run: Run | None = None
 
 
-def adopt(schedule: Schedule, state: State, now: datetime) -> State | None:
+def adopt(schedule: Schedule, state: ScheduleState, now: datetime) -> ScheduleState | None:
     """Makes a new or changed timetable apply from now on, when a scheduler starts. Returns None if it is unchanged."""
     key = _declared_key(schedule)
     if state.timetable == key:
@@ -141,7 +141,7 @@ def _declared_key(schedule: Schedule) -> str:
     return (schedule.declared or schedule).timetable.key
 
 
-def leave_times(schedule: Schedule, state: State, now: datetime) -> State:
+def leave_times(schedule: Schedule, state: ScheduleState, now: datetime) -> ScheduleState:
     """Prepares for other times, which apply from now on. What is due by the present times will still be started."""
     due: list[RunRequest] = []
     first = first_due(schedule, state) if state.timetable and not state.paused_by else None
@@ -153,7 +153,7 @@ def leave_times(schedule: Schedule, state: State, now: datetime) -> State:
     return replace(state, after=max(now, state.after), requests=(*state.requests, *due))
 
 
-def first_due(schedule: Schedule, state: State) -> datetime | None:
+def first_due(schedule: Schedule, state: ScheduleState) -> datetime | None:
     """The first occurrence that is not handled. A changed one is, if an earlier release ran it at its declared time."""
     after, timetable = state.after, schedule.timetable
     if schedule.declared is not None and any(run.planned == after for run in state.runs):
@@ -161,10 +161,10 @@ def first_due(schedule: Schedule, state: State) -> datetime | None:
     return timetable.next(after)
 
 
-def replaced_at(schedule: Schedule, state: State) -> datetime | None:
+def replaced_at(schedule: Schedule, state: ScheduleState) -> datetime | None:
     """The declared occurrence that the last changed one has replaced, if it comes later.
 
-    `State.after` has to pass it. Else an earlier release would take it for missed, and run the job a second time.
+    The state's `after` has to pass it. Else an earlier release would take it for missed, and run the job twice.
     """
     if schedule.declared is None or (last := schedule.timetable.last(state.after)) is None:
         return None
@@ -183,7 +183,7 @@ def _nearest(timetable: Timetable, moment: datetime) -> datetime | None:
     return min(around, key=lambda each: abs(each - moment), default=None)
 
 
-def wake_at(schedule: Schedule, state: State) -> datetime | None:
+def wake_at(schedule: Schedule, state: ScheduleState) -> datetime | None:
     """Returns when the schedule is next due. None: never, unless the state changes or a run is lost."""
     if not state.timetable:
         return EPOCH  # it is new, or the back end has lost it
@@ -191,7 +191,7 @@ def wake_at(schedule: Schedule, state: State) -> datetime | None:
     return None if planned is None or state.paused_by or _must_wait(schedule, state, planned) else planned
 
 
-def _must_wait(schedule: Schedule, state: State, planned: datetime) -> bool:
+def _must_wait(schedule: Schedule, state: ScheduleState, planned: datetime) -> bool:
     """Whether the occurrence waits for the current run. With "skip" it does if requested, or due before that run."""
     if schedule.overlap == "allow" or not state.running:
         return False
@@ -204,19 +204,21 @@ def _skips(schedule: Schedule) -> bool:
 
 
 def claim(
-    schedule: Schedule, state: State, now: datetime, claimant: Claimant, ended_sessions: Collection[str] = ()
-) -> Step | None:
+    schedule: Schedule, state: ScheduleState, now: datetime, claimant: Claimant, ended_sessions: Collection[str] = ()
+) -> Transition | None:
     """Records lost runs, and claims or skips the next due occurrence. Returns None if there is nothing to do."""
     if not state.timetable:
-        return Step(replace(state, timetable=_declared_key(schedule), after=now))
+        return Transition(replace(state, timetable=_declared_key(schedule), after=now))
     known = _without_lost_runs(schedule, state, now, ended_sessions)
     step = None if state.paused_by else _next_step(schedule, known, now, claimant)
     if step is None and (replaced := replaced_at(schedule, known)) is not None and replaced <= now:
-        return Step(replace(known, after=replaced))
-    return step or (None if known is state else Step(known))
+        return Transition(replace(known, after=replaced))
+    return step or (None if known is state else Transition(known))
 
 
-def _without_lost_runs(schedule: Schedule, state: State, now: datetime, ended: Collection[str]) -> State:
+def _without_lost_runs(
+    schedule: Schedule, state: ScheduleState, now: datetime, ended: Collection[str]
+) -> ScheduleState:
     for run in state.running:
         if run.session in ended:
             again = schedule.retry and run.attempt < MOST_ATTEMPTS
@@ -227,7 +229,7 @@ def _without_lost_runs(schedule: Schedule, state: State, now: datetime, ended: C
     return state
 
 
-def _next_step(schedule: Schedule, state: State, now: datetime, claimant: Claimant) -> Step | None:
+def _next_step(schedule: Schedule, state: ScheduleState, now: datetime, claimant: Claimant) -> Transition | None:
     first = wake_at(schedule, state)
     if first is None or first > now:
         return None
@@ -237,13 +239,13 @@ def _next_step(schedule: Schedule, state: State, now: datetime, claimant: Claima
     planned = _decided(schedule, first, now)
     decided = replace(state, after=planned)
     if _is_overlapped(schedule, state, planned):
-        return Step(_left_out(decided, planned, now, Outcome.OVERLAPPED))
+        return Transition(_left_out(decided, planned, now, Outcome.OVERLAPPED))
     if _is_missed(schedule, planned, now):
-        return Step(_left_out(decided, planned, now, Outcome.MISSED))
+        return Transition(_left_out(decided, planned, now, Outcome.MISSED))
     return _started(decided, RunRequest(planned), now, claimant)
 
 
-def _is_overlapped(schedule: Schedule, state: State, planned: datetime) -> bool:
+def _is_overlapped(schedule: Schedule, state: ScheduleState, planned: datetime) -> bool:
     return any(_ran_at(run, planned) for run in state.runs) and _skips(schedule)
 
 
@@ -273,13 +275,13 @@ def _decided(schedule: Schedule, first: datetime, now: datetime) -> datetime:
     return newest
 
 
-def _started(state: State, what: RunRequest, now: datetime, claimant: Claimant) -> Step:
+def _started(state: ScheduleState, what: RunRequest, now: datetime, claimant: Claimant) -> Transition:
     token = max(state.token + 1, (now - EPOCH) // INSTANT)
     run = Run(what.planned, token, now, **claimant._asdict(), attempt=what.attempt, actor=what.actor)
-    return Step(replace(state, token=token, runs=_kept((*state.runs, run))), run)
+    return Transition(replace(state, token=token, runs=_kept((*state.runs, run))), run)
 
 
-def _left_out(state: State, planned: datetime, now: datetime, outcome: Outcome) -> State:
+def _left_out(state: ScheduleState, planned: datetime, now: datetime, outcome: Outcome) -> ScheduleState:
     """Records a skipped occurrence. It replaces the last record if that has the same outcome."""
     runs = state.runs[:-1] if state.runs and state.runs[-1].outcome is outcome else state.runs
     return replace(state, runs=_kept((*runs, Run(planned, 0, now, outcome, now))))
@@ -291,13 +293,13 @@ def _kept(runs: tuple[Run, ...]) -> tuple[Run, ...]:
     return tuple(run for run in runs if run not in forgotten)
 
 
-def _replaced(state: State, new: Run) -> State:
+def _replaced(state: ScheduleState, new: Run) -> ScheduleState:
     return replace(state, runs=tuple(new if run.key == new.key else run for run in state.runs))
 
 
 def finish(
-    state: State, run: Run, now: datetime, outcome: Outcome, error: str = "", queued: Queued | None = None
-) -> State | None:
+    state: ScheduleState, run: Run, now: datetime, outcome: Outcome, error: str = "", queued: Queued | None = None
+) -> ScheduleState | None:
     """Records the end of a run. Returns None if the state no longer has the run, or it is already finished."""
     known = next((each for each in state.runs if each.key == run.key), None)
     if known is None or known.outcome not in (Outcome.RUNNING, Outcome.LOST):
@@ -306,7 +308,7 @@ def finish(
     return state if queued is None else replace(state, queued=queued)
 
 
-def give_back(state: State, run: Run) -> State | None:
+def give_back(state: ScheduleState, run: Run) -> ScheduleState | None:
     """Makes a claimed run that never started due again. Returns None if it was not claimed, or is already retried."""
     if not any(each.key == run.key and each.outcome in (Outcome.RUNNING, Outcome.LOST) for each in state.runs):
         return None
@@ -314,7 +316,7 @@ def give_back(state: State, run: Run) -> State | None:
     return replace(state, runs=runs, requests=(*state.requests, RunRequest(run.planned, run.actor, run.attempt)))
 
 
-def is_late(schedule: Schedule, state: State, now: datetime) -> bool:
+def is_late(schedule: Schedule, state: ScheduleState, now: datetime) -> bool:
     """Whether an occurrence is overdue by more than `grace`, or future ones will be delayed because the server's clock
     was ahead when the last one started."""
     at = wake_at(schedule, state)
@@ -329,17 +331,17 @@ def stuck_at(schedule: Schedule, run: Run) -> datetime | None:
     return None if following is None else following + timedelta(seconds=schedule.grace)
 
 
-def stuck_run(schedule: Schedule, state: State, now: datetime) -> Run | None:
+def stuck_run(schedule: Schedule, state: ScheduleState, now: datetime) -> Run | None:
     """The oldest run that counts as stuck."""
     return next((run for run in state.running if (at := stuck_at(schedule, run)) is not None and now > at), None)
 
 
-def pause(state: State, actor: str) -> State | None:
+def pause(state: ScheduleState, actor: str) -> ScheduleState | None:
     """Returns None if it is paused already. The token is set above 0 for `keep_pause`."""
     return None if state.paused_by else replace(state, paused_by=actor, token=max(state.token, 1))
 
 
-def keep_pause(before: State, state: State) -> State | None:
+def keep_pause(before: ScheduleState, state: ScheduleState) -> ScheduleState | None:
     """Pauses the schedule again if the back end has lost the state `before`. Returns None if it has not.
 
     Another scheduler may have begun a new state already. That is known by its token, which otherwise never falls.
@@ -350,7 +352,7 @@ def keep_pause(before: State, state: State) -> State | None:
     return None
 
 
-def resume(state: State, now: datetime) -> State | None:
+def resume(state: ScheduleState, now: datetime) -> ScheduleState | None:
     """Resumes the schedule from `now` on. Returns None if it is not paused."""
     after = now if state.after - now > CLOCK_ERROR else max(now, state.after)
     return replace(state, paused_by="", after=after) if state.paused_by else None

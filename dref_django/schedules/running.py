@@ -24,7 +24,7 @@ from dref_django.refs.transactions import join_transaction
 from . import reports, tasks
 from .clock import BackendClock
 from .declared import Schedule
-from .rules import Outcome, Queued, Run, State, finish, give_back
+from .rules import Outcome, Queued, Run, ScheduleState, finish, give_back
 from .signals import schedule_finished, schedule_started
 from .states import KnownState, write
 
@@ -34,7 +34,7 @@ FIRST_PAUSE: Final = 0.25
 LONGEST_PAUSE: Final = 5.0
 """Seconds between two attempts to enqueue, and between two questions whether a task has ended."""
 
-Change: TypeAlias = Callable[[State], State | None]
+Change: TypeAlias = Callable[[ScheduleState], ScheduleState | None]
 """Records a run's result in a state. Returns None if the state needs no change."""
 
 
@@ -81,12 +81,12 @@ class _NotEnqueued(Exception):
 
 
 @dataclass
-class Runner:
+class ScheduleRunner:
     """`state` is the one in which `run` is claimed. `stopping` is set when the scheduler stops."""
 
     schedule: Schedule
     run: Run
-    state: State
+    state: ScheduleState
     session: LockHandle
     clock: BackendClock
     stopping: Waker
@@ -119,7 +119,7 @@ class Runner:
 
     def claim_and_enqueue(self, known: KnownState) -> None:
         """Writes the claim and the task in one transaction, so the task is enqueued exactly once."""
-        before, turn = known.state or State(), self._await_turn()
+        before, turn = known.state or ScheduleState(), self._await_turn()
         if turn is _Turn.LEAVE:
             return
         new = self._ending(Outcome.OK if turn is _Turn.START else Outcome.OVERLAPPED)(self.state) or self.state

@@ -17,7 +17,7 @@ from typing import Final
 from dref_django import backends
 from dref_django.core.clock import clock as monotonic
 from dref_django.core.concurrency.backoff import RETRY
-from dref_django.core.concurrency.jitter import chance
+from dref_django.core.concurrency.jitter import rng
 from dref_django.core.concurrency.supervisor import Supervisor
 from dref_django.core.concurrency.waker import Waker
 from dref_django.exceptions import Conflict, DRefError
@@ -28,15 +28,15 @@ from dref_django.refs.ref import AT_ONCE
 from . import reports, undeclared
 from .clock import MEASURE_EVERY, BackendClock
 from .declared import Schedule, schedule_declared, schedules
-from .due_queue import Looks
-from .rules import Claimant, State, Step, claim, give_back, replaced_at, wake_at
-from .running import Change, Runner
-from .sessions import FreeLeases, Session, new_session_name, older_schedulers
+from .due_queue import DueQueue
+from .rules import Claimant, ScheduleState, Transition, claim, give_back, replaced_at, wake_at
+from .running import Change, ScheduleRunner
+from .sessions import FreeLeases, SchedulerLease, new_session_name, older_schedulers
 from .states import KnownState, KnownTimes, adopt_all, mend, read, write
 from .tasks import database_of
 from .timetable import EPOCH
 from .wakeups import Wakeups
-from .workers import Workers
+from .workers import WorkerPool
 
 logger = logging.getLogger("dref_django")
 
@@ -69,7 +69,7 @@ class Scheduler:
         self._stored_under: dict[str, list[str]] = {}
         """The known schedules, by their present and former names."""
         self._times = KnownTimes(using)
-        self._looks = Looks()
+        self._queue = DueQueue()
         self._has_new_schedules = True
         self._suspended: set[str] = set()
         """Schedules whose changed times do not count, because a scheduler of an earlier release runs."""
@@ -81,7 +81,7 @@ class Scheduler:
         self._stopping = Waker()
         self._wakes = Waker()
         self._supervisor = Supervisor("starting schedules", using)
-        self._workers = Workers(threads, self._wakes.set)
+        self._workers = WorkerPool(threads, self._wakes.set)
         self._wakeups = Wakeups(using)
         self._unwritten: dict[str, list[Change]] = {}
         self._join_failed: set[str] = set()
@@ -125,7 +125,7 @@ class Scheduler:
     def _step(self) -> float:
         """Runs one iteration of the loop, and returns the seconds until the next."""
         try:
-            pause = self._look(*self._prepare())
+            pause = self._check_due(*self._prepare())
         except DRefError as error:
             logger.warning("dref: schedules on %r are delayed: %s", self._using, error)
             return RETRY
@@ -138,7 +138,7 @@ class Scheduler:
         """Returns a valid session lease, which shows that this host is alive, and the back end's clock."""
         if self._session is None or self._session.lost:
             # The name stays the same, because this host's unfinished runs refer to it.
-            self._session = Session(self._name, ttl=TTL, using=self._using).acquire(TTL)
+            self._session = SchedulerLease(self._name, ttl=TTL, using=self._using).acquire(TTL)
             self._session.when_lost(self._wakes.set)
         if self._clock is None:
             self._clock = BackendClock(self._backend)
@@ -155,22 +155,22 @@ class Scheduler:
 
     def _adopt_new_schedules(self, now: datetime) -> None:
         new = [each for each in schedules(self._using) if each.name not in self._known and _is_usable(each)]
-        chance.shuffle(new)  # hosts that claim in different orders rarely conflict
+        rng.shuffle(new)  # hosts that claim in different orders rarely conflict
         known = {schedule.name: KnownState(schedule, self._times) for schedule in new}
         adopt_all(list(known.values()), now)
         if not self._known:
             undeclared.report(self._using)
         self._known |= known
         for schedule in new:
-            self._looks[schedule.name] = EPOCH
+            self._queue[schedule.name] = EPOCH
             for name in schedule.names:
                 self._stored_under.setdefault(name, []).append(schedule.name)
 
-    def _look(self, session: LockHandle, clock: BackendClock) -> float:
+    def _check_due(self, session: LockHandle, clock: BackendClock) -> float:
         """Claims due schedules if threads are free. Otherwise, or if many results are pending, writes run results."""
         self._collect_events()
         now, free = clock.now(), self._free_threads()
-        if free and len(self._unwritten) < AT_ONCE and (due := self._looks.due(now, AT_ONCE)):
+        if free and len(self._unwritten) < AT_ONCE and (due := self._queue.due(now, AT_ONCE)):
             some = [self._known[name] for name in due]
             read(some)
             mend(some)
@@ -179,10 +179,10 @@ class Scheduler:
             steps = dict(islice(claims, free))
         else:
             some = [self._known[name] for name in islice(self._unwritten, AT_ONCE)]
-            steps = {known: Step(state) for known in some if (state := self._state_of(known)) is not None}
+            steps = {known: Transition(state) for known in some if (state := self._state_of(known)) is not None}
         self._carry_out(steps, now, session, clock)
         limits = self._workers.report_stuck(now)
-        first = self._looks.first()
+        first = self._queue.first()
         is_due = first is not None and first <= now
         if is_due and self._free_threads():
             return 0
@@ -195,10 +195,10 @@ class Scheduler:
         changed = self._wakeups.take()
         for stored in self._known if changed is None else changed:
             for name in self._stored_under.get(stored, ()):
-                self._looks[name] = EPOCH
+                self._queue[name] = EPOCH
         for name, change in self._workers.results():
             if change is None:  # nothing to record: check the schedule again
-                self._looks[name] = EPOCH
+                self._queue[name] = EPOCH
             else:
                 self._unwritten.setdefault(name, []).append(change)
 
@@ -214,7 +214,7 @@ class Scheduler:
                 logger.warning("dref: schedule %r keeps its declared times while an older release starts it", name)
             known.follow(None if is_mixed else times)
 
-    def _state_of(self, known: KnownState) -> State | None:
+    def _state_of(self, known: KnownState) -> ScheduleState | None:
         """Returns the known state with the unwritten run results applied."""
         state, changes = known.state, self._unwritten.get(known.schedule.name, ())
         if state is None:
@@ -224,11 +224,11 @@ class Scheduler:
             state = change(state) or state
         return state
 
-    def _claim(self, known: KnownState, now: datetime) -> Step | None:
+    def _claim(self, known: KnownState, now: datetime) -> Transition | None:
         """Returns the schedule's next step. If there is none, sets the time of the next check."""
         schedule, state = known.schedule, self._state_of(known)
         if state is None or not _is_usable(schedule):  # this host may be unable to read changed times
-            self._looks[schedule.name] = now + timedelta(seconds=IDLE_CHECK)
+            self._queue[schedule.name] = now + timedelta(seconds=IDLE_CHECK)
             return None
         free = self._free_leases.among({run.session for run in state.running} - {self._name})
         dead = [session for session, seconds in free.items() if seconds > REACQUIRE_GRACE]
@@ -238,27 +238,27 @@ class Scheduler:
             step = claim(schedule, state, now, claimant, dead)
         if step is None:
             at = self._next_check(schedule, state, now)
-            self._looks[schedule.name] = at if at > now else now + timedelta(seconds=RETRY)
+            self._queue[schedule.name] = at if at > now else now + timedelta(seconds=RETRY)
         return step
 
-    def _next_check(self, schedule: Schedule, state: State, now: datetime) -> datetime:
+    def _next_check(self, schedule: Schedule, state: ScheduleState, now: datetime) -> datetime:
         """Returns the next due time, or an earlier time to check for dead hosts or lost state."""
         needs_others = schedule.name in self._suspended or any(run.session != self._name for run in state.running)
         latest = now + timedelta(seconds=LIVENESS_CHECK if needs_others else IDLE_CHECK)
         return min(wake_at(schedule, state) or latest, replaced_at(schedule, state) or latest, latest)
 
     def _carry_out(
-        self, steps: dict[KnownState, Step], now: datetime, session: LockHandle, clock: BackendClock
+        self, steps: dict[KnownState, Transition], now: datetime, session: LockHandle, clock: BackendClock
     ) -> None:
         """Writes the states in one round trip, and starts the runs whose claims succeeded."""
         for known, (state, run) in list(steps.items()):
             if run is not None and self._is_joinable(known.schedule):
                 del steps[known]
-                self._looks[known.schedule.name] = now + timedelta(seconds=IDLE_CHECK)
-                runner = Runner(known.schedule, run, state, session, clock, self._stopping)
+                self._queue[known.schedule.name] = now + timedelta(seconds=IDLE_CHECK)
+                runner = ScheduleRunner(known.schedule, run, state, session, clock, self._stopping)
                 # Detached, since another thread writes it, and may have to roll back.
                 self._workers.submit(known.schedule, run, partial(self._claim_and_enqueue, runner, known.detached()))
-        before = {known: known.state or State() for known in steps}
+        before = {known: known.state or ScheduleState() for known in steps}
         try:
             written = write({known: step.state for known, step in steps.items()})
         except Exception:
@@ -272,9 +272,9 @@ class Scheduler:
             self._unwritten.pop(schedule.name, None)
             if run is not None:
                 self._join_failed.discard(schedule.name)
-                runner = Runner(schedule, run, state, session, clock, self._stopping)
+                runner = ScheduleRunner(schedule, run, state, session, clock, self._stopping)
                 self._workers.submit(schedule, run, runner.perform)
-            self._looks[schedule.name] = self._next_check(schedule, state, now)
+            self._queue[schedule.name] = self._next_check(schedule, state, now)
             reports.step(schedule, before[known], state)
 
     def _leave(self) -> None:
@@ -296,7 +296,7 @@ class Scheduler:
             return False
         return database_of(schedule.job) == self._backend.params.database_alias
 
-    def _claim_and_enqueue(self, runner: Runner, known: KnownState) -> None:
+    def _claim_and_enqueue(self, runner: ScheduleRunner, known: KnownState) -> None:
         """Runs on a worker thread."""
         try:
             runner.claim_and_enqueue(known)

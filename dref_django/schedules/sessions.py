@@ -16,7 +16,7 @@ KNOWS_TIMES: Final = ".times"
 """Ends the session name of a scheduler that follows changed times. Those of earlier releases do not."""
 
 
-class Session(Lock[Any]):
+class SchedulerLease(Lock[Any]):
     kind = SESSION
 
 

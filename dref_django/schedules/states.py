@@ -25,7 +25,7 @@ from dref_django.refs.ref import AT_ONCE, DRef
 from . import reports
 from .declared import Schedule
 from .overrides import AllTimes, Times, times_of, under_all_names, with_times
-from .rules import State, adopt, keep_pause
+from .rules import ScheduleState, adopt, keep_pause
 
 logger = logging.getLogger("dref_django")
 
@@ -35,19 +35,19 @@ GROUP: Final = "dref.schedules"
 TIMES: Final = f"{GROUP}.times"
 
 
-def stored_under(name: str, using: str) -> DRef[State]:
-    return undeclared(DRef[State](None, State(), type=State, using=using), grouped(name, GROUP))
+def stored_under(name: str, using: str) -> DRef[ScheduleState]:
+    return undeclared(DRef[ScheduleState](None, ScheduleState(), type=ScheduleState, using=using), grouped(name, GROUP))
 
 
-def state_of(schedule: Schedule) -> DRef[State]:
+def state_of(schedule: Schedule) -> DRef[ScheduleState]:
     return stored_under(schedule.name, schedule.using)
 
 
-def copies_of(schedule: Schedule) -> list[DRef[State]]:
+def copies_of(schedule: Schedule) -> list[DRef[ScheduleState]]:
     return [stored_under(name, schedule.using) for name in schedule.names]
 
 
-def newest(copies: Iterable[tuple[State, int]]) -> State:
+def newest(copies: Iterable[tuple[ScheduleState, int]]) -> ScheduleState:
     """Of the copies of a state, each with its version, the one that is furthest ahead."""
     return max(copies, key=lambda each: (each[0].token, each[0].after, each[1]))[0]
 
@@ -118,12 +118,12 @@ class KnownState:
         if_unreadable = f"schedule {schedule.name!r} is not started, its state cannot be read"
         self.copies = [CachedEntry(ref, if_unreadable) for ref in copies_of(schedule)]
         self.ref = self.copies[0].ref
-        self.earlier = State()
+        self.earlier = ScheduleState()
         """The state after the read before, to notice that the back end has lost it."""
         self._followed: Times | None = None
 
     @property
-    def state(self) -> State | None:
+    def state(self) -> ScheduleState | None:
         """None: it is not known yet, or cannot be read."""
         if len(self.copies) == 1:
             return self.copies[0].value
@@ -170,7 +170,7 @@ def read_entries(entries: Sequence[CachedEntry[Any]]) -> None:
             entry.take(reply)
 
 
-def write(states: Mapping[KnownState, State]) -> list[KnownState]:
+def write(states: Mapping[KnownState, ScheduleState]) -> list[KnownState]:
     """Writes the states by compare-and-set, and returns those that were written.
 
     It takes one round trip unless there are conflicts. After an error, any of the states may have been written.
@@ -196,7 +196,7 @@ def write(states: Mapping[KnownState, State]) -> list[KnownState]:
 def mend(some: Sequence[KnownState]) -> None:
     """Call it after a read. Stores a pause again that the back end has lost, and makes the copies of a state equal."""
 
-    def mended(known: KnownState, state: State) -> State | None:
+    def mended(known: KnownState, state: ScheduleState) -> ScheduleState | None:
         return keep_pause(known.earlier, state) or (state if any(c.value != state for c in known.copies) else None)
 
     lost = [known for known in some if known.state is not None and keep_pause(known.earlier, known.state)]
@@ -212,7 +212,7 @@ def mend(some: Sequence[KnownState]) -> None:
 def adopt_all(all_known: Sequence[KnownState], now: datetime) -> None:
     """Makes new or changed timetables apply from now on. Called when a scheduler first knows the schedules."""
 
-    def adopted(known: KnownState, state: State) -> State | None:
+    def adopted(known: KnownState, state: ScheduleState) -> ScheduleState | None:
         return adopt(with_times(known.schedule, known.changed_times), state, now)
 
     for start in range(0, len(all_known), AT_ONCE):
@@ -221,7 +221,7 @@ def adopt_all(all_known: Sequence[KnownState], now: datetime) -> None:
         _change(some, adopted)
 
 
-def _change(some: Sequence[KnownState], function: Callable[[KnownState, State], State | None]) -> None:
+def _change(some: Sequence[KnownState], function: Callable[[KnownState, ScheduleState], ScheduleState | None]) -> None:
     """Writes what `function` returns, until it returns None for all."""
     while new := {known: state for known in some if known.state and (state := function(known, known.state))}:
         write(new)

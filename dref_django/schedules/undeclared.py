@@ -15,7 +15,7 @@ from dref_django.exceptions import DRefError, InvalidValue
 from dref_django.refs.transactions import transaction
 
 from .declared import schedules
-from .rules import State
+from .rules import ScheduleState
 from .states import GROUP, TIMES, changed_times, stored_under
 from .wakeups import RECENT
 
@@ -53,7 +53,7 @@ def _describe(name: str, using: str) -> UndeclaredSchedule:
     try:
         state = stored_under(name, using).get()
     except InvalidValue:
-        state = State()
+        state = ScheduleState()
     return UndeclaredSchedule(name, using, state.paused_by, state.runs[-1].started if state.runs else None)
 
 

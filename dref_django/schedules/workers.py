@@ -30,7 +30,7 @@ class Job:
     thread: int = 0
 
 
-class Workers:
+class WorkerPool:
     """Only the scheduler's thread calls these methods. `wake` is called when a job has ended."""
 
     def __init__(self, most: int, wake: Callable[[], None]) -> None:

@@ -17,7 +17,7 @@ from typing import Final
 
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import drive
-from dref_django.core.concurrency.jitter import chance
+from dref_django.core.concurrency.jitter import rng
 from dref_django.core.process import lifecycle
 from dref_django.exceptions import Conflict, DRefError, OutcomeUnknown, Unavailable
 from dref_django.refs.write_behind import WriteBehind
@@ -184,7 +184,7 @@ class PendingSeries(WriteBehind[UnwrittenValues]):
 
 
 def _due(interval: float) -> float:
-    return time.monotonic() + interval * chance.uniform(0.5, 1)
+    return time.monotonic() + interval * rng.uniform(0.5, 1)
 
 
 def _explained(name: str, pending: UnwrittenValues, error: DRefError) -> DRefError:

@@ -15,7 +15,7 @@ from dref_django.core.clock import Duration
 
 from .buffer import DEFAULT_BUFFER
 from .change import Change, Decode
-from .watchers import Look, Watcher
+from .watchers import PollResult, Watcher
 
 T = TypeVar("T")
 
@@ -43,7 +43,7 @@ class Stream(Watcher[Change[T]]):
         super().__init__(backend, timeout, name=name, prefix=prefix, every=every, buffer=buffer)
         self._decode = decode
 
-    def _look(self) -> Flow[Look[Change[T]]]:
+    def _look(self) -> Flow[PollResult[Change[T]]]:
         yield from ()  # a flow without a step
         raw = self._buffer.pop()
-        return Look(None if raw is None else (Change(raw, self._decode, raw.gap),))
+        return PollResult(None if raw is None else (Change(raw, self._decode, raw.gap),))

@@ -29,7 +29,7 @@ logger = logging.getLogger("dref_django")
 T = TypeVar("T")
 
 
-class Look(NamedTuple, Generic[T]):
+class PollResult(NamedTuple, Generic[T]):
     """The result of one check for a new item."""
 
     news: tuple[T] | None
@@ -69,7 +69,7 @@ class Watcher(ABC, Generic[T]):
         self._buffer = Buffer(every, buffer, self._waker.set)
 
     @abstractmethod
-    def _look(self) -> Flow[Look[T]]:
+    def _look(self) -> Flow[PollResult[T]]:
         """Takes changes out of the buffer, and finds out what is new."""
 
     def _next(self) -> Flow[tuple[T] | None]:

@@ -63,7 +63,7 @@ def midway(monkeypatch):
         if actions and what in ("saved", "restored") and count >= 6:
             actions.pop()()
 
-    monkeypatch.setattr(transfer.Transfer, "progress", progress)
+    monkeypatch.setattr(transfer.TransferCommand, "progress", progress)
     return actions.append
 
 

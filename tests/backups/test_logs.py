@@ -11,7 +11,7 @@ from dref_django.backends import Backend
 from dref_django.backends.contents import all_rows
 from dref_django.backends.memory import MemoryBackend
 from dref_django.backups.copy import Copier, no_progress
-from dref_django.backups.entries import Refused, is_empty
+from dref_django.backups.entries import TransferRefused, is_empty
 from dref_django.backups.receipts import forget
 from dref_django.core.commands import Write
 from dref_django.exceptions import Unavailable
@@ -229,7 +229,7 @@ def test_only_events_that_the_target_could_not_read_are_refused(request):
         Copier(source, target).copy_once(no_progress)
         assert held(Log("own", using="new")) == run("a", 1, 5)
         add(Log("pickled"), 1)
-        with pytest.raises(Refused, match="The log 'pickled' was written with CODEC 'pickle'"):
+        with pytest.raises(TransferRefused, match="The log 'pickled' was written with CODEC 'pickle'"):
             Copier(source, target).check()
 
 

@@ -9,7 +9,7 @@ from dref_django import Counter, DRef, Flag, backends
 from dref_django.backends.contents import MARKERS
 from dref_django.backends.identity import store_id
 from dref_django.backups.copy import Copier
-from dref_django.backups.entries import Refused
+from dref_django.backups.entries import TransferRefused
 from dref_django.core.commands import Add, Delete, Expire, Read, Scan, Write
 from dref_django.core.names import grouped
 from dref_django.exceptions import OutcomeUnknown, Unavailable
@@ -82,7 +82,7 @@ def test_emptied_source_deletes_nothing(new_store):
     copier = Copier(old, new)
     copier.refresh()
     old.execute([Delete("visits"), Delete(store_id.ID)])
-    with pytest.raises(Refused, match="emptied"):
+    with pytest.raises(TransferRefused, match="emptied"):
         copier.refresh()
     assert stored(new) == {"visits": 41}
 
@@ -153,7 +153,7 @@ def test_command_goes_on_until_the_move_is_forgotten(configure):
     assert copy("--once").code == copy("--forget").code == 0
     assert not new.execute([Scan(grouped("", MARKERS))])[0].page
     assert copy("--once").code == 2
-    with pytest.raises(Refused, match="record of this move"):
+    with pytest.raises(TransferRefused, match="record of this move"):
         running.refresh()
     assert stored(new) == {"orders": 115}
 

@@ -74,7 +74,7 @@ def consume(folder, table):
                 file.write(f"{event.position.number}\n")
         wait_for_kill_if_asked("after")
 
-    workers = worker.Workers(declared.consumers())
+    workers = worker.ConsumerWorkers(declared.consumers())
     thread = threading.Thread(target=workers.run)
     thread.start()
     _consuming.append((workers, thread))

@@ -13,7 +13,7 @@ from dref_django.live.page import writes
 from dref_django.refs.base import undeclared
 from dref_django.schedules import records, states
 from dref_django.schedules.declared import schedules
-from dref_django.schedules.rules import State
+from dref_django.schedules.rules import ScheduleState
 from dref_django.testing import isolate
 from tests.fields.shop.models import Article
 
@@ -117,7 +117,7 @@ def test_the_state_of_a_schedule():
     whole(known.ref).set({"later": 1})
     states.read([known])
     for token in (1, 2):
-        assert states.write({known: State(token=token)})
+        assert states.write({known: ScheduleState(token=token)})
     assert records.pause("report", actor="ann")
     assert whole(known.ref).get().items() >= {"later": 1, "token": 2, "paused_by": "ann"}.items()
 

@@ -19,7 +19,7 @@ from dref_django.schedules.rules import (
     Claimant,
     Outcome,
     Run,
-    State,
+    ScheduleState,
     adopt,
     claim,
     finish,
@@ -29,7 +29,7 @@ from dref_django.schedules.rules import (
 
 TTL = timedelta(seconds=10)
 SECOND = timedelta(seconds=1)
-Change = Callable[[State, datetime], State | None]
+Change = Callable[[ScheduleState, datetime], ScheduleState | None]
 
 
 class Host:
@@ -51,7 +51,7 @@ class Simulation:
         self.now = start
         self.schedules = {schedule.name: schedule for schedule in schedules}
         self.hosts = [Host(number) for number in range(hosts)]
-        self.states = {schedule.name: State() for schedule in schedules}
+        self.states = {schedule.name: ScheduleState() for schedule in schedules}
         self.starts: Counter[tuple[str, datetime]] = Counter()
         self.latest = timedelta()
         """The longest time between a planned moment and its start, while a host was there all the time."""
@@ -184,7 +184,7 @@ class Simulation:
         claimed: list[Run] = []
         key = f"{host.number}.{next(self._numbers)}"
 
-        def function(state: State, now: datetime) -> State | None:
+        def function(state: ScheduleState, now: datetime) -> ScheduleState | None:
             step = claim(schedule, state, now, Claimant(host.session, str(host.number), key), ended)
             claimed[:] = [step.run] if step is not None and step.run is not None else []
             return None if step is None else step.state

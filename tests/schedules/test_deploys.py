@@ -13,7 +13,7 @@ from dref_django import current_run, schedule
 from dref_django.schedules import declared, records, scheduler, undeclared
 from dref_django.schedules.checks import check_schedules
 from dref_django.schedules.declared import Schedule, schedules
-from dref_django.schedules.rules import State
+from dref_django.schedules.rules import ScheduleState
 from dref_django.schedules.states import KnownState, changed_times, interventions, read, state_of, write
 from dref_django.testing import isolate
 from tests.management.conftest import dref
@@ -60,9 +60,9 @@ class TestFormerName:
     def test_claim_fails_if_a_host_that_knows_one_name_was_first(self, any_backend, name):
         both, one = KnownState(Schedule("new", print, formerly=("old",))), KnownState(Schedule(name, print))
         read([both])
-        assert write({one: State(token=5)})
-        assert not write({both: State(token=6)})
-        assert both.state == State(token=5)
+        assert write({one: ScheduleState(token=5)})
+        assert not write({both: ScheduleState(token=6)})
+        assert both.state == ScheduleState(token=5)
 
     def test_name_that_another_schedule_has_is_refused(self):
         schedule(every=5, name="old")(print)
@@ -83,11 +83,13 @@ def test_stored_schedule_that_nobody_declares_is_reported_until_it_is_forgotten(
     assert dref("schedules", "--forget", "jobs.charge").code == 0
     assert "jobs.charge" not in dref("schedules").err
     deploy("jobs.charge")
-    assert (records.statuses()[0].state, records.statuses()[0].times) == (State(), None)
+    assert (records.statuses()[0].state, records.statuses()[0].times) == (ScheduleState(), None)
 
 
 class TestLostStore:
-    @pytest.mark.parametrize("begun_anew", [State(), State(timetable="every 1 s")], ids=["first", "second"])
+    @pytest.mark.parametrize(
+        "begun_anew", [ScheduleState(), ScheduleState(timetable="every 1 s")], ids=["first", "second"]
+    )
     def test_pause_and_times_are_stored_again(self, any_backend, begun_anew, caplog):
         deploy("billing")
         records.pause("billing", "ann")

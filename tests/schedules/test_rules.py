@@ -15,7 +15,7 @@ from dref_django.schedules.rules import (
     Outcome,
     Run,
     RunRequest,
-    State,
+    ScheduleState,
     adopt,
     claim,
     finish,
@@ -34,7 +34,7 @@ class World:
 
     def __init__(self, **options: Any) -> None:
         self.schedule = Schedule("report", print, every=60, **options)
-        self.state = adopt(self.schedule, State(), START) or State()
+        self.state = adopt(self.schedule, ScheduleState(), START) or ScheduleState()
         self.claims = 0
 
     def claim(self, now: datetime, *, ended: tuple[str, ...] = (), session: str = "a") -> Run | None:
@@ -203,6 +203,6 @@ def test_another_timetable_counts_from_now_on() -> None:
 
 def test_state_that_the_back_end_has_lost_begins_anew() -> None:
     world = World()
-    world.state = State()
+    world.state = ScheduleState()
     assert world.claim(START + 5.5 * MINUTE) is None
     assert wake_at(world.schedule, world.state) == START + 6 * MINUTE

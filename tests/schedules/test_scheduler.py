@@ -25,7 +25,7 @@ from dref_django.locks.inspection import break_lock
 from dref_django.schedules import records, scheduler, states
 from dref_django.schedules.clock import MEASURE_EVERY, BackendClock
 from dref_django.schedules.declared import Schedule, schedules
-from dref_django.schedules.rules import Claimant, Outcome, State, claim
+from dref_django.schedules.rules import Claimant, Outcome, ScheduleState, claim
 from dref_django.schedules.scheduler import Scheduler
 from dref_django.schedules.states import KnownState, adopt_all, interventions, read, state_of
 from dref_django.schedules.timetable import EPOCH
@@ -107,7 +107,7 @@ def test_each_second_starts_once_on_one_of_several(clock: ManualClock) -> None:
         return len(started) >= count and not state_of(schedules()[0]).get().running
 
     with schedulers(3) as several:
-        wait_until(lambda: all(each._looks["tick"] > EPOCH for each in several), "their first looks", PATIENCE)
+        wait_until(lambda: all(each._queue["tick"] > EPOCH for each in several), "their first checks", PATIENCE)
         for count in range(1, 5):
             clock.advance(1)
             wait_until(partial(have_ended, count), f"run {count}", PATIENCE)
@@ -206,7 +206,7 @@ def test_claim_whose_reply_is_lost_is_made_again_and_starts_once(
     ran, lost = threading.Semaphore(0), threading.Event()
     schedule(every=86400 * 365, name="yearly")(ran.release)
 
-    def write(new: dict[KnownState, State]) -> list[KnownState]:
+    def write(new: dict[KnownState, ScheduleState]) -> list[KnownState]:
         if lost.is_set() or not any(state.running for state in new.values()):
             return states.write(new)
         lost.set()
@@ -258,7 +258,7 @@ def test_entry_that_another_program_has_overwritten_stops_no_other_schedule(
         backend.clock = clock = ManualClock()
         with redis.Redis.from_url(backend.params.options["URL"]) as client:
             state = states.stored_under("overwritten", "default")
-            state.set(State())
+            state.set(ScheduleState())
             client.set(backend.keys.entry(state.name), "garbage")
         with one_second_later(clock):
             assert ran.wait(PATIENCE)
@@ -268,7 +268,7 @@ def test_clock_is_measured_again_however_long_nothing_is_due(any_backend: Backen
     schedule(every=86400 * 365, name="yearly")(print)
     idle = Scheduler("default")
     for _ in range(2):  # the second look knows when the schedule is due
-        assert idle._look(*idle._prepare()) <= MEASURE_EVERY
+        assert idle._check_due(*idle._prepare()) <= MEASURE_EVERY
     idle._leave()
 
 
@@ -279,7 +279,7 @@ def test_request_that_could_not_be_read_at_once_is_not_forgotten(
     ran, failed = threading.Event(), threading.Event()
     schedule(every=86400 * 365, name="yearly")(ran.set)
     with schedulers() as (running,):
-        wait_until(lambda: running._looks["yearly"] > EPOCH, "the first look", PATIENCE)
+        wait_until(lambda: running._queue["yearly"] > EPOCH, "the first check", PATIENCE)
 
         def fail_once(some: list[KnownState]) -> None:
             if not failed.is_set():
@@ -364,7 +364,7 @@ def test_run_of_a_host_that_died_is_shown_as_lost_though_nothing_is_due(any_back
         wait_until(lambda: state.get().runs[0].outcome is Outcome.LOST, "its end", PATIENCE)
 
 
-def claimed(schedule: Schedule, state: State, claimant: Claimant) -> State:
+def claimed(schedule: Schedule, state: ScheduleState, claimant: Claimant) -> ScheduleState:
     step = claim(schedule, state, datetime.now(UTC) + timedelta(seconds=1), claimant)
     assert step is not None
     assert step.run is not None

@@ -10,7 +10,7 @@ from dref_django import current_run, schedule
 from dref_django.schedules import records
 from dref_django.schedules.declared import Schedule
 from dref_django.schedules.overrides import Times, with_times
-from dref_django.schedules.rules import State, adopt, leave_times
+from dref_django.schedules.rules import ScheduleState, adopt, leave_times
 from dref_django.testing import ManualClock, isolate
 from tests.management.conftest import dref
 from tests.schedules.test_queues import has_adopted, until
@@ -29,7 +29,7 @@ def at_hour(hour):
 def hours_run(*stretches):
     """Each stretch is the schedule as its hosts see it, and the hour up to which they run."""
     world, now, ran = World(), 0, []
-    world.state = adopt(DECLARED, State(), START)
+    world.state = adopt(DECLARED, ScheduleState(), START)
     for world.schedule, until_hour in stretches:
         world.state = adopt(world.schedule, world.state, START + now * HOUR) or world.state
         for hour in range(now, until_hour + 1):
@@ -55,13 +55,13 @@ def test_daily_job_runs_once_a_day_when_the_older_release_ends(hour, upgrade, ex
 
 def test_occurrence_that_is_due_survives_the_change_and_nothing_else_is_made_up_for():
     world = World()
-    world.state = leave_times(DECLARED, adopt(DECLARED, State(), START), START + 4 * HOUR)
+    world.state = leave_times(DECLARED, adopt(DECLARED, ScheduleState(), START), START + 4 * HOUR)
     world.schedule = at_hour(2)
     assert world.work_off(START + 4 * HOUR) == [START + 3 * HOUR]
 
 
 def test_new_declaration_does_not_disturb_changed_times():
-    state = adopt(DECLARED, State(), START)
+    state = adopt(DECLARED, ScheduleState(), START)
     changed = replace(at_hour(5), declared=replace(DECLARED, expression="0 4 * * *"))
     assert adopt(changed, state, START + 6 * HOUR).after == START
 

@@ -10,7 +10,7 @@ import pytest
 from dref_django import DRef, schedule
 from dref_django.backups.entries import is_portable
 from dref_django.schedules import declared, records, scheduler, undeclared
-from dref_django.schedules.due_queue import Looks
+from dref_django.schedules.due_queue import DueQueue
 from dref_django.schedules.states import GROUP, interventions, read, stored_under
 from dref_django.schedules.timetable import EPOCH
 from dref_django.schedules.wakeups import KEPT, RECENT, Wakeups, recent
@@ -97,7 +97,7 @@ def test_run_on_request_reads_no_other_state(any_backend, monkeypatch, asked_as)
         read(some)
 
     with schedulers() as (running,):
-        until(lambda: all(running._looks[name] > EPOCH for name in ["own", *others]))
+        until(lambda: all(running._queue[name] > EPOCH for name in ["own", *others]))
         monkeypatch.setattr(scheduler, "read", counted)
         monkeypatch.setattr(declared, "DECLARED", [declared.Schedule(asked_as, print, every=YEAR)])  # another host
         assert records.run_now(asked_as, "ann")
@@ -116,7 +116,7 @@ def test_schedule_is_found_without_walking_the_others(monkeypatch):
 
 
 def test_looks_are_due_in_the_order_of_their_latest_times():
-    dice, looks, expected = random.Random(1), Looks(), {}
+    dice, looks, expected = random.Random(1), DueQueue(), {}
     for second in dice.sample(range(1000), 1000):
         name, now = dice.choice("abcdefgh"), EPOCH + timedelta(seconds=dice.randrange(1000))
         looks[name] = expected[name] = EPOCH + timedelta(seconds=second)

@@ -7,7 +7,7 @@ import pytest
 from dref_django.backends.contents import all_rows
 from dref_django.backups.backup import back_up
 from dref_django.backups.copy import Copier, no_progress
-from dref_django.backups.file import Reader
+from dref_django.backups.file import BackupReader
 from dref_django.backups.receipts import Receipts, forget
 from dref_django.backups.restore import Restore
 from dref_django.exceptions import Unavailable
@@ -28,7 +28,7 @@ def test_a_backup_restores_values_and_times_to_live(sides, tmp_path):
     added(series(), Decimal("1.10"), Decimal("2.20"))
     back_up(old, tmp_path / "backup", no_progress, print)
     with (tmp_path / "backup").open("rb") as file:
-        Restore(Reader(file), new, no_progress, print).run()
+        Restore(BackupReader(file), new, no_progress, print).run()
     assert totals(added(series(using="new"), 1)) == [Decimal("4.30")] * 3
     assert all(row.left for row in all_rows(new.execute) if row.name.startswith("dref.series:"))
 

@@ -35,7 +35,7 @@ class Cause(IntEnum):
     EVICTED = 3
 
 
-class Change(NamedTuple):
+class AcknowledgedChange(NamedTuple):
     """A change that the store has acknowledged."""
 
     name: str
@@ -67,7 +67,7 @@ def find(backend: Backend, seen: int, *, evictions: bool = True) -> Cause | None
     return None
 
 
-def has_lost(backend: Backend, change: Change) -> bool:
+def has_lost(backend: Backend, change: AcknowledgedChange) -> bool:
     """Whether the store lacks this change, and that was not accepted since."""
     (reply,) = backend.execute([Read(change.name, known=change.version)])
     if reply.version >= change.version:

@@ -27,12 +27,12 @@ from dref_django.core.concurrency.supervisor import Supervisor
 from dref_django.core.concurrency.threads import is_uwsgi_master
 from dref_django.core.concurrency.waker import Waker
 from dref_django.core.process import lifecycle
-from dref_django.core.reserved import Kind, group_of
+from dref_django.core.reserved import GroupKind, group_of
 from dref_django.exceptions import DRefError
 
 from . import damage, database, store_id
 from .comparison import Loss, compare, database_in_use, exchange, has_taken_over
-from .damage import Cause, Change
+from .damage import AcknowledgedChange, Cause
 
 logger = logging.getLogger("dref_django")
 
@@ -52,7 +52,7 @@ class Guard:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         self._supervisor = Supervisor(WORK, backend.params.alias, expected=(DatabaseError,))
-        self._seen: store_id.Identity | None = None
+        self._seen: store_id.StoreId | None = None
         self.is_restoring = False
         """A restore does not raise the tally: to try a backup in a spare store is not to move there."""
         self._tally = 0  # the highest that the store is known to have had
@@ -73,7 +73,7 @@ class Guard:
         self._queued: Waker | None = None
         self._last: Waker | None = None
         self._callers: Sequence[BaseDatabaseWrapper] = ()
-        self._change: Change | None = None  # the latest, until the tally has risen for it
+        self._change: AcknowledgedChange | None = None  # the latest, until the tally has risen for it
         self._is_tally_remembered = True
 
     # --- from any thread ------------------------------------------------------------------------------------------
@@ -94,13 +94,13 @@ class Guard:
             self.check_soon()
 
     def _note_change(self, name: str, version: int) -> None:
-        if self.is_restoring or group_of(name).kind is not Kind.VALUE:
+        if self.is_restoring or group_of(name).kind is not GroupKind.VALUE:
             return
         if self._change is None and not self._holds_values:
             self.due = 0.0
         if self._backend.is_joined():
             name = ""  # the database may still roll it back
-        self._change = Change(name, version)
+        self._change = AcknowledgedChange(name, version)
 
     def check_soon(self) -> None:
         if self.is_active() and not lifecycle.is_exiting() and not is_uwsgi_master():
@@ -174,7 +174,7 @@ class Guard:
         except database.Busy:
             self._is_postponed = True
 
-    def _forget(self, change: Change | None) -> None:
+    def _forget(self, change: AcknowledgedChange | None) -> None:
         if self._change is change:
             self._change = None
 
@@ -195,7 +195,7 @@ class Guard:
         if self._exchange is not None:
             self._report(self._exchange)
 
-    def _compare(self, found: int, change: Change | None) -> None:
+    def _compare(self, found: int, change: AcknowledgedChange | None) -> None:
         if time.monotonic() < self._compare_at:
             self._examine(found, change)
             return
@@ -218,7 +218,7 @@ class Guard:
     def _compare_later(self) -> None:
         self._compare_at = time.monotonic() + DATABASE_RETRY * self._backend.params.heartbeat
 
-    def _examine(self, found: int, change: Change | None) -> None:
+    def _examine(self, found: int, change: AcknowledgedChange | None) -> None:
         """Looks for damage, and only then raises the tally, which would hide it."""
         cause = damage.find(self._backend, self._tally, evictions=self._holds_values)
         damaged = None if cause is None else Loss(self._backend.params.alias, found, found, cause)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from dref_django.backends.recipes import pages
 from dref_django.core.commands import ABSENT, OP_ID_SIZE, Add, Read, Reply, Scan, Status, Write
 from dref_django.core.names import grouped
-from dref_django.core.reserved import STORE, Kind, group_of
+from dref_django.core.reserved import STORE, GroupKind, group_of
 from dref_django.exceptions import DRefError
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ FIRST_NAMES: Final = 1000
 _SHARDED: Final = (ID, *(grouped("id", f"{GROUP}.{part}") for part in range(1, PARTS)))
 
 
-class Identity(NamedTuple):
+class StoreId(NamedTuple):
     id: int
     version: int
     """Changes when running processes should read their copies again."""
@@ -38,7 +38,7 @@ def label(store_id: int) -> str:
     return f"{store_id:016x}"
 
 
-def identify(backend: Backend) -> Identity:
+def identify(backend: Backend) -> StoreId:
     """Reads the store's id. A store that has none gets one."""
     parts = _read_parts(backend)
     return _combined([_create(backend, name) if part.data is None else part for name, part in parts.items()])
@@ -85,7 +85,7 @@ def replaced(backend: Backend, own: int) -> int | None:
 def holds_values(backend: Backend, timeout: float | None = None) -> bool:
     """Looks at the first names only."""
     (reply,) = backend.execute([Scan(limit=FIRST_NAMES)], timeout=timeout)
-    return any(group_of(row.name).kind is Kind.VALUE for row in reply.page)
+    return any(group_of(row.name).kind is GroupKind.VALUE for row in reply.page)
 
 
 def _read_parts(backend: Backend) -> dict[str, Reply]:
@@ -103,10 +103,10 @@ def _create(backend: Backend, name: str) -> Reply:
     return reply._replace(data=number) if reply.status is Status.APPLIED else reply
 
 
-def _combined(parts: list[Reply]) -> Identity:
+def _combined(parts: list[Reply]) -> StoreId:
     store_id = 0
     for part in parts:
         if not isinstance(part.data, int):
             raise DRefError(f"The id of the store is damaged: an entry of the group {GROUP!r} is not an integer.")
         store_id ^= part.data
-    return Identity(store_id, parts[0].version)
+    return StoreId(store_id, parts[0].version)

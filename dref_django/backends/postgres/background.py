@@ -21,7 +21,7 @@ from django.core.exceptions import ImproperlyConfigured
 from dref_django.backends.retry import NotSent
 from dref_django.core.commands import Notice, Patch
 from dref_django.core.concurrency.backoff import Backoff
-from dref_django.core.concurrency.jitter import chance
+from dref_django.core.concurrency.jitter import rng
 from dref_django.core.concurrency.supervisor import Supervisor
 from dref_django.core.concurrency.threads import job_queue, start_thread
 from dref_django.exceptions import DRefError
@@ -77,7 +77,7 @@ class Background:
         self._next = 0.0
         self._backoff = Backoff()
         self._supervisor = Supervisor("sending notifications through PostgreSQL")
-        self._next_sweep = time.monotonic() + SWEEP_PERIOD * chance.random()
+        self._next_sweep = time.monotonic() + SWEEP_PERIOD * rng.random()
         self.has_taken = False
         """Set by callers: whether a Take was sent since the last sweep of such rows."""
         self._next_takes = time.monotonic() + TAKES_PERIOD
@@ -149,7 +149,7 @@ class Background:
             self.pool.adapt()
             self.pool.close_idle()
         if time.monotonic() > self._next_sweep and not self.pool.is_empty():
-            self._next_sweep = time.monotonic() + SWEEP_PERIOD * chance.uniform(0.5, 1.5)
+            self._next_sweep = time.monotonic() + SWEEP_PERIOD * rng.uniform(0.5, 1.5)
             while self._sweep():
                 pass
             self.has_taken = self.has_taken or self._takes_from > 0  # also the rows that ended after the last Take

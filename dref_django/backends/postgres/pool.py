@@ -25,7 +25,7 @@ from psycopg.pq import TransactionStatus
 from dref_django.backends.recipes import is_in_loop
 from dref_django.backends.retry import NotSent
 from dref_django.core import event_loop
-from dref_django.core.concurrency.jitter import chance
+from dref_django.core.concurrency.jitter import rng
 from dref_django.core.concurrency.waker import Waker
 
 from .address import Address
@@ -347,7 +347,7 @@ class PostgresPool:
             return
         if now < self._next_usage_check or not self._places:
             return
-        self._is_short, self._next_usage_check = False, now + USAGE_CHECK_INTERVAL * chance.uniform(0.5, 2)
+        self._is_short, self._next_usage_check = False, now + USAGE_CHECK_INTERVAL * rng.uniform(0.5, 2)
         try:
             share = self.execute(SHARE_IN_USE, (), now + STUCK)[0][0]
         except NotSent:

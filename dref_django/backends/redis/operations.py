@@ -31,7 +31,7 @@ from dref_django.core.commands import (
     Take,
     in_batches,
 )
-from dref_django.core.concurrency.jitter import chance
+from dref_django.core.concurrency.jitter import rng
 from dref_django.core.cursors import ListedCursor, Listing, skip_to
 from dref_django.core.names import GROUP_SEPARATOR
 from dref_django.exceptions import DRefError, OutcomeUnknown
@@ -186,7 +186,7 @@ class Operations:
     def any_primary(self) -> Operation[Address]:
         yield from self.nodes.detect()
         primaries = yield from self.nodes.primaries(fresh=True)
-        return chance.choice([each for each in primaries if not self.nodes.has_failed(each)] or primaries)
+        return rng.choice([each for each in primaries if not self.nodes.has_failed(each)] or primaries)
 
     def _calls(self, commands: Sequence[Encodable], now: int | None) -> list[tuple[list[int], ScriptCall]]:
         """One call per slot, with the places of its commands. A batch with a change must stay within one slot."""

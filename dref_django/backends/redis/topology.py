@@ -16,7 +16,7 @@ from redis.crc import REDIS_CLUSTER_HASH_SLOTS
 from redis.exceptions import RedisError, ResponseError
 
 from dref_django.backends.retry import NotSent
-from dref_django.core.concurrency.jitter import chance
+from dref_django.core.concurrency.jitter import rng
 from dref_django.exceptions import DRefError
 
 from . import errors
@@ -99,7 +99,7 @@ class Topology:
     def _in_any_order(self) -> list[Node]:
         """Shuffles the nodes, so that not all processes query the same node first."""
         nodes = list(self._known | set(self._server.seeds))
-        chance.shuffle(nodes)
+        rng.shuffle(nodes)
         return sorted(nodes, key=self.failed.__contains__)
 
     def _ask(self, node: Node) -> Any:

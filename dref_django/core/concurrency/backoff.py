@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from .jitter import chance
+from .jitter import rng
 
 RETRY: Final = 1.0
 """Seconds until a background task retries after a failure, where the exact delay does not matter."""
@@ -22,7 +22,7 @@ class Backoff:
 
     def next(self) -> float:
         pause, self._pause = self._pause, min(self._pause * 2, self._longest)
-        return pause * chance.uniform(0.5, 1)
+        return pause * rng.uniform(0.5, 1)
 
     def reset(self) -> None:
         """After a success: the next pause is the first one again."""

@@ -5,4 +5,4 @@ from __future__ import annotations
 import random
 from typing import Final
 
-chance: Final = random.SystemRandom()
+rng: Final = random.SystemRandom()

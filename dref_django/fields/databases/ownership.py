@@ -31,7 +31,7 @@ from dref_django.fields import definitions, names
 from dref_django.fields.lifecycle import early_writes
 
 from . import aliases
-from .records import Record
+from .records import JsonRecord
 
 GUESTS: Final = 100
 """How many guests are remembered; the oldest are dropped first."""
@@ -60,7 +60,7 @@ class Ownership:
         self._backend = backends.get_backend(field.ref_using)
         self._model = field.owner
         self._space = names.namespace(field.owner, alias)
-        self._record = Record(self._backend, f"owner/{self._space}", dict)
+        self._record = JsonRecord(self._backend, f"owner/{self._space}", dict)
         self.key = self._using, alias, self._space
 
     def other_owner(self, has_rows: Callable[[], bool]) -> str | None:

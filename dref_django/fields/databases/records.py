@@ -16,7 +16,7 @@ RECORDS: Final = RESERVED + "fields" + GROUP_SEPARATOR
 TRIES: Final = 100
 
 
-class Record:
+class JsonRecord:
     """Not a `DRef`, whose first use would start the project's callbacks in `migrate`."""
 
     def __init__(self, backend: Backend, name: str, empty: Callable[[], Any]) -> None:

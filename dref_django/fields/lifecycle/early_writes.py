@@ -1,4 +1,4 @@
-"""Tells a value that `at(pk)` has written for a row to come from one that a former row has left.
+"""Decides whether a stored value was written early for a new row, or belongs to a deleted row with the same key.
 
 Both look the same in the back end, and `at()` makes no query. So a process remembers what it has done with each name.
 Of a name that it does not know, only the key can tell: a random UUID is never given to a second row.

@@ -12,7 +12,7 @@ from dref_django.core.commands import Notice, Wake
 from dref_django.core.concurrency.supervisor import Supervisor
 from dref_django.core.concurrency.waker import Waker
 
-from .comparison import Source
+from .comparison import MirrorSource
 
 MOST_NAMES: Final = 100_000
 """Changed names that wait, and expiry times that are kept. The next comparison of all rows finds the others."""
@@ -23,7 +23,7 @@ HORIZON: Final = 3600.0
 class ChangedNames:
     """Listens until `close`. The methods of `Sink` run on the background loop, the others on the flusher's thread."""
 
-    def __init__(self, backend: Backend, sources: Sequence[Source]) -> None:
+    def __init__(self, backend: Backend, sources: Sequence[MirrorSource]) -> None:
         self.missed = Waker()
         """Set when changes may have been missed, so that all rows must be compared."""
         self._backend = backend

@@ -17,11 +17,11 @@ from dref_django.backends.identity.comparison import Loss, find_loss
 from dref_django.core.commands import Read, Reply, Write
 from dref_django.exceptions import InvalidName, InvalidValue
 
-from . import notes as mirror_notes
+from . import notes
 from .columns import Columns, Target
 
 
-class Source(NamedTuple):
+class MirrorSource(NamedTuple):
     """One field in one database (or several that share their names)."""
 
     columns: Columns
@@ -65,7 +65,7 @@ class Differences:
 class Comparison:
     """One pass over one table; it writes nothing. `reset_missing`: no column is kept."""
 
-    def __init__(self, backend: Backend, source: Source, database: str, *, reset_missing: bool = False) -> None:
+    def __init__(self, backend: Backend, source: MirrorSource, database: str, *, reset_missing: bool = False) -> None:
         self.source = source
         self.database = database
         self._backend = backend
@@ -94,24 +94,24 @@ class Comparison:
         if not pairs:
             return found
         found.loss = find_loss(self._backend)
-        notes = self._notes_of_kept([pair for pair in pairs if self._may_be_ahead(pair)], found.loss)
+        stored = self._notes_of_kept([pair for pair in pairs if self._may_be_ahead(pair)], found.loss)
         for pair in pairs:
-            if pair.name not in notes:
+            if pair.name not in stored:
                 replaces = None if pair.ref.version > pair.version else pair.version
                 found.targets.append(Target(pair.pk, pair.ref.data, pair.ref.version, replaces))
                 if pair.ref.left is not None and self._keeps:
-                    found.notes.append(mirror_notes.expires(pair.name, pair.ref.version, pair.ref.left))
-        for pair in self._unchanged([pair for pair in pairs if pair.name in notes]):
+                    found.notes.append(notes.expires(pair.name, pair.ref.version, pair.ref.left))
+        for pair in self._unchanged([pair for pair in pairs if pair.name in stored]):
             found.ahead.append(pair)
-            if not mirror_notes.is_fresh(notes[pair.name], pair.version):
-                found.notes.append(mirror_notes.ahead(pair.name, pair.version))
+            if not notes.is_fresh(stored[pair.name], pair.version):
+                found.notes.append(notes.ahead(pair.name, pair.version))
                 found.has_news = True
         self._ahead += len(found.ahead)
         return found
 
     def _notes_of_kept(self, doubtful: list[Pair], loss: Loss | None) -> dict[str, Reply]:
-        notes = self._backend.execute([mirror_notes.read(pair.name) for pair in doubtful]) if doubtful else []
-        return {pair.name: note for pair, note in zip(doubtful, notes, strict=True) if _is_ahead(pair, note, loss)}
+        stored = self._backend.execute([notes.read(pair.name) for pair in doubtful]) if doubtful else []
+        return {pair.name: note for pair, note in zip(doubtful, stored, strict=True) if _is_ahead(pair, note, loss)}
 
     def _unchanged(self, pairs: list[Pair]) -> list[Pair]:
         """A row that was deleted after it had been read must not be reported."""
@@ -157,6 +157,6 @@ def falls_short(value: Any, goal: Any, default: Any) -> bool:
 
 
 def _is_ahead(pair: Pair, note: Reply, loss: Loss | None) -> bool:
-    if pair.ref.data is None and mirror_notes.says_expired(note, pair.version):
+    if pair.ref.data is None and notes.says_expired(note, pair.version):
         return False
-    return pair.ref.version < pair.version or loss is not None or mirror_notes.says_ahead(note, pair.version)
+    return pair.ref.version < pair.version or loss is not None or notes.says_ahead(note, pair.version)

@@ -39,7 +39,7 @@ from dref_django.streams.hub import get_hub
 from . import notes
 from .changes import ChangedNames
 from .columns import PAGE, Columns, Target
-from .comparison import Comparison, Differences, Source
+from .comparison import Comparison, Differences, MirrorSource
 from .report import Reporter, Table, read_reports, record_finding
 
 logger = logging.getLogger("dref_django")
@@ -195,7 +195,7 @@ class Flusher:
                     if self._stopping.wait(self._period) or changed.missed.is_set() or time.monotonic() > rest_until:
                         break
 
-    def _compare_in_steps(self, sources: list[Source], changed: ChangedNames) -> Iterator[None]:
+    def _compare_in_steps(self, sources: list[MirrorSource], changed: ChangedNames) -> Iterator[None]:
         """Yields before each page. A page that the back end fails to read is tried again, without starting over."""
         for comparison in self._comparisons(sources):
             while True:
@@ -212,7 +212,7 @@ class Flusher:
             if news := self._finish(comparison):
                 logger.error("dref: %s", news)
 
-    def _flush_changed(self, sources: list[Source], changed: ChangedNames) -> None:
+    def _flush_changed(self, sources: list[MirrorSource], changed: ChangedNames) -> None:
         names, began = changed.take(), time.monotonic()
         if names:
             self._waiting_since = self._waiting_since or began
@@ -240,7 +240,7 @@ class Flusher:
         tables = mirrored_tables(self.using, self._databases)
         self._reporter.publish(backends.get_backend(self.using), tables, self.lock_name, failure)
 
-    def _count_waiting(self, sources: list[Source], names: list[str]) -> None:
+    def _count_waiting(self, sources: list[MirrorSource], names: list[str]) -> None:
         for source in sources:
             progress, prefix = self._reporter.progress[source.table], source.prefix
             pattern = source.columns.field.pattern
@@ -249,15 +249,15 @@ class Flusher:
 
     # --- its work ---------------------------------------------------------------------------------------------------
 
-    def sources(self) -> list[Source]:
+    def sources(self) -> list[MirrorSource]:
         return [
-            Source(columns, databases)
+            MirrorSource(columns, databases)
             for columns in mirrored_columns()
             if columns.field.ref_using == self.using
             for databases in databases_of(columns.field, self._databases)
         ]
 
-    def flush(self, sources: list[Source], names: list[str], changed: ChangedNames) -> list[str]:
+    def flush(self, sources: list[MirrorSource], names: list[str], changed: ChangedNames) -> list[str]:
         """Compares the rows of these refs, and writes those that differ. Returns the names whose rows are locked."""
         waiting = {*names, *self._rowless}
         rowless, locked = set[str](), list[str]()
@@ -286,7 +286,7 @@ class Flusher:
         self._rowless = dict(kept[-ROWLESS_COUNT:])
 
     def compare(
-        self, sources: Iterable[Source] | None = None, *, reset_missing: bool = False, allow_loss: bool = False
+        self, sources: Iterable[MirrorSource] | None = None, *, reset_missing: bool = False, allow_loss: bool = False
     ) -> None:
         """Reads all refs, page by page, and writes the rows that differ. Waits for locked rows, but holds none then.
 
@@ -322,13 +322,13 @@ class Flusher:
                     restored += 1
         return restored
 
-    def count_behind(self, source: Source) -> int:
+    def count_behind(self, source: MirrorSource) -> int:
         """How many rows do not show their ref's value now; reads all of them, and writes nothing."""
         comparisons = self._comparisons([source], reset_missing=True)
         return sum(len(found.targets) for each in comparisons for found in iter(each.next_page, None))
 
     def _comparisons(
-        self, sources: Iterable[Source] | None = None, *, reset_missing: bool = False
+        self, sources: Iterable[MirrorSource] | None = None, *, reset_missing: bool = False
     ) -> Iterator[Comparison]:
         for source in self.sources() if sources is None else sources:
             for database in source.databases:

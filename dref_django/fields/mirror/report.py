@@ -37,7 +37,7 @@ Table: TypeAlias = tuple[Columns, str]
 
 
 @dataclass
-class Progress:
+class FieldProgress:
     """Of one field. Moments are on the monotonic clock."""
 
     flushed: int = 0
@@ -53,7 +53,7 @@ class Progress:
 
 class Reporter:
     def __init__(self) -> None:
-        self.progress: defaultdict[Table, Progress] = defaultdict(Progress)
+        self.progress: defaultdict[Table, FieldProgress] = defaultdict(FieldProgress)
         self._sent: object = None
         self._sent_at = -math.inf
 
@@ -76,14 +76,16 @@ def record_finding(backend: Backend, table: Table, finding: str) -> None:
     backend.execute([_write(backend, name, finding) if finding else Delete(name, op=new_idempotency_key())])
 
 
-def read_reports(backend: Backend, tables: Sequence[Table], timeout: float | None = None) -> dict[Table, Report]:
+def read_reports(backend: Backend, tables: Sequence[Table], timeout: float | None = None) -> dict[Table, TableReport]:
     subjects = _subjects(tables, timeout)
     reads = [Read(entry(kind, subject)) for subject in subjects.values() for kind in ("flusher", "finding")]
     replies = backend.execute(reads, timeout=timeout) if reads else []
-    return {table: Report(backend, *two) for table, *two in zip(subjects, replies[::2], replies[1::2], strict=True)}
+    return {
+        table: TableReport(backend, *two) for table, *two in zip(subjects, replies[::2], replies[1::2], strict=True)
+    }
 
 
-class Report:
+class TableReport:
     """What was last reported of one table."""
 
     def __init__(self, backend: Backend, flusher: Reply, finding: Reply) -> None:

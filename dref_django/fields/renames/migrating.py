@@ -21,7 +21,7 @@ from dref_django import backends
 from dref_django.exceptions import DRefError
 from dref_django.fields import names
 from dref_django.fields.databases import aliases, ownership
-from dref_django.fields.databases.records import Record
+from dref_django.fields.databases.records import JsonRecord
 from dref_django.fields.definitions import DRefField
 from dref_django.fields.migration_guard import GuardOperation, Plan, PlannedMigrations
 from dref_django.refs.catalog import label
@@ -42,7 +42,7 @@ class MoveJournal:
         self.ownership = ownership.Ownership(field, alias)
         self._alias = alias
         self.backend = backends.get_backend(field.ref_using)
-        self._entries = Record(self.backend, f"moves/{names.namespace(field.owner, alias)}", list)
+        self._entries = JsonRecord(self.backend, f"moves/{names.namespace(field.owner, alias)}", list)
 
     def note(self, migration: migrations.Migration, backwards: bool, move: Move) -> None:
         key = migration.replaces[-1] if migration.replaces else (migration.app_label, migration.name)

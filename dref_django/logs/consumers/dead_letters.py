@@ -47,7 +47,7 @@ class DeadLetter:
     place: Position
 
 
-def aside_name(log: Log[Any], consumer: str) -> str:
+def dead_letter_log_name(log: Log[Any], consumer: str) -> str:
     label = label_of(log, consumer)
     name = f"{label}:aside"
     return name if len(name) <= LONGEST_NAME else f"{label[: LONGEST_NAME - 15]}-{checksum(label):08x}:aside"

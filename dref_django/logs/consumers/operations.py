@@ -56,7 +56,9 @@ def seek(log: Log[Any], name: str, to: Start | Position | str, *, actor: str = "
     def moved(now: Checkpoint) -> Checkpoint | None:
         return None if now.position == position else now.moved(position, accepts_gap=to == "oldest")
 
-    is_new = old is None and stored.write(Checkpoint(position, dead_letters.aside_name(log, name), to == "oldest"))
+    is_new = old is None and stored.write(
+        Checkpoint(position, dead_letters.dead_letter_log_name(log, name), to == "oldest")
+    )
     is_changed = is_new or stored.change(moved) is not None
     return is_changed and _report(stored, f"was moved from {old.position if old else 'nowhere'} to {to}", actor)
 

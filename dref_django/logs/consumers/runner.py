@@ -35,7 +35,7 @@ AHEAD: Final = 100
 INTERRUPTED: Final = "its process has ended, or lost its lease, before the handler had returned"
 
 
-class Outcome(Enum):
+class StepOutcome(Enum):
     HANDLED = auto()
     MOVED = auto()
     """Something else has changed, and the next step can follow at once."""
@@ -48,8 +48,8 @@ class Outcome(Enum):
     DEPOSED = auto()
 
 
-class Step(NamedTuple):
-    outcome: Outcome
+class StepResult(NamedTuple):
+    outcome: StepOutcome
     pause: float = 0.0
     """With WAITING, the seconds until the next try."""
     error: BaseException | None = None
@@ -64,7 +64,7 @@ class _HookFailed(Exception):
     """A commit hook of the handler has raised the `__cause__`. The event is handled, and the checkpoint stored."""
 
 
-class Runner:
+class ConsumerRunner:
     """One consumer in one process, over any number of terms. `call` runs the handler of a consumer that is not atomic.
 
     Errors of the back end propagate. A result that could not be stored is kept, and the next step stores it first.
@@ -86,7 +86,7 @@ class Runner:
         self._ahead_of: Position | None = None
         self._seen: Position | None = None  # the newest event that this runner knows the log to have had
 
-    def step(self, token: int) -> Step:
+    def step(self, token: int) -> StepResult:
         """Does the next thing as the holder of the term `token`."""
         self.settle()
         if token != self._token and (refusal := self._claim(token)) is not None:
@@ -95,7 +95,7 @@ class Runner:
         if checkpoint is None or checkpoint.running is None or self._stored.was_set_back:  # else it has just written it
             checkpoint = self.look()
         if checkpoint is None or checkpoint.token != token:
-            return Step(Outcome.DEPOSED)
+            return StepResult(StepOutcome.DEPOSED)
         self.checkpoint = checkpoint
         return self._retry(checkpoint) if checkpoint.asked else self._go_on(checkpoint)
 
@@ -140,7 +140,7 @@ class Runner:
         if seen is not None and any(event.gap for event in self._log.read(after=seen, limit=1)):
             self._stored.change(lambda now: now.stopped_at(seen))
 
-    def _claim(self, token: int) -> Step | None:
+    def _claim(self, token: int) -> StepResult | None:
         """Returns None if the checkpoint now has this token."""
         old = self.look()
         if old is None and self.checkpoint is None and (why := why_undecided(self.consumer)):
@@ -152,7 +152,7 @@ class Runner:
         if token not in self._tokens:
             self._tokens.append(token)
         if not self._stored.write(new := replace(new, token=token, running=None)):
-            return Step(Outcome.MOVED)
+            return StepResult(StepOutcome.MOVED)
         if old is None and self.checkpoint is not None:
             self._report(logging.WARNING, "restored", "has stored its checkpoint again, which the back end had lost")
         elif died is not None:
@@ -162,12 +162,12 @@ class Runner:
         return None
 
     def _first_checkpoint(self) -> Checkpoint:
-        second = dead_letters.aside_name(self._log, self.consumer.name)
+        second = dead_letters.dead_letter_log_name(self._log, self.consumer.name)
         if self.consumer.start == "newest":
             return Checkpoint(self._log.info().last, second)
         return Checkpoint(origin(self._log.name), second, accepts_gap=True)
 
-    def _go_on(self, checkpoint: Checkpoint) -> Step:
+    def _go_on(self, checkpoint: Checkpoint) -> StepResult:
         if not self._ahead or self._ahead_of != checkpoint.position:
             self._ahead = deque(self._log.read(after=checkpoint.position, limit=AHEAD))
             self._ahead_of = checkpoint.position
@@ -184,27 +184,27 @@ class Runner:
             return self._stop(why_at_gap(self.consumer.label, checkpoint, event.position))
         self.why_stopped = ""
         if event is None:
-            return Step(Outcome.IDLE)
+            return StepResult(StepOutcome.IDLE)
         if checkpoint.failure is not None and (step := self._hold_back(checkpoint, event, checkpoint.failure)):
             return step
         return self._try(checkpoint, event)
 
-    def _pass_gap(self, checkpoint: Checkpoint) -> Step:
+    def _pass_gap(self, checkpoint: Checkpoint) -> StepResult:
         position = self._ahead.popleft().position if self._ahead and self._ahead[0].gap else checkpoint.position
         if position == origin(self._log.name) and self._log.info().bounds.ttl:
             position = replace(position, key=key_of_start(self._log._bind().now()))  # shows if a whole log has expired
         self._ahead_of, lost = position, position.number - checkpoint.position.number
         if self._stored.write(checkpoint.moved(position)) and checkpoint.position.number and lost > 0:
             self._report(logging.WARNING, "changed", f"has missed {counted(lost)} more since the gap was accepted")
-        return Step(Outcome.MOVED)
+        return StepResult(StepOutcome.MOVED)
 
-    def _stop(self, why: str) -> Step:
+    def _stop(self, why: str) -> StepResult:
         if not self.why_stopped:
             reports.stopped(self.consumer.label, why)
         self.why_stopped = why
-        return Step(Outcome.STOPPED)
+        return StepResult(StepOutcome.STOPPED)
 
-    def _hold_back(self, checkpoint: Checkpoint, event: Event[Any], failure: Failure) -> Step | None:
+    def _hold_back(self, checkpoint: Checkpoint, event: Event[Any], failure: Failure) -> StepResult | None:
         """Sets the event aside, or waits for its next try. None: that is due."""
         pause = self.consumer.pause_after(failure.tries)
         passed = (now_of(self._log) - failure.at).total_seconds()
@@ -214,30 +214,30 @@ class Runner:
                 if dead_letters.put(self._stored, checkpoint, event, failure):
                     text = f"has set event {event.position.number} aside after try {failure.tries}: {failure.error}"
                     self._report(logging.ERROR, "set_aside", text, event.position)
-                return Step(Outcome.MOVED)
+                return StepResult(StepOutcome.MOVED)
             except ValueError as error:
                 if is_due:
                     text = f"cannot set event {event.position.number} aside, and goes on trying it: {error}"
                     self._report(logging.ERROR, "failed", text, event.position)
-        return None if is_due else Step(Outcome.WAITING, pause - passed)
+        return None if is_due else StepResult(StepOutcome.WAITING, pause - passed)
 
-    def _retry(self, checkpoint: Checkpoint) -> Step:
+    def _retry(self, checkpoint: Checkpoint) -> StepResult:
         place = checkpoint.asked[0]
         for found in dead_letters.read(self._log, checkpoint, [place]):
             return self._try(checkpoint, found.event, place)
         if self._stored.write(checkpoint.without([place])):
             text = f"cannot try entry {place.number} of {checkpoint.aside_log!r} again: that log no longer has it"
             self._report(logging.ERROR, "failed", text)
-        return Step(Outcome.MOVED)
+        return StepResult(StepOutcome.MOVED)
 
     # --- one try --------------------------------------------------------------------------------------------------
 
-    def _try(self, checkpoint: Checkpoint, event: Event[Any], place: Position | None = None) -> Step:
+    def _try(self, checkpoint: Checkpoint, event: Event[Any], place: Position | None = None) -> StepResult:
         running = checkpoint.running
         if running is None or (running.position, running.aside) != (event.position, place):
             running = self._new_try(event, place)
             if not self._stored.write(replace(checkpoint, running=running)):
-                return Step(Outcome.MOVED)
+                return StepResult(StepOutcome.MOVED)
         self._running, succeeded = running, partial(self._succeeded, running)
         try:
             if self.consumer.atomic:
@@ -246,20 +246,20 @@ class Runner:
                 self._call(event)
         except _Overtaken:
             self._stored.doubt()
-            return Step(Outcome.MOVED)
+            return StepResult(StepOutcome.MOVED)
         except _HookFailed as failed:
             text = (
                 f"has handled event {running.position.number}, but an on_commit() hook has failed, and is not repeated"
             )
             self._report(logging.ERROR, "failed", text, running.position, failed.__cause__)
-            return Step(Outcome.HANDLED, error=failed.__cause__)
+            return StepResult(StepOutcome.HANDLED, error=failed.__cause__)
         except BaseException as error:
             self._stored.doubt()
             self._report_failure(running, checkpoint.after_failure(running, "", running.since), text_of(error), error)
             self._store(partial(self._failed, running, text_of(error)))
-            return Step(Outcome.FAILED if place is None else Outcome.MOVED, error=error)
+            return StepResult(StepOutcome.FAILED if place is None else StepOutcome.MOVED, error=error)
         self._store(succeeded)  # nothing is left to do if the handler's transaction has stored it
-        return Step(Outcome.HANDLED)
+        return StepResult(StepOutcome.HANDLED)
 
     def _call_atomically(self, event: Event[Any], succeeded: Rule) -> None:
         """The checkpoint is written last, so that a handler which hangs does not keep its row locked."""

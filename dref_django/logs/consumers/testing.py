@@ -14,7 +14,7 @@ from dref_django.logs.events import Event
 from dref_django.logs.log import Log
 
 from .declared import Consumer, consumers, consumers_of
-from .runner import Outcome, Runner
+from .runner import ConsumerRunner, StepOutcome
 
 
 def consume(what: Log[Any] | Callable[..., Any], *, raise_errors: bool = True) -> int:
@@ -48,16 +48,16 @@ def _consume(consumer: Consumer, raise_errors: bool) -> int:
         result = consumer.handler(event)
         return async_to_sync(_awaited)(result) if inspect.isawaitable(result) and not consumer.atomic else result
 
-    runner, token, handled = Runner(consumer, call), secrets.randbits(62) + 1, 0
+    runner, token, handled = ConsumerRunner(consumer, call), secrets.randbits(62) + 1, 0
     while True:
         step = runner.step(token)
         if step.error is not None and (raise_errors or not isinstance(step.error, Exception)):
             raise step.error
-        if step.outcome is Outcome.STOPPED and raise_errors:
+        if step.outcome is StepOutcome.STOPPED and raise_errors:
             raise AssertionError(runner.why_stopped)
-        if step.outcome not in (Outcome.HANDLED, Outcome.MOVED, Outcome.FAILED):
+        if step.outcome not in (StepOutcome.HANDLED, StepOutcome.MOVED, StepOutcome.FAILED):
             return handled
-        handled += step.outcome is Outcome.HANDLED
+        handled += step.outcome is StepOutcome.HANDLED
 
 
 async def _awaited(job: Awaitable[Any]) -> None:

@@ -28,7 +28,7 @@ from . import reports
 from .checks import why_not_atomic
 from .connections import Connections, close_broken
 from .declared import Consumer, election_of
-from .runner import Outcome, Runner, Step
+from .runner import ConsumerRunner, StepOutcome, StepResult
 from .states import state_of, why_failing
 
 POLL: Final = 1.0
@@ -50,7 +50,7 @@ class ConsumerWorker:
         """Why it has ended before its time."""
         self._drain = drain
         self._drain_to: int | None = None
-        self._runner = Runner(consumer, self._call)
+        self._runner = ConsumerRunner(consumer, self._call)
         # Also those of its former names, which hosts of the release before hold. All hosts take them in one order.
         self._elections = [election_of(consumer.log, name) for name in sorted(consumer.names)]
         self._supervisor = Supervisor(f"consuming {consumer.label!r}", consumer.log.using, expected=(DRefError,))
@@ -110,7 +110,7 @@ class ConsumerWorker:
         if binding.bounds is None or binding.bounds.ttl:  # a quiet log would expire, and that would be a gap
             drive(binding.backend, writing.keep_alive(binding, create=binding.bounds is not None))
         step = self._runner.step(token)
-        if step.outcome in (Outcome.HANDLED, Outcome.MOVED):
+        if step.outcome in (StepOutcome.HANDLED, StepOutcome.MOVED):
             close_broken()
         else:
             self._connections.release()
@@ -130,12 +130,12 @@ class ConsumerWorker:
                 return None
         return token
 
-    def _pause(self, step: Step) -> None:
-        if step.outcome is Outcome.DEPOSED:
+    def _pause(self, step: StepResult) -> None:
+        if step.outcome is StepOutcome.DEPOSED:
             self._resign()
-        if step.outcome is Outcome.IDLE and not self._stopping.is_set():
+        if step.outcome is StepOutcome.IDLE and not self._stopping.is_set():
             self._wakes.wait(POLL)
-        elif step.outcome in (Outcome.WAITING, Outcome.STOPPED, Outcome.DEPOSED):
+        elif step.outcome in (StepOutcome.WAITING, StepOutcome.STOPPED, StepOutcome.DEPOSED):
             self._stopping.wait(min(step.pause or POLL, POLL))
 
     def _stand_by(self) -> None:
@@ -150,18 +150,22 @@ class ConsumerWorker:
                 self._end()
         self._stopping.wait(POLL)
 
-    def _end_if_drained(self, step: Step) -> None:
-        if step.outcome is Outcome.STOPPED:
+    def _end_if_drained(self, step: StepResult) -> None:
+        if step.outcome is StepOutcome.STOPPED:
             self._end(self._runner.why_stopped)
-        elif step.outcome is Outcome.IDLE:
+        elif step.outcome is StepOutcome.IDLE:
             self._end()
-        elif step.outcome in (Outcome.HANDLED, Outcome.FAILED):
+        elif step.outcome in (StepOutcome.HANDLED, StepOutcome.FAILED):
             checkpoint = self._runner.checkpoint
             if checkpoint is None or checkpoint.asked:
                 return
-            if step.outcome is Outcome.FAILED and checkpoint.failure and self._keeps_failing(checkpoint.failure.tries):
+            if (
+                step.outcome is StepOutcome.FAILED
+                and checkpoint.failure
+                and self._keeps_failing(checkpoint.failure.tries)
+            ):
                 self._end(why_failing(self.consumer.label, checkpoint.failure))
-            elif step.outcome is Outcome.HANDLED and self._is_drained(checkpoint.position.number):
+            elif step.outcome is StepOutcome.HANDLED and self._is_drained(checkpoint.position.number):
                 self._end()
 
     def _is_drained(self, number: int) -> bool:
@@ -225,7 +229,7 @@ class ConsumerWorker:
         return f"the handler has not returned within its time_limit of {self.consumer.time_limit:g} s"
 
 
-class Workers:
+class ConsumerWorkers:
     """Runs each consumer on a thread of its own, and watches their time limits.
 
     A thread cannot be ended. So when a handler is stuck, all stop, and the caller should end the process.

@@ -14,16 +14,16 @@ from dref_django.backends import settings as conf
 from dref_django.backends.identity import comparison
 from dref_django.backups import clocks, restore
 from dref_django.backups.backup import back_up
-from dref_django.backups.entries import Refused
-from dref_django.backups.file import Header, Reader
+from dref_django.backups.entries import TransferRefused
+from dref_django.backups.file import BackupReader, Header
 from dref_django.exceptions import DRefError
 from dref_django.fields.databases import ownership
 
 from .console.arguments import add_using, duration_from
-from .console.transfer import Transfer
+from .console.transfer import TransferCommand
 
 
-class Backup(Transfer):
+class BackupCommand(TransferCommand):
     help = "Saves all refs, fields, histories, rollouts, logs and states of schedules in a file, while the site runs."
     refused = "No backup was made; an earlier file is as it was."
 
@@ -40,7 +40,7 @@ class Backup(Transfer):
             self.stdout.write(f"Not in this file: {', '.join(others)}. Save each with --using.")
 
 
-class Restore(Transfer):
+class RestoreCommand(TransferCommand):
     help = "Writes the refs of a backup into a back end of any kind, while the site runs."
     refused = "Nothing was changed."
 
@@ -63,9 +63,11 @@ class Restore(Transfer):
 
     def transfer(self, options: dict[str, Any]) -> None:
         with options["file"].open("rb") as opened:
-            file = Reader(opened)
+            file = BackupReader(opened)
             if not options["using"] and file.header.alias not in conf.aliases():
-                raise Refused(f"This project has no back end {file.header.alias!r}. Name the target with --using.")
+                raise TransferRefused(
+                    f"This project has no back end {file.header.alias!r}. Name the target with --using."
+                )
             target = backends.get_backend(options["using"] or file.header.alias)
             work = restore.Restore(file, target, self.progress, self.warn)
             if options["check"]:

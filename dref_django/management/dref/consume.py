@@ -13,7 +13,7 @@ from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.logs import discovery
 from dref_django.logs.consumers.declared import Consumer, consumers
-from dref_django.logs.consumers.worker import STOP_WITHIN, Workers
+from dref_django.logs.consumers.worker import STOP_WITHIN, ConsumerWorkers
 
 from .console import exits
 from .console.arguments import duration_from
@@ -24,7 +24,7 @@ EXIT_WITHIN: Final = 10.0
 """Seconds that Python has to exit while a handler still runs."""
 
 
-class Consume(BaseCommand):
+class ConsumeCommand(BaseCommand):
     help = "Runs the consumers of logs, until it is ended. Run it on any number of hosts: each consumer works on one."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -44,7 +44,7 @@ class Consume(BaseCommand):
                 "other modules, import it in the ready() of its app."
             )
         chosen = _chosen(options["names"])
-        workers = Workers(chosen, drain=options["drain"], stop_within=options["grace"])
+        workers = ConsumerWorkers(chosen, drain=options["drain"], stop_within=options["grace"])
         in_use = [backends.get_backend(each.log.using) for each in chosen]
         if any(each.is_process_local for each in in_use) and not conf.is_test_run():
             self.stderr.write("Warning: on the memory back end, this process sees no events of other processes.")

@@ -16,7 +16,7 @@ from dref_django.backends.identity import comparison
 from dref_django.backends.urls import is_url
 from dref_django.backups import clocks, receipts
 from dref_django.backups.copy import Copier, no_progress
-from dref_django.backups.entries import EmptySource, Progress, Refused, is_empty
+from dref_django.backups.entries import EmptySource, Progress, TransferRefused, is_empty
 from dref_django.backups.source import Source
 from dref_django.core.concurrency.waker import Waker
 from dref_django.core.parsing import bare
@@ -25,10 +25,10 @@ from dref_django.exceptions import DRefError, OutcomeUnknown, Unavailable
 from .console import exits
 from .console.arguments import duration_from
 from .console.signals import SIGNAL_CHECK_INTERVAL
-from .console.transfer import Transfer, ending_with
+from .console.transfer import TransferCommand, ending_with
 
 
-class CopyCommand(Transfer):
+class CopyCommand(TransferCommand):
     help = "Copies all refs, fields, histories and logs to another back end, and follows their changes until Ctrl-C."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -55,7 +55,7 @@ class CopyCommand(Transfer):
             copier = Copier(source, target, overwrite=options["overwrite"])
             goes_on = copier.has_begun and not (options["once"] and options["overwrite"])
             if not goes_on and not options["overwrite"] and not is_empty(target):
-                raise Refused(
+                raise TransferRefused(
                     f"{_shown(names[1], 'The target')} has refs already; --overwrite replaces those of the same name."
                 )
             copier.check(self.progress)

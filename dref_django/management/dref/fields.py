@@ -13,7 +13,7 @@ from dref_django.backends.identity.comparison import find_loss
 from dref_django.fields.databases import ownership
 from dref_django.fields.lifecycle import orphans
 from dref_django.fields.mirror.flusher import LAG, LOCK, Flusher, mirrored_columns
-from dref_django.fields.mirror.report import Report, read_reports
+from dref_django.fields.mirror.report import TableReport, read_reports
 from dref_django.locks.inspection import LockInfo, lock_info
 from dref_django.refs.catalog import label
 
@@ -36,7 +36,7 @@ def _check_databases(chosen: list[str] | None) -> None:
         raise CommandError(f"--database {min(unknown)!r} is not an alias of DATABASES")
 
 
-def _holder(flusher: Flusher, report: Report) -> LockInfo | None:
+def _holder(flusher: Flusher, report: TableReport) -> LockInfo | None:
     """The flusher may have been started with other options, or be of an earlier release."""
     for name in dict.fromkeys([report.lock or flusher.lock_name, flusher.lock_name, LOCK]):
         info = lock_info(name, using=flusher.using)

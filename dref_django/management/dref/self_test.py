@@ -1,4 +1,4 @@
-"""The probes that `manage.py dref doctor` runs after the system checks. They leave nothing behind."""
+"""The self-test that `manage.py dref doctor` runs after the system checks. It leaves nothing behind."""
 
 from __future__ import annotations
 

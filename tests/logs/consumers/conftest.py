@@ -6,7 +6,7 @@ import pytest
 from dref_django import Log
 from dref_django.logs.consumers import declared, worker
 from dref_django.logs.consumers.states import states
-from dref_django.logs.consumers.worker import Workers
+from dref_django.logs.consumers.worker import ConsumerWorkers
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 
@@ -61,7 +61,7 @@ def reported(caplog, event):
 @contextmanager
 def host(consumers=None, **options):
     """What `manage.py dref consume` runs, on a thread."""
-    workers = Workers(consumers or declared.consumers(), **{"stop_within": PATIENCE, **options})
+    workers = ConsumerWorkers(consumers or declared.consumers(), **{"stop_within": PATIENCE, **options})
     thread = threading.Thread(target=workers.run, daemon=True)
     thread.start()
     try:

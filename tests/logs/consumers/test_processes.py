@@ -19,8 +19,8 @@ from dref_django.logs.consumers import declared
 from dref_django.management.dref import consume
 
 declared.TTL, consume.EXIT_WITHIN = {ttl}, 0.1
-stopping, stop = threading.Event(), consume.Workers.stop
-consume.Workers.stop = lambda self: (stop(self), stopping.set())
+stopping, stop = threading.Event(), consume.ConsumerWorkers.stop
+consume.ConsumerWorkers.stop = lambda self: (stop(self), stopping.set())
 
 def bill(event):
     say("began", event.value)

@@ -9,7 +9,7 @@ from dref_django.core.commands import Delete, Write
 from dref_django.logs.consumers import dead_letters, operations
 from dref_django.logs.consumers.checkpoints import Stored, checkpoint_name
 from dref_django.logs.consumers.declared import consumers
-from dref_django.logs.consumers.runner import Outcome, Runner
+from dref_django.logs.consumers.runner import ConsumerRunner, StepOutcome
 from dref_django.logs.consumers.states import states
 from dref_django.logs.consumers.testing import consume
 from dref_django.logs.log import undeclared
@@ -22,9 +22,9 @@ pytestmark = pytest.mark.usefixtures("clock")
 
 def run(runner=None, token=1):
     """Takes steps until the runner has to wait, and returns why."""
-    runner = runner or Runner(consumers()[0])
+    runner = runner or ConsumerRunner(consumers()[0])
     for _ in range(1000):
-        if (outcome := runner.step(token).outcome) not in (Outcome.HANDLED, Outcome.MOVED, Outcome.FAILED):
+        if (outcome := runner.step(token).outcome) not in (StepOutcome.HANDLED, StepOutcome.MOVED, StepOutcome.FAILED):
             return outcome
     raise AssertionError("it never waits")
 
@@ -40,9 +40,9 @@ def die_in_handler(log, token):
     def call(event):
         copies.append(backend.copy())
 
-    runner = Runner(consumers()[0], call)
+    runner = ConsumerRunner(consumers()[0], call)
     while not copies:
-        if runner.step(token).outcome is Outcome.WAITING:
+        if runner.step(token).outcome is StepOutcome.WAITING:
             backend.clock.advance(60)
     backends.install("default", copies[0])
 
@@ -62,7 +62,7 @@ def test_on_every_back_end_it_goes_on_where_it_has_stopped(every_backend, orders
 class TestStart:
     def test_by_default_with_the_oldest_event_that_is_kept(self):
         bill = billing(filled(Log("orders", keep=3), range(6)))
-        assert run() is Outcome.IDLE
+        assert run() is StepOutcome.IDLE
         assert bill.handled == [3, 4, 5]
 
     def test_newest_counts_only_the_first_time(self, orders):
@@ -77,7 +77,7 @@ class TestStart:
         bill = billing(log)
         run()
         filled(log, range(5))
-        assert (run(token=2), bill.tried) == (Outcome.STOPPED, [])
+        assert (run(token=2), bill.tried) == (StepOutcome.STOPPED, [])
 
     def test_consumers_of_one_log_do_not_hold_each_other_up(self, orders):
         bill, mail = billing(filled(orders, [1, 2]), bad=[1]), billing(orders, name="mail")
@@ -91,12 +91,12 @@ class TestFailures:
         run()
         for tries, pause in enumerate([1, 2, 4, 8, 16, 32, 60, 60], 1):
             clock.advance(pause - 0.01)
-            assert (run(token=tries), len(bill.tried)) == (Outcome.WAITING, tries)
+            assert (run(token=tries), len(bill.tried)) == (StepOutcome.WAITING, tries)
             clock.advance(0.01)
             run(token=tries)
         bill.bad.clear()
         clock.advance(60)
-        assert (run(), bill.handled) == (Outcome.IDLE, [1, 2])
+        assert (run(), bill.handled) == (StepOutcome.IDLE, [1, 2])
         assert (state(orders).failure, state(orders).failures) == (None, 9)
 
     def test_a_failure_is_logged_and_shown(self, orders, caplog):
@@ -111,13 +111,13 @@ class TestFailures:
 
     def test_sys_exit_in_a_handler_is_a_failure(self, orders):
         filled(orders, [1]).consumer("billing")(lambda event: sys.exit(3))
-        assert (run(), state(orders).failure.error) == (Outcome.WAITING, "SystemExit: 3")
+        assert (run(), state(orders).failure.error) == (StepOutcome.WAITING, "SystemExit: 3")
 
     def test_after_its_tries_an_event_is_set_aside(self, orders, clock, caplog):
         bill = billing(filled(orders, [1, 2, 3]), bad=[2], tries=2)
         run()
         clock.advance(1)
-        assert (run(), bill.tried) == (Outcome.IDLE, [1, 2, 2, 3])
+        assert (run(), bill.tried) == (StepOutcome.IDLE, [1, 2, 2, 3])
         (found,) = operations.set_aside(orders, "billing")
         original = orders.read()[1]
         assert (found.event.value, found.event.position, found.event.when) == (2, original.position, original.when)
@@ -127,26 +127,26 @@ class TestFailures:
     def test_an_event_that_does_not_decode_is_kept_whole(self, orders):
         undeclared("orders").append("text")
         bill = billing(filled(orders, [2]), tries=1)
-        assert (run(), bill.handled) == (Outcome.IDLE, [2])
+        assert (run(), bill.handled) == (StepOutcome.IDLE, [2])
         assert "InvalidValue" in operations.set_aside(orders, "billing")[0].failure.error
         deploy()
         mended = billing(Log("orders", type=int | str))
         operations.retry(orders, "billing")
-        assert (run(), mended.handled) == (Outcome.IDLE, ["text"])
+        assert (run(), mended.handled) == (StepOutcome.IDLE, ["text"])
 
     def test_an_event_that_kills_its_process_is_set_aside(self, orders, caplog):
         bill = billing(filled(orders, [1, 2]), tries=2)
         die_in_handler(orders, token=1)
         die_in_handler(orders, token=2)
-        assert (run(token=3), bill.handled, waiting(orders)) == (Outcome.IDLE, [2], [1])
+        assert (run(token=3), bill.handled, waiting(orders)) == (StepOutcome.IDLE, [2], [1])
         assert ["its process has ended" in line for line in reported(caplog, "failed")] == [True, True]
 
     def test_a_holder_that_is_idle_or_leaves_blames_no_event(self, orders):
         bill = billing(filled(orders, [1]), tries=1)
         run(token=1)
         filled(orders, [2, 3])
-        second = Runner(consumers()[0])
-        assert second.step(2).outcome is Outcome.HANDLED
+        second = ConsumerRunner(consumers()[0])
+        assert second.step(2).outcome is StepOutcome.HANDLED
         second.leave()
         run(token=3)
         assert (bill.handled, state(orders).failures) == ([1, 2, 3], 0)
@@ -162,20 +162,20 @@ class TestFailures:
             if event.value == 1:
                 outage.setattr(backends.get_backend(), "send", away)
 
-        runner = Runner(consumers()[0], call)
+        runner = ConsumerRunner(consumers()[0], call)
         with monkeypatch.context() as outage, pytest.raises(Unavailable):
             run(runner)
-        assert (run(runner, token=2), bill.tried, state(orders).failures) == (Outcome.IDLE, [1, 2], 0)
+        assert (run(runner, token=2), bill.tried, state(orders).failures) == (StepOutcome.IDLE, [1, 2], 0)
 
     def test_a_full_second_log_holds_the_consumer_up_and_loses_nothing(self, orders, monkeypatch, clock, caplog):
         monkeypatch.setattr(dead_letters, "KEEP", 3)
         billing(filled(orders, range(6)), bad=range(6), tries=1)
-        assert (run(), waiting(orders)) == (Outcome.WAITING, [0, 1, 2])
+        assert (run(), waiting(orders)) == (StepOutcome.WAITING, [0, 1, 2])
         clock.advance(1)
         run()
         assert any("--discard orders:billing" in line for line in reported(caplog, "failed"))
         operations.discard(orders, "billing")
-        assert (run(), waiting(orders)) == (Outcome.IDLE, [3, 4, 5])
+        assert (run(), waiting(orders)) == (StepOutcome.IDLE, [3, 4, 5])
 
     def test_the_longest_names_have_a_second_log(self):
         log = filled(Log("o" * 100), [1])
@@ -187,21 +187,21 @@ class TestFailures:
 class TestHolders:
     def test_a_deposed_holder_cannot_move_the_checkpoint(self, orders, clock):
         bill = billing(filled(orders, [1, 2, 3]), bad=[1])
-        old = Runner(consumers()[0], lambda event: run(token=2))
-        assert run(old) is Outcome.DEPOSED
+        old = ConsumerRunner(consumers()[0], lambda event: run(token=2))
+        assert run(old) is StepOutcome.DEPOSED
         old.leave()
         assert (state(orders).position.number, state(orders).failure.tries) == (0, 1)
         bill.bad.clear()
         clock.advance(1)
-        assert (run(token=2), bill.handled) == (Outcome.IDLE, [1, 2, 3])
+        assert (run(token=2), bill.handled) == (StepOutcome.IDLE, [1, 2, 3])
 
     def test_a_lost_checkpoint_is_stored_again(self, orders, caplog):
         bill = billing(filled(orders, [1]), start="oldest")
-        runner = Runner(consumers()[0])
+        runner = ConsumerRunner(consumers()[0])
         run(runner)
         backends.get_backend().execute([Delete(checkpoint_name("orders", "billing"))])
         orders.append(2)
-        assert (run(runner), run(runner, token=2), bill.handled) == (Outcome.DEPOSED, Outcome.IDLE, [1, 2])
+        assert (run(runner), run(runner, token=2), bill.handled) == (StepOutcome.DEPOSED, StepOutcome.IDLE, [1, 2])
         assert reported(caplog, "restored")
 
     def test_a_damaged_checkpoint_stops_it_until_a_seek(self, orders):
@@ -211,26 +211,26 @@ class TestHolders:
             run()
         assert "damaged" in state(orders).stopped
         assert operations.seek(orders, "billing", orders.read()[0].position)
-        assert (run(), bill.handled) == (Outcome.IDLE, [2])
+        assert (run(), bill.handled) == (StepOutcome.IDLE, [2])
 
 
 class TestGaps:
     def test_it_stops_and_says_so_until_the_gap_is_accepted(self, caplog):
         log = filled(Log("orders", keep=3), [1])
-        bill, runner = billing(log), Runner(consumers()[0])
+        bill, runner = billing(log), ConsumerRunner(consumers()[0])
         run(runner)
         assert not operations.accept_gap(log, "billing")
         filled(log, range(2, 8))
-        assert (run(runner), run(runner), bill.handled) == (Outcome.STOPPED, Outcome.STOPPED, [1])
+        assert (run(runner), run(runner), bill.handled) == (StepOutcome.STOPPED, StepOutcome.STOPPED, [1])
         assert reported(caplog, "stopped") == [f"dref: {state(log).stopped}"]
         assert "after event 1: it has missed 3 events" in state(log).stopped
         assert operations.accept_gap(log, "billing")
         assert not state(log).stopped
         log.append(8)  # a busy log is trimmed further meanwhile
-        assert (run(runner), bill.handled) == (Outcome.IDLE, [1, 6, 7, 8])
+        assert (run(runner), bill.handled) == (StepOutcome.IDLE, [1, 6, 7, 8])
         assert "1 event more" in reported(caplog, "changed")[-1]
         filled(log, range(9, 20))
-        assert run(runner) is Outcome.STOPPED
+        assert run(runner) is StepOutcome.STOPPED
 
     @pytest.mark.parametrize("loss", [Log.clear, Log.delete])
     def test_a_log_that_was_emptied_is_a_gap(self, orders, loss):
@@ -238,26 +238,26 @@ class TestGaps:
         run()
         loss(filled(orders, [3]))
         filled(orders, [4, 5, 6])
-        assert run() is Outcome.STOPPED
+        assert run() is StepOutcome.STOPPED
         operations.accept_gap(orders, "billing")
-        assert (run(), bill.handled) == (Outcome.IDLE, [1, 2, 4, 5, 6])
+        assert (run(), bill.handled) == (StepOutcome.IDLE, [1, 2, 4, 5, 6])
 
     def test_a_log_that_has_come_and_gone_is_a_gap(self, clock):
         log = Log("orders", ttl=10)
         billing(log)
-        assert run() is Outcome.IDLE
+        assert run() is StepOutcome.IDLE
         log.append(1)
         clock.advance(1000)
-        assert run() is Outcome.STOPPED
+        assert run() is StepOutcome.STOPPED
         operations.accept_gap(log, "billing")
-        assert run() is Outcome.IDLE
+        assert run() is StepOutcome.IDLE
 
     def test_a_failing_event_that_is_trimmed_becomes_a_gap(self, clock):
         log = filled(Log("orders", ttl=10), [1])
         billing(log, bad=[1])
         run()
         clock.advance(11)
-        assert run() is Outcome.STOPPED
+        assert run() is StepOutcome.STOPPED
         with pytest.raises(ValueError, match="accept the gap"):
             operations.skip(log, "billing")
 
@@ -269,7 +269,7 @@ class TestBackEndThatWasSetBack:
 
     @pytest.fixture
     def runner(self, bill):
-        runner = Runner(consumers()[0])
+        runner = ConsumerRunner(consumers()[0])
         run(runner)
         return runner
 
@@ -280,22 +280,26 @@ class TestBackEndThatWasSetBack:
         run(runner)
         backends.install("default", snapshot)
         filled(orders, [5, 6, 7])
-        assert (run(runner, token), run(token=3), bill.handled) == (Outcome.STOPPED, Outcome.STOPPED, [1, 2, 3, 4])
+        assert (run(runner, token), run(token=3), bill.handled) == (
+            StepOutcome.STOPPED,
+            StepOutcome.STOPPED,
+            [1, 2, 3, 4],
+        )
         assert reported(caplog, "stopped")[0] == f"dref: {state(orders).stopped}"
         assert "the back end was set back" in state(orders).stopped
         assert (state(orders).stopped.endswith("go on with event 3"), state(orders).lag) == (True, 3)
         assert operations.accept_gap(orders, "billing")
-        assert (run(runner, token=4), bill.handled) == (Outcome.IDLE, [1, 2, 3, 4, 5, 6, 7])
+        assert (run(runner, token=4), bill.handled) == (StepOutcome.IDLE, [1, 2, 3, 4, 5, 6, 7])
 
     def test_events_that_it_has_read_and_not_yet_handled_count(self, orders, bill, runner):
         filled(orders, [3, 4])
         snapshot = backends.get_backend().copy()
         orders.append(5)
-        assert runner.step(1).outcome is Outcome.HANDLED
+        assert runner.step(1).outcome is StepOutcome.HANDLED
         backends.install("default", snapshot)
-        assert run(runner) is Outcome.STOPPED
+        assert run(runner) is StepOutcome.STOPPED
         operations.accept_gap(orders, "billing")
-        assert (run(runner), bill.handled[-2:]) == (Outcome.IDLE, [3, 4])
+        assert (run(runner), bill.handled[-2:]) == (StepOutcome.IDLE, [3, 4])
 
     def test_it_goes_back_if_no_event_is_lost(self, orders, bill, runner):
         """On postgres the rows of those events are gone with the checkpoint."""
@@ -303,7 +307,7 @@ class TestBackEndThatWasSetBack:
         snapshot = backends.get_backend().copy()
         run(runner)
         backends.install("default", snapshot)
-        assert (run(runner), bill.handled) == (Outcome.IDLE, [1, 2, 3, 4, 3, 4])
+        assert (run(runner), bill.handled) == (StepOutcome.IDLE, [1, 2, 3, 4, 3, 4])
 
     def test_a_restore_takes_it_back_without_a_stop(self, orders, bill, runner, clock, tmp_path):
         assert dref("backup", str(tmp_path / "file")).code == 0
@@ -312,7 +316,7 @@ class TestBackEndThatWasSetBack:
         clock.advance(60)  # a restore waits until the back end's clock has passed that of the file
         assert dref("restore", str(tmp_path / "file"), "--replace").code == 0
         orders.append(5)
-        assert (run(runner), bill.handled) == (Outcome.IDLE, [1, 2, 3, 4, 5])
+        assert (run(runner), bill.handled) == (StepOutcome.IDLE, [1, 2, 3, 4, 5])
 
 
 class TestRenames:
@@ -320,17 +324,17 @@ class TestRenames:
         consume(billing(filled(orders, [1]), name="invoices"))
         deploy()
         bill = billing(orders)
-        assert (run(), bill.tried) == (Outcome.STOPPED, [])
+        assert (run(), bill.tried) == (StepOutcome.STOPPED, [])
         assert "formerly='invoices'" in state(orders).stopped
         assert [(each.name, each.declared) for each in states(orders)] == [("billing", True), ("invoices", False)]
         assert operations.forget(orders, "invoices")
-        assert (run(), bill.tried) == (Outcome.IDLE, [1])
+        assert (run(), bill.tried) == (StepOutcome.IDLE, [1])
 
     def test_a_new_one_starts_beside_others_when_it_says_where(self, orders):
         consume(billing(filled(orders, [1]), name="invoices"))
         deploy()
         bill = billing(orders, start="oldest")
-        assert (run(), bill.tried) == (Outcome.IDLE, [1])
+        assert (run(), bill.tried) == (StepOutcome.IDLE, [1])
 
     def test_releases_take_turns_and_share_what_was_set_aside(self, orders):
         handled = []
@@ -350,7 +354,7 @@ class TestRenames:
 
 class TestOperators:
     def test_skip_takes_only_the_failing_event_and_needs_no_declaration(self, orders):
-        bill, runner = billing(filled(orders, [1, 2, 3]), bad=[2]), Runner(consumers()[0])
+        bill, runner = billing(filled(orders, [1, 2, 3]), bad=[2]), ConsumerRunner(consumers()[0])
         first, second, _ = (each.position for each in orders.read())
         assert not operations.skip(orders, "billing")
         run(runner)
@@ -358,7 +362,7 @@ class TestOperators:
         assert not operations.skip(undeclared("orders"), "billing", first)
         assert operations.skip(undeclared("orders"), "billing", str(second))
         assert not operations.skip(undeclared("orders"), "billing")
-        assert (run(runner), bill.handled, waiting(orders)) == (Outcome.IDLE, [1, 3], [2])
+        assert (run(runner), bill.handled, waiting(orders)) == (StepOutcome.IDLE, [1, 3], [2])
 
     def test_a_skip_that_loses_the_race_sets_nothing_aside(self, orders):
         bill = billing(filled(orders, [1]), bad=[1])
@@ -372,10 +376,10 @@ class TestOperators:
 
     def test_a_seek_is_not_undone_by_the_handler_that_is_running(self, orders):
         bill = billing(filled(orders, [1, 2, 3]))
-        run(Runner(consumers()[0], lambda event: (bill(event), operations.seek(orders, "billing", "newest"))))
+        run(ConsumerRunner(consumers()[0], lambda event: (bill(event), operations.seek(orders, "billing", "newest"))))
         assert (bill.handled, state(orders).lag) == ([1], 0)
         assert operations.seek(orders, "billing", "oldest")
-        assert (run(), bill.handled) == (Outcome.IDLE, [1, 1, 2, 3])
+        assert (run(), bill.handled) == (StepOutcome.IDLE, [1, 1, 2, 3])
 
     def test_seek_refuses_what_it_could_not_go_on_from(self):
         log = Log("orders", keep=1)
@@ -391,7 +395,7 @@ class TestOperators:
         one, two, _ = (each.position for each in orders.read())
         bill.bad, bill.tried = {1}, []
         assert operations.retry(orders, "billing", [one, two])
-        assert (run(), bill.tried, waiting(orders), state(orders).failure) == (Outcome.IDLE, [1, 2], [1, 3], None)
+        assert (run(), bill.tried, waiting(orders), state(orders).failure) == (StepOutcome.IDLE, [1, 2], [1, 3], None)
         assert operations.discard(orders, "billing", [one])
         assert not operations.discard(orders, "billing", [one])
         assert waiting(orders) == [3]
@@ -401,7 +405,7 @@ class TestOperators:
         run()
         bill.bad.clear()
         filled(orders, [2, 3])
-        run(Runner(consumers()[0], lambda event: (bill(event), operations.retry(orders, "billing"))))
+        run(ConsumerRunner(consumers()[0], lambda event: (bill(event), operations.retry(orders, "billing"))))
         assert bill.handled == [2, 1, 3]
 
     def test_a_second_log_that_was_cleared_is_reported(self, orders, caplog):
@@ -409,7 +413,7 @@ class TestOperators:
         run()
         undeclared("orders:billing:aside").clear()
         operations.retry(orders, "billing")
-        assert (run(), state(orders).aside) == (Outcome.IDLE, 0)
+        assert (run(), state(orders).aside) == (StepOutcome.IDLE, 0)
         assert "no longer has it" in reported(caplog, "failed")[-1]
 
     def test_forget_refuses_while_events_are_set_aside(self, orders):

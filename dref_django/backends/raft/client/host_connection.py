@@ -23,7 +23,7 @@ from dref_django.backends.raft.node.waiting import why_waiting
 from dref_django.backends.raft.options import Options, Role
 from dref_django.backends.raft.requests import Answer, Answered, Ask, Question, ignore, pack_question
 from dref_django.backends.raft.transport import Channel, TransportError, dial
-from dref_django.core.concurrency.jitter import chance
+from dref_django.core.concurrency.jitter import rng
 
 PATIENCE: Final = 1.5
 """Seconds within which a node must send something while a question is open."""
@@ -72,7 +72,7 @@ class HostConnection:
                 why = why_waiting(options.data_dir) or f"no process of this machine hosts the node ({error})"
                 raise NoHost(why) from error
         places = list(await find_places(options))
-        chance.shuffle(places)
+        rng.shuffle(places)
         places.sort(key=lambda place: place == last)
         trouble = "the settings name no nodes"
         tls = options.dial_tls

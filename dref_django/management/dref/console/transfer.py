@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from django.core.management.base import BaseCommand, CommandError
 
-from dref_django.backups.entries import EmptySource, Refused
+from dref_django.backups.entries import EmptySource, TransferRefused
 
 from . import exits
 from .signals import handling
@@ -27,7 +27,7 @@ def ending_with(handler: Callable[[int, Any], object]) -> AbstractContextManager
     return handling((signal.SIGINT, signal.SIGTERM), handler)
 
 
-class Transfer(BaseCommand):
+class TransferCommand(BaseCommand):
     refused = ""
     """Added to the reason when the command refuses, or cannot use its file."""
 
@@ -40,7 +40,7 @@ class Transfer(BaseCommand):
         try:
             with ending_with(signal.default_int_handler):
                 self.transfer(options)
-        except (Refused, OSError) as error:
+        except (TransferRefused, OSError) as error:
             code = exits.NO if isinstance(error, EmptySource) else exits.USAGE
             raise CommandError(f"{str(error).rstrip('.')}. {self.refused}".strip(), returncode=code) from error
         except KeyboardInterrupt:

@@ -16,7 +16,7 @@ from django.utils.module_loading import import_string
 
 from dref_django.core.deprecation import old_names
 from dref_django.core.parsing import bare
-from dref_django.core.process import hypercorn_exit, lifecycle, uvicorn_exit
+from dref_django.core.process import hypercorn_exit, lifecycle, rq_exit, runserver_exit, uvicorn_exit
 
 from . import settings as conf
 from .base import DEFAULT_ALIAS, Backend, Params
@@ -43,6 +43,7 @@ def get_backend(alias: str = DEFAULT_ALIAS) -> Backend:
         if alias not in _backends:
             _backends[alias] = guarded(make_backend(conf.configuration_in_use(alias)))
             uvicorn_exit.install()
+            rq_exit.install()
             if conf.is_forgotten() and not conf.is_replaced_in_tests():
                 logger.warning("dref: DREF_BACKEND is not set, so this process does not share its refs and locks")
         return _backends[alias]
@@ -111,6 +112,7 @@ def _after_fork() -> None:
 setting_changed.connect(_settings_changed, dispatch_uid="dref_django.backends")
 lifecycle.register(lifecycle.Stage.BACKENDS, after_fork=_after_fork)
 hypercorn_exit.install()
+runserver_exit.install()
 
 if not TYPE_CHECKING:
     __getattr__ = old_names(__name__)

@@ -5,6 +5,8 @@ import django
 django.setup()
 
 from tests.deployments import site  # noqa: E402
+from tests.support.patience import PATIENCE  # noqa: E402
+from tests.support.processes import wait_until  # noqa: E402
 
 
 def settle():
@@ -12,8 +14,7 @@ def settle():
     site.settle(None)
 
 
-def count_and_flush():
-    site.views.increment()
-    site.revenue.add(20)
-    site.views.flush()
-    site.revenue.flush()
+def settle_in_work_horse():
+    """Its process ends with it, so it waits for the scheduled job."""
+    settle()
+    wait_until((site.FOLDER / "job began").exists, "the job to begin", PATIENCE)

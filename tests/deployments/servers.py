@@ -24,6 +24,7 @@ UWSGI: Final = (
     "uwsgi --module tests.deployments.wsgi --http-socket 127.0.0.1:{port} --master --processes 2"
     " --hook-master-start 'unix_signal:15 gracefully_kill_them_all'"
 )
+RQ: Final = "rq worker {queue} --url {broker} --worker-class tests.deployments.rq_worker."
 
 COMMANDS: Final = {
     "gunicorn sync": f"{GUNICORN}",
@@ -37,11 +38,13 @@ COMMANDS: Final = {
     "hypercorn": "hypercorn tests.deployments.asgi:application -b 127.0.0.1:{port} --workers 2",
     "daphne": "daphne -b 127.0.0.1 -p {port} tests.deployments.asgi:application",
     "runserver": "django-admin runserver 127.0.0.1:{port} --noreload",
+    "runserver reloading": "django-admin runserver 127.0.0.1:{port} --pythonpath . --settings edited_settings",
 }
 QUEUES: Final = {
     "dramatiq": "dramatiq tests.deployments.actors --processes 1 --threads 2",
-    "rq": "rq worker {queue} --url {broker}",
-    "rq simple": "rq worker {queue} --url {broker} --worker-class tests.deployments.rq_worker.Worker",
+    "rq": f"{RQ}Worker",
+    "rq preloading": f"{RQ}PreloadingWorker",
+    "rq simple": f"{RQ}SimpleWorker",
 }
 
 
@@ -67,16 +70,24 @@ class Process(Server):
         program, *arguments = shlex.split(self.command.format(port=self.port))
         return [str(BIN / program), *arguments]
 
-    def end_by(self, stop: str) -> None:
-        """Returns when all of its processes have ended. "Ctrl-C" reaches each of them, "SIGTERM" only the first."""
-        pids = self.pids
+    def tell(self, stop: str) -> None:
+        """Ctrl-C reaches each of its processes, SIGTERM only the first."""
         if stop == "SIGTERM":
             os.kill(self.pid, signal.SIGTERM)
         elif "gthread" in self.command:  # its handler can deadlock when the master's signal follows the terminal's
             os.kill(self.pid, signal.SIGINT)
         else:
             os.killpg(self.pid, signal.SIGINT)
+
+    def end_by(self, stop: str) -> None:
+        """Returns when all of its processes have ended."""
+        pids = self.pids
+        self.tell(stop)
         wait_until(lambda: not any(map(running, pids)), f"the server to end after {stop}", PATIENCE)
+
+    @property
+    def exit_code(self) -> int:
+        return self._process.wait(PATIENCE)
 
 
 class Site(Process):
@@ -88,7 +99,22 @@ class Site(Process):
         # The node has threads while uWSGI forks, so docs/operations/deployment.md asks for its hooks.
         hooks = " --py-call-uwsgi-fork-hooks" if command == "uwsgi" and backend["BACKEND"] == "raft" else ""
         super().__init__(COMMANDS[command].replace("--workers 2", f"--workers {workers}") + hooks, backend, environment)
-        self.workers = 1 if command in ("daphne", "runserver") else workers
+        self.workers = 1 if command.startswith(("daphne", "runserver")) else workers
+        self._settings = self.dir / "edited_settings.py"
+        self._settings.write_text("from tests.deployments.settings import *\n")
+
+    def end_by(self, stop: str) -> None:
+        """After "reload", only the process that serves ends."""
+        if stop != "reload":
+            super().end_by(stop)
+            return
+        pid = self.get("/peek/")["pid"]
+
+        def edit() -> bool:
+            self._settings.touch()  # again and again: the reloader may not have had its first look yet
+            return not running(pid)
+
+        wait_until(edit, "the reloader to replace the server", PATIENCE)
 
     @property
     def url(self) -> str:

@@ -13,8 +13,10 @@ from django.http import HttpRequest, JsonResponse
 from django.urls import path
 
 from dref_django import Counter, Election, Flag, Presence, Series, lock, schedule, start_schedules
+from dref_django.core.process import lifecycle
 from dref_django.locks import handle
 from tests.support.patience import FOR_EVER, PATIENCE
+from tests.support.processes import wait_until
 
 handle.RENEWALS = 300  # `long_lock` is renewed soon, yet no busy machine makes it run out
 if settings.DREF_BACKEND["BACKEND"] == "raft":  # nor does it cut a handover short
@@ -101,5 +103,17 @@ def settle(request: HttpRequest) -> JsonResponse:
     return answer()
 
 
-VIEWS: Final = (peek, switch, increment, count, critical, long_lock, query, settle)
+def slow_exit(request: HttpRequest) -> JsonResponse:
+    """Counts a view, which is written only after an exit hook that waits for the test."""
+
+    def wait() -> None:
+        (FOLDER / "exiting").touch()
+        wait_until((FOLDER / "go on").exists, "the test", PATIENCE)
+
+    views.increment()
+    lifecycle.register(lifecycle.Stage.LIVE, at_exit=wait)
+    return answer()
+
+
+VIEWS: Final = (peek, switch, increment, count, critical, long_lock, query, settle, slow_exit)
 urlpatterns = [path(f"{view.__name__}/", view) for view in VIEWS]

@@ -5,6 +5,8 @@ After SIGTERM or Ctrl-C the counts and series are written, a running job has end
 
 from __future__ import annotations
 
+import os
+import signal
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -16,7 +18,7 @@ from tests.deployments.servers import COMMANDS, Process, QueueWorker, Site, Work
 from tests.support.effort import repeats
 from tests.support.kinds import installed
 from tests.support.patience import PATIENCE
-from tests.support.processes import wait_until
+from tests.support.processes import running, wait_until
 
 STOPS = {"redis": "Ctrl-C", "postgres": "SIGTERM", "raft": "SIGTERM"}
 """How the server is stopped on each back end."""
@@ -25,7 +27,7 @@ ROWS = [
     for command in COMMANDS
     for kind, stop in STOPS.items()
     if kind != "postgres" or command not in ("gunicorn uvicorn", "hypercorn")  # they serve as uvicorn and daphne do
-    if command != "runserver" or stop == "Ctrl-C"  # SIGTERM kills it, as it does any command
+    if not command.startswith("runserver") or (command, kind) == ("runserver", "redis")  # see `test_runserver`
 ]
 
 
@@ -51,6 +53,26 @@ def test_site(command: str, backend: dict[str, Any], stop: str, site_database: d
         stops_in_order(site, stop, backend, views=50 * repeats(20))
 
 
+@pytest.mark.parametrize(
+    ("command", "backend", "stop", "exit_code"),
+    [
+        ("runserver", "raft", "SIGTERM", -signal.SIGTERM),
+        ("runserver reloading", "raft", "SIGTERM", 0),
+        ("runserver reloading", "redis", "Ctrl-C", 0),
+        ("runserver reloading", "redis", "reload", 0),
+    ],
+    indirect=["backend"],
+)
+def test_runserver(command, backend, stop, exit_code, site_database):
+    with Site(command, backend, site_database) as site:
+        site.get("/settle/")
+        site.get("/increment/?times=1")
+        stops_in_order(site, stop, backend, views=1)
+        if stop == "reload":
+            site.tell("SIGTERM")
+        assert site.exit_code == exit_code
+
+
 @pytest.mark.parametrize(("backend", "stop"), [("redis", "Ctrl-C"), ("raft", "SIGTERM")], indirect=["backend"])
 def test_celery_worker(backend: dict[str, Any], stop: str, site_database: dict[str, str]) -> None:
     with Worker(backend, site_database, tasks_per_child=100) as worker:
@@ -66,14 +88,38 @@ def test_queue_worker(command, backend, stop, site_database, redis_server):
         stops_in_order(worker, stop, backend, views=1)
 
 
+@pytest.mark.parametrize(
+    ("command", "backend", "stop"),
+    [("rq", "raft", "SIGTERM"), ("rq preloading", "redis", "Ctrl-C")],
+    indirect=["backend"],
+)
+def test_forking_rq_worker(command, backend, stop, site_database, redis_server):
+    with QueueWorker(command, backend, site_database, redis_server.url) as worker:
+        worker.send("settle_in_work_horse")
+        stops_in_order(worker, stop, backend, views=1)
+
+
+@pytest.mark.parametrize(
+    ("command", "second"),
+    [
+        ("gunicorn sync", signal.SIGQUIT),
+        ("gunicorn gevent", signal.SIGQUIT),
+        ("hypercorn", signal.SIGTERM),
+        ("runserver reloading", signal.SIGTERM),
+    ],
+)
 @pytest.mark.parametrize("backend", ["redis"], indirect=True)
-def test_forking_rq_worker_keeps_what_a_job_has_flushed(backend, site_database, redis_server):
-    with QueueWorker("rq", backend, site_database, redis_server.url) as worker:
-        worker.send("count_and_flush")
-        wait_until(lambda: "Job OK" in worker.log_tail(), "the job to end", PATIENCE)
-        worker.kill()
-    with installed(backends.make_backend(conf.parse("default", backend))):
-        assert (Counter("views").get(), Series("revenue").total("24h")) == (1, 20)
+def test_second_signal_does_not_cut_the_exit_hooks_off(command, second, backend, site_database):
+    """Each of these servers sends that signal to its worker, at a moment that the test cannot choose."""
+    with Site(command, backend, site_database, workers=1) as site:
+        worker = site.get("/slow_exit/")["pid"]
+        site.tell("Ctrl-C")
+        wait_until((site.dir / "exiting").exists, "the exit hooks to begin", PATIENCE)
+        os.kill(worker, second)
+        (site.dir / "go on").touch()
+        wait_until(lambda: not running(worker), "the worker to end", PATIENCE)
+        with installed(backends.make_backend(conf.parse("default", backend))):
+            assert Counter("views").get() == 1, site.log_tail(60)
 
 
 def stops_in_order(server: Process, stop: str, backend: dict[str, Any], views: int) -> None:

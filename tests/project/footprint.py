@@ -196,6 +196,10 @@ def gunicorn():
     pass
 
 
+def runserver():
+    ref()  # this feature's name stands where that of a command does
+
+
 def uvicorn():
     from django.core.signals import request_started
 

@@ -30,6 +30,7 @@ ROWS_OF = {
     "track": [REF, "the first `track()`"],
     "personal_flag": [REF, "the first flag that depends on the visitor"],
     "uvicorn": [REF, "the first use of a back end, under uvicorn"],
+    "runserver": [REF, "the first import of a ref or lock, in the reloader of `runserver`"],
     "test_run": ["a test run"],
     "gunicorn": ["the start, with Raft under gunicorn's `--preload`"],
 }
@@ -71,6 +72,7 @@ def test_every_row_is_tried():
     untried = [what for since, what, _ in table("What is wrapped or replaced") if since not in tried]
     assert untried == [
         "`Version.revert`",  # only tests/ecosystem has the package, and tries it
+        "`os._exit`",  # only inside a job; tests/deployments has one
         "`uwsgi.post_fork_hook`",  # that module exists only inside the server
     ]
 

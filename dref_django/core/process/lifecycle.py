@@ -8,7 +8,7 @@ uWSGI forks in C and runs none of Python's fork hooks. So code that uses per-pro
 which detects such a child and runs the hooks. Hot paths call it only if `same_process[0]` is false.
 
 Children of `multiprocessing` and Celery's workers end without running `atexit` hooks. Both have hooks of their own,
-which call `end_process`; RQ's workers have none. See also `uvicorn_exit.py` and `hypercorn_exit.py`.
+which call `end_process`. Programs without such a hook have a module `*_exit.py` beside this one.
 """
 
 from __future__ import annotations

@@ -1,0 +1,63 @@
+"""Lets the exit hooks run under `runserver`. Django has no hook for this but a command that replaces its own.
+
+The reloader kills the process that serves: at once after SIGTERM, a quarter of a second after Ctrl-C. With `--noreload`
+there is no handler for SIGTERM.
+"""
+
+from __future__ import annotations
+
+import atexit
+import os
+import signal
+import subprocess
+import sys
+import threading
+from contextlib import suppress
+from typing import Any, Final
+
+from django.utils import autoreload
+
+from .lifecycle import end_process
+
+GRACE: Final = 30.0
+"""Seconds after which the reloader kills the server. A second Ctrl-C does so at once."""
+
+
+def install() -> None:
+    """Call it at import: the reloader never uses a back end, and only the main thread can set a handler."""
+    if sys.argv[1:2] != ["runserver"]:
+        return
+    has_reloader = "--noreload" not in sys.argv
+    if has_reloader and os.environ.get(autoreload.DJANGO_AUTORELOAD_ENV) != "true":
+        vars(autoreload)["subprocess"] = _PatientSubprocess()
+        return
+    atexit.register(signal.signal, signal.SIGTERM, signal.SIG_IGN)  # runs before our hooks, which SIGTERM would cut off
+    is_main_thread = threading.current_thread() is threading.main_thread()
+    if not has_reloader and is_main_thread and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
+        signal.signal(signal.SIGTERM, _end_and_die)
+
+
+class _PatientSubprocess:
+    """The module `subprocess` for the reloader, with a `run` that asks the server to stop before it kills it."""
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(subprocess, name)
+
+    def run(self, command: list[str], **options: Any) -> subprocess.CompletedProcess[bytes]:
+        with subprocess.Popen(command, **options) as server:  # noqa: S603
+            try:
+                return subprocess.CompletedProcess(command, server.wait())
+            except (KeyboardInterrupt, SystemExit):
+                server.terminate()  # also after SIGINT, which only a terminal sends to both processes
+                with suppress(subprocess.TimeoutExpired):
+                    server.wait(GRACE)
+                raise
+            finally:
+                server.kill()
+
+
+def _end_and_die(number: int, frame: object) -> None:
+    signal.signal(number, signal.SIG_DFL)
+    end_process()
+    signal.raise_signal(number)
+    sys.exit(128 + number)  # process 1 of a container outlives the signal

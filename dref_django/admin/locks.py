@@ -45,7 +45,9 @@ def _listing(layout: Layout, request: HttpRequest, kind: str, page: str, templat
     rights.demand(rights.may_see_locks(request))
     prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
     found, following = inspection.lock_page(prefix, after, kind=kind, limit=PAGE, using=layout.using)
-    query: dict[str, Any] = {"q": prefix, **({"kind": kind} if page == "locks" and kind != KINDS[0] else {})}
+    query: dict[str, Any] = {"q": prefix}
+    if page == "locks" and kind != KINDS[0]:
+        query["kind"] = kind
     context = {
         "title": title,
         "prefix": prefix,
@@ -67,7 +69,8 @@ def breaking(layout: Layout, request: HttpRequest) -> HttpResponse:
     """Asks for confirmation, then breaks the lock only if it still has the holder that the user saw."""
     rights.demand(rights.may(request, rights.BREAK))
     kind, name, token = _named(request)
-    back = layout.url("elections" if kind == ELECTION else "locks", kind="" if kind in (KINDS[0], ELECTION) else kind)
+    page = "elections" if kind == ELECTION else "locks"
+    back = layout.url(page, kind="" if kind in (KINDS[0], ELECTION) else kind)
     try:
         info = inspection.lock_info(name, kind=kind, using=layout.using)
     except InvalidName as error:

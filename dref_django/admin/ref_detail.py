@@ -122,7 +122,8 @@ def _show(layout: Layout, ref: catalog.StoredRef | None, name: str, **more: Any)
         **more,
     }
     context["rows"] = min(max(LEAST_ROWS, context["entered"].count("\n") + 1), MOST_ROWS)
-    return layout.render("ref.html", context, HTTPStatus.CONFLICT if more.get("conflict") else HTTPStatus.OK)
+    status = HTTPStatus.CONFLICT if more.get("conflict") else HTTPStatus.OK
+    return layout.render("ref.html", context, status)
 
 
 def _indented(text: str | None) -> str:
@@ -138,7 +139,8 @@ def _seen_version(request: HttpRequest) -> int:
 
 def _change(layout: Layout, request: HttpRequest, name: str, before: catalog.StoredRef | None) -> HttpResponse:
     """Saves a whole value, only if the version is unchanged."""
-    entered, seen = request.POST.get("value", ""), _seen_version(request)
+    entered = request.POST.get("value", "")
+    seen = _seen_version(request)
     is_current = before is not None and before.version == seen and not running_rollout(name, layout.using)
     current = before.text() if before is not None and is_current else None
     if before is not None and is_current and with_plain_lines(entered) == _indented(current):
@@ -172,7 +174,9 @@ def _unchanged(layout: Layout, request: HttpRequest, name: str) -> HttpResponse:
 def remove(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
     """Asks, then deletes the stored value. For a ref with a declared default that is a change: a reset."""
     name = _permitted_name(layout, request, object_id)
-    ref, resets, title = _find(layout, name), _has_default(layout, name), _title(layout, name)
+    ref = _find(layout, name)
+    resets = _has_default(layout, name)
+    title = _title(layout, name)
     is_allowed = rights.may_change(request, layout.entry) if resets else rights.may(request, rights.DELETE)
     rights.demand(is_allowed and not is_reserved(name))
     page = layout.url("change", object_id=name)
@@ -184,7 +188,8 @@ def remove(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse
         question = _("Reset %(name)s to its default?") if resets else _("Delete %(name)s?")
         context = {"ref": ref, "pretty": _pretty(ref), "resets": resets, "back": page}
         return layout.render("remove.html", {"title": question % {"name": title}, **context})
-    seen, message = _seen_version(request), "Reset to its default" if resets else "Deleted"
+    seen = _seen_version(request)
+    message = "Reset to its default" if resets else "Deleted"
     try:
         with layout.changing(name, _title(layout, name), message):
             if not catalog.remove(name, expect=seen, using=layout.using):

@@ -33,9 +33,13 @@ def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
     prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
     found, following = catalog.page(prefix, after, PAGE, using=layout.using)
     found = catalog.with_values(found, largest=SHOWN)
-    branches, complete = ([], True) if after else catalog.branches(prefix, using=layout.using)
-    others = [] if after or not prefix else catalog.containing(prefix, using=layout.using)
-    others = [name for name in others if not name.startswith(prefix)]
+    branches: list[str] = []
+    others: list[str] = []
+    complete = True
+    if not after:
+        branches, complete = catalog.branches(prefix, using=layout.using)
+        if prefix:
+            others = [name for name in catalog.containing(prefix, using=layout.using) if not name.startswith(prefix)]
     context = {
         "title": _("Refs"),
         "others": [(catalog.label(name), layout.url("change", object_id=name)) for name in others[:FOUND]],

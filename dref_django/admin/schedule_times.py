@@ -61,8 +61,10 @@ def form(layout: Layout, request: HttpRequest) -> HttpResponse:
     except (ImportError, ValueError) as error:  # `manage.py check` reports it as well
         return layout.error_page(error)
     last = last_change(schedule, changed_times(layout.using).get())
-    times, seen = (last if last and last.expression else None), (last.at.isoformat() if last else "")
-    entered = TimesForm(request.POST if request.method == "POST" else None, initial=_initial(schedule, times))
+    times = last if last and last.expression else None
+    seen = last.at.isoformat() if last else ""
+    posted = request.POST if request.method == "POST" else None
+    entered = TimesForm(posted, initial=_initial(schedule, times))
     if entered.is_valid() and "save" in request.POST:
         if request.POST.get("seen") != seen:
             messages.warning(request, _("Somebody has changed the times meanwhile. Nothing was saved."))

@@ -45,8 +45,10 @@ Delivery: TypeAlias = Generator[Attempt, list[Reply], list[Reply]]
 
 def redeliver(backend: Backend, commands: Sequence[Command], error: NotSent | ReplyLost, deadline: float) -> Delivery:
     """Continues after the first attempt failed with `error`. `deadline` is on the monotonic clock."""
-    reason, lost = error, False
-    pause, backoff = 0.0, Backoff(FIRST_PAUSE, LONGEST_PAUSE)
+    reason = error
+    lost = False
+    pause = 0.0
+    backoff = Backoff(FIRST_PAUSE, LONGEST_PAUSE)
     while True:
         if isinstance(error, ReplyLost):
             if commands and isinstance(take := commands[0], Take):

@@ -64,7 +64,8 @@ class Restore:
         """Raises `TransferRefused` or `Unavailable` before the first change, and `OutcomeUnknown` after it."""
         self.check_file()
         adding = self._file.checksum.hex().encode()
-        replacing, filling = adding + b" replace", adding + b" missing"
+        replacing = adding + b" replace"
+        filling = adding + b" missing"
         interrupted = unfinished_restore(self._target)
         if missing and interrupted not in (None, filling):
             raise TransferRefused(f"{self._target.params.setting}: {PROBLEM}. {HINT}")
@@ -75,7 +76,11 @@ class Restore:
                 f"{self._target.params.setting} has refs already. --missing adds only those that it lacks. --replace "
                 "overwrites them, and deletes those that are not in the file."
             )
-        marker = filling if missing else replacing if replace else adding
+        marker = adding
+        if missing:
+            marker = filling
+        elif replace:
+            marker = replacing
         self._wait_for_clock(wait, ignore_clock)
         (marked,) = self._target.execute([Write(MARKER, marker, op=new_idempotency_key())])
         guard = self._target.guard
@@ -110,43 +115,57 @@ class Restore:
             return (entry for entry in entries if entry.deadline is None or entry.deadline > began)
 
         def as_row(entry: BackupEntry) -> Row:
-            return Row(entry.name, 0, 0, None if entry.deadline is None else entry.deadline - began, entry.data)
+            left = None if entry.deadline is None else entry.deadline - began
+            return Row(entry.name, 0, 0, left, entry.data)
 
         def ttl_of(row: Row) -> int | None:
-            return None if row.left is None else max(1, began + row.left - offset - time.monotonic_ns() // 1000)
+            if row.left is None:
+                return None
+            now = offset + time.monotonic_ns() // 1000
+            return max(1, began + row.left - now)
 
         evictions = self._target.evictions()
         deleted = self._delete_others(live, ours) if replace else 0
-        written = kept = 0
-        for log, rows in by_log(map(as_row, live())):
-            if log is None:
-                writes = (
-                    Write(row.name, cast("Data", row.data), None, ttl_of(row), new_idempotency_key()) for row in rows
-                )
-                if not missing:
-                    written = self._send(writes, ours, "restored", written)
-                    continue
-                for batch in batches(self._target, writes):
-                    self._execute([ours])
-                    added = self._add_missing(batch)
-                    written, kept = written + added, kept + len(batch) - added
-                    self._progress("restored", written)
-                continue
-            self._execute([ours])
-            replacement = LogRestore(self._target, log, entries := list(rows), ttl_of)
-            if not missing:
-                replacement.replace()
-            elif not self._add_missing_log(log, replacement):
-                kept += len(entries)
-                continue
-            written += len(entries)
-            self._progress("restored", written)
+        written, kept = self._write_all(map(as_row, live()), ttl_of, ours, missing)
         self._execute([ours])
         check_no_evictions(self._target, evictions)
         wake_schedulers(self._target)
         store_id.inherit(self._target, [] if missing else self._file.header.stores)
         self._execute([Delete(MARKER, ours.expect, new_idempotency_key())])
-        return RestoreResult(written, self._file.footer.entries - written - kept, deleted, kept)
+        expired = self._file.footer.entries - written - kept
+        return RestoreResult(written, expired, deleted, kept)
+
+    def _write_all(
+        self, all_rows: Iterable[Row], ttl_of: Callable[[Row], int | None], ours: Check, missing: bool
+    ) -> tuple[int, int]:
+        """Returns the numbers of the rows that were written, and of those left out because the target has them."""
+
+        def as_write(row: Row) -> Write:
+            return Write(row.name, cast("Data", row.data), None, ttl_of(row), new_idempotency_key())
+
+        written = kept = 0
+        for log, rows in by_log(all_rows):
+            if log is not None:
+                self._execute([ours])
+                entries = list(rows)
+                replacement = LogRestore(self._target, log, entries, ttl_of)
+                if not missing:
+                    replacement.replace()
+                elif not self._add_missing_log(log, replacement):
+                    kept += len(entries)
+                    continue
+                written += len(entries)
+                self._progress("restored", written)
+            elif missing:
+                for batch in batches(self._target, map(as_write, rows)):
+                    self._execute([ours])
+                    added = self._add_missing(batch)
+                    written += added
+                    kept += len(batch) - added
+                    self._progress("restored", written)
+            else:
+                written = self._send(map(as_write, rows), ours, "restored", written)
+        return written, kept
 
     def _add_missing(self, batch: list[Write]) -> int:
         """Writes the names that have no value, also if the site sets one meanwhile, and returns their number."""

@@ -202,7 +202,10 @@ class Limit:
 
     def _observed(self, verdict: Verdict) -> Verdict:
         for observer in observers:
-            observer(self, "unavailable" if verdict.unavailable else "passed" if verdict else "refused")
+            if verdict.unavailable:
+                observer(self, "unavailable")
+            else:
+                observer(self, "passed" if verdict else "refused")
         return verdict
 
     def _wait(self, backend: Backend, key: Key, cost: int, timeout: Duration | None) -> Flow[Verdict]:

@@ -185,7 +185,8 @@ class Lock(Generic[OtherwiseT]):
 
     def _acquire(self, timeout: float, names: Sequence[str] = ()) -> Flow[tuple[LockHandle, ...]]:
         """Takes these names (all of the lock's when none are given), or none of them."""
-        backend, deadline = self._backend(), clock() + timeout
+        backend = self._backend()
+        deadline = clock() + timeout
         taken: list[LockHandle] = []
         grant: Grant | None = None
         try:
@@ -385,7 +386,8 @@ class Lock(Generic[OtherwiseT]):
             handles = adopted | dict(zip(missing, scope.owned, strict=True))
             scope.handles = tuple(handles[name] for name in self.names)
             for held in adopted.values():
-                held.acquired, held.at_least = held.backend.clock.monotonic(), self.at_least
+                held.acquired = held.backend.clock.monotonic()
+                held.at_least = self.at_least
             return
 
     def _kept_by_transaction(self, name: str) -> LockHandle | None:

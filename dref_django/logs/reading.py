@@ -78,12 +78,15 @@ class Cursor(Generic[T]):
 
         A copy may be out of date, so it never proves a gap.
         """
-        page, position = LogPage.of(self.binding.name, data), self.position
+        page = LogPage.of(self.binding.name, data)
+        position = self.position
         if position is None or not page.first - 1 <= position.number <= page.last:
             return None
         walk = _Walk(self.binding, page, position)
         walk.finish()
-        return None if walk.end is None or any(event.gap for event in walk.events) else self._moved(walk, limit)
+        if walk.end is None or any(event.gap for event in walk.events):
+            return None
+        return self._moved(walk, limit)
 
     def _moved(self, walk: _Walk, limit: int) -> list[Event[T]]:
         events = walk.events[:limit]
@@ -100,14 +103,16 @@ class _Walk:
         self.end: Position | None = None
         """Set when the open page is read, too."""
         self.index = Index(open_page)
-        self._binding, self._now = binding, binding.now()
+        self._binding = binding
+        self._now = binding.now()
 
         keep, _, ttl = binding.bounds or open_page.terms.bounds
         if ttl and open_page == LogPage(binding.name):
             open_page = open_page._replace(key_before=key_of_start(self._now))
         self._open, self._ttl = open_page, ttl
         self._since = self._now - ttl + 1 if ttl else 0
-        self._oldest = max(open_page.oldest, open_page.cleared + 1, open_page.last - keep + 1 if keep else 0)
+        oldest_kept = open_page.last - keep + 1 if keep else 0
+        self._oldest = max(open_page.oldest, open_page.cleared + 1, oldest_kept)
         self._next = self._oldest  # the next number to look at
         self._expected: int | None = None  # the number that may follow without a gap; None: any
         self._key = b""  # of the event before the expected one
@@ -116,7 +121,8 @@ class _Walk:
         elif after.number > open_page.last:
             self._expected = ELSEWHERE
         else:
-            self._expected, self._key = after.number + 1, after.key
+            self._expected = after.number + 1
+            self._key = after.key
             self._next = max(self._oldest, self._expected)
 
     def run(self, count: int) -> Flow[None]:
@@ -185,7 +191,9 @@ def info(binding: Binding) -> Flow[Info]:
     walk = _Walk(binding, page, None)
     yield from walk.run(1)
     stored = yield from walk.index.following(max(page.oldest, page.cleared + 1))
-    size = page.offset - (stored[0].offset if stored else page.offset) + len(page.body)
+    size = len(page.body)
+    if stored:
+        size += page.offset - stored[0].offset
     last = walk.end or Position(page.last, page.last_key, binding.checksum)
     bounds = binding.bounds or page.terms.bounds
     if not walk.events:
@@ -193,4 +201,6 @@ def info(binding: Binding) -> Flow[Info]:
     first = walk.events[0].position
     times = [time for _, time, _, _ in page.records(page.last)]
     times = times or [each.newest for each in (yield from walk.index.following(page.last))]
-    return Info(first, last, page.last - first.number + 1, size, as_datetime(times[0]) if times else None, bounds)
+    count = page.last - first.number + 1
+    changed = as_datetime(times[0]) if times else None
+    return Info(first, last, count, size, changed, bounds)

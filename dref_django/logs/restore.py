@@ -51,14 +51,16 @@ class LogRestore:
 
     def __init__(self, target: Backend, log: str, rows: Iterable[Row], ttl_of: Callable[[Row], int | None]) -> None:
         self._target, self._log, self._ttl_of = target, log, ttl_of
-        self._open, self._record = open_name(log), entry_name(log, COPIED)
+        self._open = open_name(log)
+        self._record = entry_name(log, COPIED)
         self._copy = {row.name: row for row in rows}
         self._head = self._head_of(self._copy)
 
     def replace(self) -> None:
         """Whatever the target has, also what is appended meanwhile, is gone afterwards."""
         for _ in range(ATTEMPTS):
-            if self._switch(present := self._present(), self._copy, may_be_large=False):
+            present = self._present()
+            if self._switch(present, self._copy, may_be_large=False):
                 return
         start = max(self._head.last, self._head_of(present).last) + FAR
         parked = LogPage(self._log, start - 1, b"", new_idempotency_key(), start, oldest=start, terms=self._head.terms)
@@ -85,7 +87,8 @@ class LogRestore:
                 return None
             if not self._has_nothing_after(copied, present):
                 return LeftOut(copied) if self._head.last and end != copied else None
-            if self._switch(present, copy | (self._further(present) if copied else {})):
+            further = self._further(present) if copied else {}
+            if self._switch(present, copy | further):
                 return None
         raise Unavailable(
             f"the log {self._log!r} was changed in the target during each of {ATTEMPTS} tries to copy it."
@@ -108,35 +111,53 @@ class LogRestore:
 
     def _switch(self, present: Entries, wanted: Entries, *, is_guarded: bool = True, may_be_large: bool = True) -> bool:
         """The three steps. False if the log is as it was."""
-        early: list[Write] = []
-        switch: list[Write | Delete] = []
-        late: list[Row] = []
-        head = self._head_of(present)
-        for name in sorted((present.keys() | wanted.keys()) - {self._open}):
-            old, new, filed = present.get(name), wanted.get(name), is_filed(self._log, name)
-            if new is None:
-                if filed and not _leads_to(self._head, name):
-                    late.append(present[name])
-                else:
-                    switch.append(Delete(name, op=new_idempotency_key()))
-            elif new is not old and not (filed and old and (old.data, bool(old.left)) == (new.data, bool(new.left))):
-                (early if filed and not _leads_to(head, name) else switch).append(self._write(new))
+        early, switch, late = self._steps(present, wanted)
         if not may_be_large and (len(switch) > AT_ONCE or sum(map(_size, switch)) > BATCH_BYTES):
             return False
 
-        expect = present[self._open].version if self._open in present else ABSENT
-        guard = [Check(self._open, expect)] if is_guarded else []
-        if not all(self._applied([*guard, *batch]) for batch in in_batches(early, AT_ONCE, _size)):
-            return False
-        opening = (
-            self._write(wanted[self._open]) if self._open in wanted else Delete(self._open, op=new_idempotency_key())
-        )
-        opening.expect = expect if is_guarded else None
+        expect = None
+        guard = []
+        if is_guarded:
+            expect = present[self._open].version if self._open in present else ABSENT
+            guard.append(Check(self._open, expect))
+        for batch in in_batches(early, AT_ONCE, _size):
+            if not self._applied([*guard, *batch]):
+                return False
+
+        opening: Write | Delete
+        if self._open in wanted:
+            opening = self._write(wanted[self._open])
+        else:
+            opening = Delete(self._open, op=new_idempotency_key())
+        opening.expect = expect
         if not self._applied([opening, *switch]):
             return False
         self._register()
         self._remove(late)
         return True
+
+    def _steps(self, present: Entries, wanted: Entries) -> tuple[list[Write], list[Write | Delete], list[Row]]:
+        """Sorts the changes of all entries but the open page into the three steps."""
+        early: list[Write] = []
+        switch: list[Write | Delete] = []
+        late: list[Row] = []
+        present_head = self._head_of(present)
+        for name in sorted((present.keys() | wanted.keys()) - {self._open}):
+            old = present.get(name)
+            new = wanted.get(name)
+            filed = is_filed(self._log, name)
+            if new is None:
+                if filed and not _leads_to(self._head, name):
+                    late.append(present[name])
+                else:
+                    switch.append(Delete(name, op=new_idempotency_key()))
+            elif new is old or (filed and old and _is_alike(old, new)):
+                continue
+            elif filed and not _leads_to(present_head, name):
+                early.append(self._write(new))
+            else:
+                switch.append(self._write(new))
+        return early, switch, late
 
     def _register(self) -> None:
         name = REGISTER + self._log
@@ -173,6 +194,11 @@ class LogRestore:
         return all(reply.status is Status.APPLIED for reply in self._target.execute(batch))
 
 
+def _is_alike(one: Row, other: Row) -> bool:
+    """Whether they have the same data, and both or neither expire."""
+    return one.data == other.data and bool(one.left) == bool(other.left)
+
+
 def _handled(checkpoint: Row | None) -> int:
     """The number up to which a consumer has come; -1 if that is not known."""
     with suppress(InvalidValue):
@@ -185,7 +211,8 @@ def _numbers(name: str) -> range:
     """The number of a page, or the numbers that a part of the index covers."""
     if (match := _FILED.search(name)) is None:
         return range(0)
-    number, span = int(match[2]), SPAN if match[1] else 1
+    number = int(match[2])
+    span = SPAN if match[1] else 1
     return range(number * span, (number + 1) * span)
 
 

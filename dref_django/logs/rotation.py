@@ -47,12 +47,11 @@ class Rotation:
         old = LogPage.of(binding.name, seen.data)
         new = self._successor(old, is_first=seen.data is None)
         filing = [Filed.of(old, bool(new.terms.ttl))] if old.body else []
-        if (state := old._replace(last=0, body=b"")) != self._indexed:  # a retry is faster than its rivals, and wins
-            self._index, self._indexed = Index(old), state
-        yield from self._index.load([*self._index.parts_for(old.oldest, 1), *(each.last // SPAN for each in filing)])
+        yield from self._load_index(old, filing)
 
         # A writer whose clock is ahead must not remove young pages. A version is a time of the server's clock.
-        removed, oldest = yield from self._outdated(old, new, filing, min(binding.now(), seen.version))
+        now = min(binding.now(), seen.version)
+        removed, oldest = yield from self._outdated(old, new, filing, now)
         new = new._replace(oldest=new.first if oldest is None else oldest.first)
         ttl = None
         if new.terms.ttl and (oldest is None or oldest.expires):  # the open page must outlive all others
@@ -74,6 +73,16 @@ class Rotation:
         if new.terms.until > old.terms.until:
             _warn_of_less(binding.name, new.terms.former, new.terms.bounds)
         return reply._replace(data=new.last)
+
+    def _load_index(self, old: LogPage, filing: list[Filed]) -> Flow[None]:
+        """Keeps what the last attempt has read, if it still applies: so a retry is faster than its rivals, and wins."""
+        state = old._replace(last=0, body=b"")
+        if state != self._indexed:
+            self._index = Index(old)
+            self._indexed = state
+        oldest_parts = self._index.parts_for(old.oldest, 1)
+        newest_parts = [each.last // SPAN for each in filing]
+        yield from self._index.load([*oldest_parts, *newest_parts])
 
     def _successor(self, old: LogPage, *, is_first: bool) -> LogPage:
         binding = self._binding
@@ -106,8 +115,12 @@ class Rotation:
             return 0 < keep <= new.last - page.last or 0 < max_bytes < end - page.offset or 0 < ttl <= now - page.newest
 
         removed: list[Filed] = []
-        start, self.has_more = old.oldest, False
-        while start < new.first and (pages := (yield from self._index.following(start)) or filing):
+        self.has_more = False
+        start = old.oldest
+        while start < new.first:
+            pages = (yield from self._index.following(start)) or filing
+            if not pages:
+                break
             for page in pages:
                 if page.last > new.cleared and not all(is_outside(page, each) for each in new.terms.in_force):
                     return removed, page
@@ -120,7 +133,8 @@ class Rotation:
 
     def _filing(self, old: LogPage, new: LogPage, filing: list[Filed]) -> list[Command]:
         """Writes the old page, if it stays, and brings the index up to date."""
-        log, ttl = old.log, new.terms.ttl or None
+        log = old.log
+        ttl = new.terms.ttl or None
         commands: list[Command] = []
         for part, read in self._index.parts.items():
             staying = self._index.items(part, new.oldest)

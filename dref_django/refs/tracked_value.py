@@ -78,7 +78,8 @@ class TrackedValue:
     def final_command(self) -> Command:
         """The command that the end of the transaction sends for this ref."""
         data = self.data if self.changed else None
-        if not self.changed or (data is None and self.seen.data is None and not self.unread):
+        stays_absent = data is None and self.seen.data is None and not self.unread
+        if not self.changed or stays_absent:
             return Check(self.name, self.seen.expected_version)
         expect = None if self.unread else self.seen.expected_version
         if data is None:

@@ -169,7 +169,8 @@ class Scheduler:
     def _check_due(self, session: LockHandle, clock: BackendClock) -> float:
         """Claims due schedules if threads are free. Otherwise, or if many results are pending, writes run results."""
         self._collect_events()
-        now, free = clock.now(), self._free_threads()
+        now = clock.now()
+        free = self._free_threads()
         if free and len(self._unwritten) < AT_ONCE and (due := self._queue.due(now, AT_ONCE)):
             some = [self._known[name] for name in due]
             read(some)
@@ -188,8 +189,11 @@ class Scheduler:
             return 0
         if self._unwritten:
             return RESULT_DELAY if is_due else 0
-        later = [] if first is None or is_due else [first]  # if one is due, the end of a run wakes this thread
-        return max((min([now + timedelta(seconds=MEASURE_EVERY), *later, *limits]) - clock.now()).total_seconds(), 0)
+        wake_times = [now + timedelta(seconds=MEASURE_EVERY)]
+        if first is not None and not is_due:  # if one is due, the end of a run wakes this thread
+            wake_times.append(first)
+        pause = min([*wake_times, *limits]) - clock.now()
+        return max(pause.total_seconds(), 0)
 
     def _collect_events(self) -> None:
         changed = self._wakeups.take()

@@ -43,7 +43,8 @@ def merge(series: str, row: Row, *, overwrite: bool) -> Flow[None]:
 
 
 def _merge_page(page: SeriesPage, row: Row, overwrite: bool) -> Flow[None]:
-    now, attempts = slots_of(page, row.data), AttemptLimit(page.series)
+    now = slots_of(page, row.data)
+    attempts = AttemptLimit(page.series)
     ttl = -(-(row.left or 0) // 1_000_000)
     while True:
         yield from attempts.next()
@@ -51,8 +52,11 @@ def _merge_page(page: SeriesPage, row: Row, overwrite: bool) -> Flow[None]:
         slots = slots_of(page, None if overwrite and copied.data is None else own.data)
         before = slots_of(page, None if own.data is None else copied.data)
         for place, slot in enumerate(now):
-            if (bucket := unpacked(slot)) and (gained := growth(unpacked(before[place]), bucket)):
-                slots[place], before[place] = packed(merged(unpacked(slots[place]), gained)), slot
+            bucket = unpacked(slot)
+            gained = bucket and growth(unpacked(before[place]), bucket)
+            if gained:
+                slots[place] = packed(merged(unpacked(slots[place]), gained))
+                before[place] = slot
         replies = yield [replacement(page.name, own, slots, ttl), replacement(page.name + COPIED, copied, before, ttl)]
         if all(reply.status is Status.APPLIED for reply in replies):
             return

@@ -69,16 +69,21 @@ def read(series: str, declared: Collection[Resolution], query: Query, now: int) 
     first, *replies = yield [Read(head_name(series)), *(Read(page.name) for page in pages)]
     head = Head.of(series, first.data)
     if head.kept and not head.is_ready_for(declared, now):
-        head, pages, replies = (yield from adopt(series, declared, now)), [], []
+        head = yield from adopt(series, declared, now)
+        pages, replies = [], []
     if head.kept or plan is None:
-        plan = plan_for(series, [each for each in head.kept if each.is_filled] or expected, declared, query, now)
+        filled = [each for each in head.kept if each.is_filled]
+        plan = plan_for(series, filled or expected, declared, query, now)
     found: dict[SeriesPage, Reply] = dict(zip(pages, replies, strict=True))
     pages = _pages(series, plan)
     missing = [page for page in pages if page not in found]
-    found.update(zip(missing, (yield from read_pages(missing)), strict=True))
+    replies = yield from read_pages(missing)
+    found.update(zip(missing, replies, strict=True))
     slots = [slot for page in pages for slot in slots_of(page, found[page].data)]
     edges, grain = plan.edges, plan.source.step
-    buckets = list(map(unpacked, slots[(edges[0] - pages[0].start) // grain : (edges[-1] - pages[0].start) // grain]))
+    first_slot = (edges[0] - pages[0].start) // grain
+    end_slot = (edges[-1] - pages[0].start) // grain
+    buckets = [unpacked(slot) for slot in slots[first_slot:end_slot]]
     if plan.step != grain:
         ends = [(edge - edges[0]) // grain for edge in edges]
         buckets = [all_merged(buckets[start:end]) for start, end in pairwise(ends)]

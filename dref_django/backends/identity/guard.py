@@ -151,7 +151,8 @@ class Guard:
             damage.begin(backend)
         is_lost = change is not None and bool(change.name) and damage.has_lost(backend, change)
         found = store_id.identify(backend)
-        before, self._holds_values = self._seen or found, self._holds_values or is_lost
+        before = self._seen or found
+        self._holds_values = self._holds_values or is_lost
         if found != before:
             self._compare_at = 0.0
             self._follow(before.id, found.id)

@@ -245,13 +245,16 @@ def _usual_change(space: str, command: Command, now: int | None) -> BatchStateme
     """The fast statement for an Add, an Append or an unconditional Write; None if it does not apply."""
     params: tuple[Any, ...]
     if isinstance(command, Add) and command.op and INT_MIN <= command.initial + command.amount <= INT_MAX:
-        sql, params = ADD, (space, command.name, command.amount, command.initial, _checked(command.op), now)
+        sql = ADD
+        params = (space, command.name, command.amount, command.initial, _checked(command.op), now)
     elif isinstance(command, Append) and command.op:
-        sql, params = APPEND, (space, command.name, command.record, command.max_size, _checked(command.op), now)
+        sql = APPEND
+        params = (space, command.name, command.record, command.max_size, _checked(command.op), now)
     elif isinstance(command, Write) and command.op and command.expect is None and not isinstance(command.data, Splice):
         number, blob = (command.data, None) if isinstance(command.data, int) else (None, command.data)
         span = command.ttl if isinstance(command.ttl, int) else None
-        sql, params = WRITE, (space, command.name, number, blob, span, command.ttl is KEEP, _checked(command.op), now)
+        sql = WRITE
+        params = (space, command.name, number, blob, span, command.ttl is KEEP, _checked(command.op), now)
     else:
         return None
     return BatchStatement(sql, params, lambda rows: _read_usual_change(rows[0], command))

@@ -229,7 +229,8 @@ class Operations:
             some = next(in_batches(range(len(names)), len(names), lambda place: sizes[place].token))
             if len(some) < len(names):
                 names = names[: len(some)]
-                cursor, is_last = skip_to(cursor, names[-1]), False
+                cursor = skip_to(cursor, names[-1])
+                is_last = False
         if names:
             replies = yield from self._apply([RowRead(name, command.values) for name in names], now)
             for name, reply in zip(names, replies, strict=True):
@@ -250,15 +251,21 @@ class Operations:
         prefix, after, limit = command.prefix, command.after, command.limit
         if not self.nodes.has_slots:
             # The order of UTF-8's bytes is the order of code points, and no byte of it is 0xff.
-            start = b"(" + after.encode() if after >= prefix and after else b"[" + prefix.encode() if prefix else b"-"
-            end = b"(" + prefix.encode() + b"\xff" if prefix else b"+"
+            start, end = b"-", b"+"
+            if prefix:
+                start = b"[" + prefix.encode()
+                end = b"(" + prefix.encode() + b"\xff"
+            if after and after >= prefix:
+                start = b"(" + after.encode()
             request = pack(b"ZRANGE", index, start, end, b"BYLEX", b"LIMIT", b"0", b"%d" % limit)
-            names = [name.decode() for name in self.nodes.checked((yield Exchange(None, request, 1))[0])]
+            replies = yield Exchange(None, request, 1)
+            names = [name.decode() for name in self.nodes.checked(replies[0])]
             return names, names[-1] if names else ""
         if isinstance(after, ListedCursor) and after.listing.of == (self, prefix, mark):
             listing = after.listing
         else:
-            listing = Listing((self, prefix, mark), (yield from Lister(self.nodes, self._keys, [prefix], mark).names()))
+            listed = yield from Lister(self.nodes, self._keys, [prefix], mark).names()
+            listing = Listing((self, prefix, mark), listed)
         first = bisect_right(listing.names, after.encode())
         names = [name.decode() for name in listing.names[first : first + limit]]
         return names, ListedCursor.at(names[-1], listing) if names else ""

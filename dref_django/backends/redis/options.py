@@ -140,34 +140,11 @@ def read_options(params: Params) -> RedisOptions:
         given["CLUSTER"] = is_on(f"{where}['CLUSTER']", given["CLUSTER"])
     if unknown := sorted(set(given) - set(KNOWN)):
         raise ImproperlyConfigured(f"{where} has no option {unknown[0]!r} on redis; there are {', '.join(KNOWN)}.")
-    extra = dict(given.get("CLIENT_KWARGS", {}))
-    if not all(map(_is_known, extra)):
-        extra = compat("arguments").without_unused_client_kwargs(extra)
-    if refused := sorted(name for name in extra if not _is_known(name)):
-        raise ImproperlyConfigured(
-            f"{where}['CLIENT_KWARGS'] may not set {refused[0]!r}: the back end decides it, or has no use for it. "
-            f"There are {', '.join(sorted(CONNECTION_ARGUMENTS))}, and what begins with ssl_."
-        )
-    if given.get("URL"):
-        if "CACHE_ALIAS" in given:
-            raise ImproperlyConfigured(f"{where} has both URL and CACHE_ALIAS; give one.")
-        urls = _urls(given["URL"])
-        if len(urls) > 1 and not given.get("CLUSTER"):
-            raise ImproperlyConfigured(f"{where}: several URLs are for the nodes of a cluster. Add 'CLUSTER': True.")
-        server = _server(urls, {}, given, where)
-    else:
-        server = _from_cache(given, where)
+    extra = _client_kwargs(given, where)
+    server = _named_server(given, where)
     if "DB" in given:
         extra["db"] = _number(given, "DB", 0, where)
-    tls = is_on("ssl", extra.pop("ssl", False)) or server.tls
-    arguments = _known({**server.arguments, **extra})
-    unknown = sorted(name for name in arguments.keys() - TLS_ARGUMENTS if name.startswith("ssl_") and arguments[name])
-    if tls and unknown:
-        raise ImproperlyConfigured(
-            f"{where}: the asyncio connections of redis-py {redis.__version__} have no argument {unknown[0]!r}; "
-            f"there are {', '.join(sorted(name for name in TLS_ARGUMENTS if name.startswith('ssl_')))}."
-        )
-    server = replace(server, tls=tls, arguments=_fitting(arguments, tls))
+    server = _with_arguments(server, extra, where)
     if server.cluster and (server.sentinels or server.path or server.database):
         raise ImproperlyConfigured(f"{where}: a cluster has no Sentinels, no unix socket and only database 0.")
     wait = _number(given, "WAIT_REPLICAS", 0, where)
@@ -179,6 +156,42 @@ def read_options(params: Params) -> RedisOptions:
     if sharded and not server.cluster:
         raise ImproperlyConfigured(f"{where}: SHARDED_NOTICES is for a cluster. Add 'CLUSTER': True, or remove it.")
     return RedisOptions(server, _number(given, "MAX_CONNECTIONS", DEFAULT_MAX_CONNECTIONS, where), wait, sharded)
+
+
+def _client_kwargs(given: Mapping[str, Any], where: str) -> dict[str, Any]:
+    extra = dict(given.get("CLIENT_KWARGS", {}))
+    if not all(map(_is_known, extra)):
+        extra = compat("arguments").without_unused_client_kwargs(extra)
+    if refused := sorted(name for name in extra if not _is_known(name)):
+        raise ImproperlyConfigured(
+            f"{where}['CLIENT_KWARGS'] may not set {refused[0]!r}: the back end decides it, or has no use for it. "
+            f"There are {', '.join(sorted(CONNECTION_ARGUMENTS))}, and what begins with ssl_."
+        )
+    return extra
+
+
+def _named_server(given: Mapping[str, Any], where: str) -> Server:
+    """The server of URL, or else that of a cache."""
+    if not given.get("URL"):
+        return _from_cache(given, where)
+    if "CACHE_ALIAS" in given:
+        raise ImproperlyConfigured(f"{where} has both URL and CACHE_ALIAS; give one.")
+    urls = _urls(given["URL"])
+    if len(urls) > 1 and not given.get("CLUSTER"):
+        raise ImproperlyConfigured(f"{where}: several URLs are for the nodes of a cluster. Add 'CLUSTER': True.")
+    return _server(urls, {}, given, where)
+
+
+def _with_arguments(server: Server, extra: dict[str, Any], where: str) -> Server:
+    tls = is_on("ssl", extra.pop("ssl", False)) or server.tls
+    arguments = _known({**server.arguments, **extra})
+    unknown = sorted(name for name in arguments.keys() - TLS_ARGUMENTS if name.startswith("ssl_") and arguments[name])
+    if tls and unknown:
+        raise ImproperlyConfigured(
+            f"{where}: the asyncio connections of redis-py {redis.__version__} have no argument {unknown[0]!r}; "
+            f"there are {', '.join(sorted(name for name in TLS_ARGUMENTS if name.startswith('ssl_')))}."
+        )
+    return replace(server, tls=tls, arguments=_fitting(arguments, tls))
 
 
 def _is_known(name: str) -> bool:

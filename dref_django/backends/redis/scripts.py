@@ -167,7 +167,9 @@ FIELDS: Final[dict[type, tuple[bytes, Callable[[Any], tuple[bytes, ...]]]]] = {
 
 def _text(value: int | object | None) -> bytes:
     """None is written as nothing, KEEP as "k"."""
-    return b"" if value is None else b"%d" % value if isinstance(value, int) else b"k"
+    if value is None:
+        return b""
+    return b"%d" % value if isinstance(value, int) else b"k"
 
 
 def _value(data: Data | Splice) -> tuple[bytes, ...]:

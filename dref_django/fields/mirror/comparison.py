@@ -87,7 +87,8 @@ class Comparison:
 
     def differences(self, rows: Sequence[tuple[Any, Any, int]]) -> Differences:
         """The rows were read before their refs, so a ref is older only if the store has lost a change."""
-        found, pairs = Differences(), self._pairs(rows)
+        found = Differences()
+        pairs = self._pairs(rows)
         found.expiring = [(pair.name, pair.ref.left) for pair in pairs if pair.ref.left is not None]
         # Equal versions do not prove that a column is right: it may have been set while another server was configured.
         pairs = [pair for pair in pairs if (pair.value, pair.version) != (pair.ref_value, pair.ref.version)]

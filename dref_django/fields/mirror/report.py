@@ -105,18 +105,19 @@ class TableReport:
     def figures(self, *, is_running: bool) -> dict[str, Any]:
         """None for what is not known."""
         trouble = " ".join(self.troubles)
+        figures: dict[str, Any] = dict.fromkeys(("lag", "waiting", "flushed", "last_flush", "reported"))
+        figures["trouble"] = trouble
         if not self._record:
-            return {**dict.fromkeys(("lag", "waiting", "flushed", "last_flush", "reported")), "trouble": trouble}
+            return figures
         flushed, last, waiting, since = self._record["progress"]
-        lag = 0.0 if since is None else since + self._age
-        return {
-            "lag": lag if is_running else None,
-            "waiting": waiting if is_running else None,
-            "flushed": flushed,
-            "last_flush": None if last is None else datetime.fromtimestamp(self._at - last, UTC),
-            "reported": datetime.fromtimestamp(self._at, UTC),
-            "trouble": trouble,
-        }
+        if is_running:
+            figures["lag"] = 0.0 if since is None else since + self._age
+            figures["waiting"] = waiting
+        figures["flushed"] = flushed
+        if last is not None:
+            figures["last_flush"] = datetime.fromtimestamp(self._at - last, UTC)
+        figures["reported"] = datetime.fromtimestamp(self._at, UTC)
+        return figures
 
 
 def _subjects(tables: Sequence[Table], timeout: float | None = None) -> dict[Table, str]:

@@ -118,7 +118,10 @@ def _renames(planned: PlannedMigrations) -> dict[Key, _Renames]:
         labels = {planned.history.last_label(known): field for known, field in labels.items()} | labels
     for called, field in labels.items():
         renames = [rename for rename in planned.history.renames(called) if rename.migration in planned.keys]
-        if not renames or planned.is_empty(renames[-1].new if backwards else renames[0].old):
+        if not renames:
+            continue
+        present = renames[-1].new if backwards else renames[0].old
+        if planned.is_empty(present):
             continue
         journal = MoveJournal(field, alias)
         if not journal.ownership.is_foreign(has_rows=True):

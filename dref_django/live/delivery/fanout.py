@@ -67,13 +67,16 @@ class SharedSubscription:
         self._fanout, self._hub = fanout, hub
         self._what = prefix + "*" if name is None else name
         self._source: Source | None = None
-        if name is not None and (whole := Part.named(name).whole) != name:
-            self.push, name = self._push_as_part, whole
-        if name is not None and (kind := _source_of(name)) is not None:
-            self._source = kind(name, hub.backend)
-            self._source.open(self)
-        else:
-            hub.add(self, name=name, prefix=prefix).add_done_callback(self.opened)
+        if name is not None:
+            whole = Part.named(name).whole
+            if whole != name:
+                self.push = self._push_as_part
+                name = whole
+            if (kind := _source_of(name)) is not None:
+                self._source = kind(name, hub.backend)
+                self._source.open(self)
+                return
+        hub.add(self, name=name, prefix=prefix).add_done_callback(self.opened)
 
     def _push_as_part(self, raw: RawChange) -> None:
         self._fanout.push(raw._replace(name=self._what))
@@ -149,9 +152,11 @@ class Fanout:
 
     def _look(self) -> None:
         self._next_look = self._loop.call_later(LOOK, self._look)
-        was_stale, was_lost = self._stale_looks > 0, self._is_lost
+        was_stale = self._stale_looks > 0
+        was_lost = self._is_lost
         self._stale_looks = self._stale_looks + 1 if self.stale else 0
-        self._is_lost = self._stale_looks > (0 if self._hub.trouble else CATCHING_UP)
+        tolerated = 0 if self._hub.trouble else CATCHING_UP
+        self._is_lost = self._stale_looks > tolerated
         if (self._is_lost and not was_lost) or (was_stale and not self._stale_looks):
             for outbox in self._pages:
                 outbox.tell_staleness()
@@ -245,13 +250,13 @@ class Fanout:
             again, self._again = self._again, set()
             known = [self.entries[name] for name in again - raws.keys() if name in self.entries]
             waiting += [(entry.raw, entry) for entry in known if entry.raw is not None]
-        changed = {
-            entry.name: entry
-            for raw, entry in waiting
-            if entry.take(raw, self._alias, self._described.get(entry.name)) or entry.name in again
-        }
-        if (made := max((raw.version for raw in watched if _is_change(raw)), default=None)) is not None:
-            self._tally.lag = time.time() - made / 1e6
+        changed = {}
+        for raw, entry in waiting:
+            has_news = entry.take(raw, self._alias, self._described.get(entry.name))
+            if has_news or entry.name in again:
+                changed[entry.name] = entry
+        if versions := [raw.version for raw in watched if _is_change(raw)]:
+            self._tally.lag = time.time() - max(versions) / 1e6
         with self._mutex:
             scheduled = bool(self._changed) and not self._loop.is_closed()
             self._changed |= changed

@@ -143,21 +143,25 @@ class ConsumerRunner:
     def _claim(self, token: int) -> StepResult | None:
         """Returns None if the checkpoint now has this token."""
         old = self.look()
-        if old is None and self.checkpoint is None and (why := why_undecided(self.consumer)):
-            return self._stop(why)
+        if old is None and self.checkpoint is None:
+            why = why_undecided(self.consumer)
+            if why:
+                return self._stop(why)
         new = old or self.checkpoint or self._first_checkpoint()
         died = old.running if old is not None and old.token not in self._tokens else None
         if died is not None:
             new = new.after_failure(died, INTERRUPTED, now_of(self._log))
         if token not in self._tokens:
             self._tokens.append(token)
-        if not self._stored.write(new := replace(new, token=token, running=None)):
+        new = replace(new, token=token, running=None)
+        if not self._stored.write(new):
             return StepResult(StepOutcome.MOVED)
         if old is None and self.checkpoint is not None:
             self._report(logging.WARNING, "restored", "has stored its checkpoint again, which the back end had lost")
         elif died is not None:
             self._report_failure(died, new, f"{INTERRUPTED}, on {died.host}")
-        self._token, self.why_stopped = token, ""
+        self._token = token
+        self.why_stopped = ""
         register.add(self._log)
         return None
 
@@ -175,18 +179,22 @@ class ConsumerRunner:
             self._seen = self._ahead[-1].position
         if checkpoint.accepts_gap:
             return self._pass_gap(checkpoint)
-        event = self._ahead.popleft() if self._ahead else None
-        self._ahead_of = None if event is None else event.position
-        if event is None or event.gap:
+        if not self._ahead:
+            self._ahead_of = None
+            self.leave()
+            self.why_stopped = ""
+            return StepResult(StepOutcome.IDLE)
+        event = self._ahead.popleft()
+        self._ahead_of = event.position
+        if event.gap:
             self.leave()
             self._ahead.clear()
-        if event is not None and event.gap:
             return self._stop(why_at_gap(self.consumer.label, checkpoint, event.position))
         self.why_stopped = ""
-        if event is None:
-            return StepResult(StepOutcome.IDLE)
-        if checkpoint.failure is not None and (step := self._hold_back(checkpoint, event, checkpoint.failure)):
-            return step
+        if checkpoint.failure is not None:
+            step = self._hold_back(checkpoint, event, checkpoint.failure)
+            if step:
+                return step
         return self._try(checkpoint, event)
 
     def _pass_gap(self, checkpoint: Checkpoint) -> StepResult:

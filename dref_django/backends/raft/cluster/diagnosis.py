@@ -112,13 +112,17 @@ def members_without_leader(backend: RaftBackend) -> list[dict[str, Any]]:
         return []
     knows_terms = all("last_term" in status for status in statuses.values())  # earlier releases do not say it
     ranked = sorted(statuses.values(), key=lambda it: (it["last_term"] if knows_terms else 0, it["last"]), reverse=True)
-    voters, learners, addresses = ranked[0]["voters"], ranked[0]["learners"], inspection.known_addresses(statuses)
+    voters, learners = ranked[0]["voters"], ranked[0]["learners"]
+    roles = dict.fromkeys(learners, "learner") | dict.fromkeys(voters, "voter")
+    addresses = inspection.known_addresses(statuses)
     rows = []
     for node in dict.fromkeys([*(status["node"] for status in ranked), *voters, *learners]):
         status = statuses.get(node, {})
         row: dict[str, Any] = {"node": node, "address": addresses.get(node, ""), "lag": None, "silent": None}
-        row["role"] = "voter" if node in voters else "learner" if node in learners else "no member"
-        row["state"] = "no answer" if not status else "stopped" if status["role"] == inspection.STOPPED else "up"
+        row["role"] = roles.get(node, "no member")
+        row["state"] = "no answer"
+        if status:
+            row["state"] = "stopped" if status["role"] == inspection.STOPPED else "up"
         row |= {key: status.get(key) for key in ("term", "last", "last_term", "refused")}
         row |= {"version": status.get("known_version"), "warnings": reported({node: status})}
         rows.append(row)

@@ -209,7 +209,11 @@ class Raft:
             self._applied = ready.snapshot.index
         if ready.committed:
             self._applied = ready.committed[-1].index
-        written = ready.entries[-1].index if ready.entries else ready.snapshot.index if ready.snapshot else 0
+        written = 0
+        if ready.entries:
+            written = ready.entries[-1].index
+        elif ready.snapshot:
+            written = ready.snapshot.index
         # Entries that were truncated meanwhile do not count, although they were written.
         log.persisted = max(log.persisted, min(written, log.offered))
         if ready.entries and isinstance(replica.role, LeaderRole):

@@ -51,6 +51,9 @@ def look(staff: Staff, name: str, pictures: Path, others: Path) -> None:
         picture = (pictures if name in PICTURED else others) / f"admin-{name}-{scheme}.png"
         staff.page.screenshot(picture)
         assert struct.unpack(">II", picture.read_bytes()[16:24])[0] == WIDTH
+    if name in PICTURED:
+        clipped = "[...document.querySelectorAll('.dref-scroll')].some((box) => box.scrollWidth > box.clientWidth)"
+        assert not staff.page.evaluate(clipped), f"a column of {name} is clipped"
     staff.page.look(width=360, height=800, scheme="light")
     assert staff.page.evaluate("document.documentElement.scrollWidth") <= 360, f"{name} scrolls sideways"
     staff.page.wait_for("document.getAnimations().length === 0")

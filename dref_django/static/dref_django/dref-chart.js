@@ -356,7 +356,7 @@ export function around(low, high) {
   return uPlot.rangeNum(low, high, { min: { pad: 0.1, soft: 0, mode: 3 }, max: { pad: 0.1, soft: 0, mode: 3 } });
 }
 
-/** As wide as the longest number beside it. */
+/** As wide as the longest number beside it, and as the half of the first time's label that reaches under it. */
 function wide(_, labels) {
-  return 14 + 6.5 * Math.max(1, ...(labels || []).map((label) => label.length));
+  return Math.max(36, ...(labels || []).map((label) => 14 + 6.5 * label.length));
 }

@@ -10,12 +10,13 @@ import json
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from datetime import timedelta
+from datetime import datetime, timedelta
 from decimal import Decimal
 from difflib import get_close_matches
 from typing import Any, Self, get_args, get_origin
 
 from django.core.exceptions import ValidationError
+from django.forms.utils import from_current_timezone
 from django.utils.translation import gettext as _
 
 from dref_django.core.codecs import Schema, get_codec
@@ -24,9 +25,8 @@ from dref_django.core.codecs.structs import is_struct
 from dref_django.core.codecs.typed import title_of
 from dref_django.exceptions import InvalidValue
 
-from .records import Member, assembled, members_of, without_none
+from .records import Member, assembled, members_of, parts_of, without_none
 from .scalars import Choice, Scalar, scalar_for
-from .zones import has_naive_time, with_zones
 
 
 class _Fraction(float):
@@ -169,3 +169,29 @@ def refusals_of(path: str) -> Iterator[None]:
         raise InvalidValue(f"{path}: {' '.join(error.messages)}") from error
     except Exception as error:
         raise InvalidValue(f"{path}: {error}") from error
+
+
+def has_naive_time(value: Any) -> bool:
+    if isinstance(value, datetime):
+        return value.tzinfo is None
+    if isinstance(value, dict):
+        return any(map(has_naive_time, value.items()))
+    if isinstance(value, list | tuple | set | frozenset):
+        return any(map(has_naive_time, value))
+    return any(map(has_naive_time, parts_of(type(value), value).values()))
+
+
+def with_zones(value: Any) -> Any:
+    """Puts times that were typed without an offset into the current time zone, as Django's forms do.
+
+    Raises ValidationError for a time that a change of the clocks skips or repeats.
+    """
+    if not has_naive_time(value):
+        return value
+    if isinstance(value, datetime):
+        return from_current_timezone(value)
+    if isinstance(value, dict):
+        return dict(map(with_zones, value.items()))
+    if members_of(type(value)):
+        return assembled(type(value), with_zones(parts_of(type(value), value)))
+    return type(value)(map(with_zones, value))

@@ -17,8 +17,7 @@ from dref_django.exceptions import DRefError
 from dref_django.live import policy, settings
 from dref_django.refs.declared import clashes
 
-from .ofrep_checks import check_credentials
-from .route_checks import check_routes
+from .view_checks import check_credentials, check_routes
 
 PROBE_TIMEOUT: Final = 1.0
 """Seconds to wait for a server that may not be there."""

@@ -23,7 +23,7 @@ from dref_django import (
     watch,
 )
 from dref_django.core.parsing import as_list, as_number, is_on
-from dref_django.live import settings as limits
+from dref_django.live.settings import Limits, configured
 from dref_django.monitoring import health
 from dref_django.testing import ManualClock
 from tests.support.kinds import installed, make
@@ -72,7 +72,7 @@ def test_limits_of_pages_may_be_text(settings):
         "ORIGINS": "https://a.example, https://b.example",
     }
     origins = ("https://a.example", "https://b.example")
-    assert limits.configured() == limits.Limits(burst=7, rate=0.5, recheck=120, url="/ws/", origins=origins)
+    assert configured() == Limits(burst=7, rate=0.5, recheck=120, url="/ws/", origins=origins)
 
 
 @pytest.mark.usefixtures("memory")

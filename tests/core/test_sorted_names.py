@@ -39,3 +39,17 @@ def test_a_new_name_moves_few_others():
         watched[name] = 1
     for thing in (store, Store.load(store.dump()), watched):
         assert 0 < longest_sorted_list(thing) <= CHUNK
+
+
+prefixed = st.text("ab\U0010ffff", max_size=3)
+
+
+@given(st.lists(st.tuples(prefixed, st.booleans())), prefixed)
+def test_finds_the_values_under_a_prefix(changes, prefix):
+    found = NameMap()
+    for name, is_added in changes:
+        if is_added:
+            found[name] = name
+        elif name in found:
+            del found[name]
+    assert found.under(prefix) == sorted(name for name in found if name.startswith(prefix))

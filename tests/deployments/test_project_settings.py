@@ -33,7 +33,7 @@ from dref_django.live.policy import AsyncPolicy, Policy
 from dref_django.live.sse import events
 from dref_django.monitoring.health import HealthView
 from dref_django.monitoring.metrics import scrape, scrape_with_token
-from dref_django.monitoring.route_checks import check_routes
+from dref_django.monitoring.view_checks import check_routes
 from dref_django.testing import isolate
 from tests import settings as project
 from tests.support.own_logs import own_logs  # noqa: F401

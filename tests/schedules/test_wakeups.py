@@ -115,11 +115,11 @@ def test_schedule_is_found_without_walking_the_others(monkeypatch):
     assert declared.find_schedule("b") is second
 
 
-def test_looks_are_due_in_the_order_of_their_latest_times():
-    dice, looks, expected = random.Random(1), DueQueue(), {}
+def test_checks_are_due_in_the_order_of_their_latest_times():
+    dice, queue, expected = random.Random(1), DueQueue(), {}
     for second in dice.sample(range(1000), 1000):
         name, now = dice.choice("abcdefgh"), EPOCH + timedelta(seconds=dice.randrange(1000))
-        looks[name] = expected[name] = EPOCH + timedelta(seconds=second)
-        assert looks.due(now, 3) == sorted((each for each in expected if expected[each] <= now), key=expected.get)[:3]
-        assert looks.first() == min(expected.values())
-        assert len(looks._heap) <= 2 * len(expected)
+        queue[name] = expected[name] = EPOCH + timedelta(seconds=second)
+        assert queue.due(now, 3) == sorted((each for each in expected if expected[each] <= now), key=expected.get)[:3]
+        assert queue.first() == min(expected.values())
+        assert len(queue._heap) <= 2 * len(expected)

@@ -10,6 +10,7 @@ after all replies were read; every other path discards it. A lost `Place` is fre
 from __future__ import annotations
 
 import os
+import select
 import threading
 import time
 import weakref
@@ -31,9 +32,9 @@ from dref_django.core.concurrency.waker import Waker
 from .address import Address
 from .blocked_rows import StatementAttempts
 from .connect_backoff import ConnectBackoff, is_still_good
-from .connections import HIGH_USAGE, SHARE_IN_USE, aopen_connection, open_connection
+from .connections import HIGH_USAGE, SHARE_IN_USE, Prepared, aopen_connection, open_connection
+from .deadlines import AsyncConnection, Connection
 from .engine import is_connecting
-from .place import Place
 from .statements import Rows
 
 DEFAULT_SIZE: Final = 4
@@ -55,6 +56,46 @@ RECHECK: Final = 0.25
 OVERTAKING: Final = 0.01
 """Seconds for which a waiter lets new callers take an idle connection first. In strict order every statement would cost
 a switch of threads (a lock convoy); without a bound a waiter could starve. Go's `sync.Mutex` does the same."""
+
+
+class Place:
+    """One place of the pool, and the connection in it."""
+
+    connection: Connection
+    aconnection: AsyncConnection
+    """The same session as `connection`, for tasks. The two differ only in how they wait."""
+    statements: Prepared
+    key: tuple[object, ...]
+    used = opened = 0.0
+    is_blocked = False
+    """Whether it waits for a row that another transaction holds. The pool may open another meanwhile."""
+    is_out_of_turn = False
+    """Whether the background loop has taken it past the queue and the limit."""
+
+    def fill(self, connection: Connection | AsyncConnection, key: tuple[object, ...]) -> None:
+        self.connection = Connection(connection.pgconn)
+        self.aconnection = AsyncConnection(connection.pgconn)
+        self.statements = Prepared(connection)
+        self.key = key
+        self._poll = select.poll()
+        self._poll.register(connection.fileno(), select.POLLIN)
+
+    def is_open(self) -> bool:
+        return hasattr(self, "connection")
+
+    def is_usable(self) -> bool:
+        """Whether the idle connection is still open. Pending input is either a disconnect or a changed setting."""
+        if not self._poll.poll(0):
+            return True
+        try:
+            self.connection.pgconn.consume_input()
+        except psycopg.Error:
+            return False
+        return not self._poll.poll(0) and not self.connection.closed
+
+    def close(self) -> None:
+        if self.is_open():
+            self.connection.pgconn.finish()
 
 
 class _Waiter(Waker):

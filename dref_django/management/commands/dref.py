@@ -20,7 +20,6 @@ from dref_django.exceptions import (
     WrongKind,
 )
 from dref_django.management.dref import (
-    accept,
     backups,
     cluster,
     consume,
@@ -59,7 +58,7 @@ SUBCOMMANDS: Final[dict[str, type[BaseCommand]]] = {
     "leader": locks.LeaderCommand,
     "status": health.StatusCommand,
     "doctor": health.DoctorCommand,
-    "accept": accept.AcceptCommand,
+    "accept": health.AcceptCommand,
     "backup": backups.BackupCommand,
     "restore": backups.RestoreCommand,
     "copy": copy.CopyCommand,

@@ -1,7 +1,8 @@
-"""`manage.py dref status` reports the state of the back ends; `manage.py dref doctor` diagnoses problems."""
+"""`manage.py dref status` reports the state of the back ends, `doctor` diagnoses, `accept` ends a report of loss."""
 
 from __future__ import annotations
 
+import logging
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -15,17 +16,21 @@ from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.identity import comparison
 from dref_django.backends.identity.guard import guarded
+from dref_django.backends.identity.store_id import label
 from dref_django.backends.raft.backend import RaftBackend
 from dref_django.backends.raft.cluster import diagnosis, inspection
 from dref_django.exceptions import DRefError, InvalidValue
+from dref_django.fields.databases import ownership
 from dref_django.monitoring import health, probes
 from dref_django.refs import catalog
 from dref_django.refs.declared import declared_names
 
 from .console import exits
-from .console.arguments import add_json
+from .console.arguments import add_json, add_using, user_name
 from .console.printing import write_json
 from .self_test import FAILED, examine
+
+logger = logging.getLogger("dref_django")
 
 MISFIT: Final = "dref.W075"  # docs: a stored value does not fit the declared type of its ref, so each read of it fails
 IN_JSON: Final = ("alias", "backend", "state", "reasons", "latency", "warnings")
@@ -178,3 +183,22 @@ def _misfits(alias: str) -> Iterator[checks.CheckMessage]:
                 "CODEC was changed, change it back."
             )
             yield checks.Warning(f"A stored value does not fit the declared type. {error}", hint=hint, id=MISFIT)
+
+
+class AcceptCommand(BaseCommand):
+    help = "Goes on with a store that may have lost values, so that it is no longer reported. Restores nothing."
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        add_using(parser)
+
+    def handle(self, *args: Any, **options: Any) -> None:
+        alias = options["using"]
+        loss = comparison.accept(backends.get_backend(alias))
+        if loss is None:
+            self.stdout.write(f"Nothing to accept: the store of {alias!r} is not reported to have lost values.")
+            return
+        ownership.settle(alias)
+        extra = {"dref_event": "store_accepted", "dref_alias": alias, "dref_actor": user_name()}
+        logger.warning("dref: a loss was accepted for back end %r by %s", alias, user_name(), extra=extra)
+        how = "as it is" if loss.found == loss.expected else f"in place of {label(loss.expected)}"
+        self.stdout.write(f"Accepted the store {loss.label} {how}.")

@@ -21,7 +21,7 @@ from dref_django.backends.raft.cluster.recovery import recover
 from dref_django.backends.raft.disk.storage import Storage
 from dref_django.backends.raft.node import admission
 from dref_django.backends.raft.node.host import DATABASE
-from dref_django.backends.raft.node.waiting import why_waiting
+from dref_django.backends.raft.node.host_lock import why_waiting
 from dref_django.backends.raft.requests import Answer, Ask, Question
 from dref_django.core.commands import Read, Write
 from dref_django.core.concurrency.supervisor import failures

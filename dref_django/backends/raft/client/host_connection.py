@@ -18,8 +18,7 @@ from dref_django.backends.raft.cluster.discovery import find_places
 from dref_django.backends.raft.cluster.network import CLIENT
 from dref_django.backends.raft.encoding import WireError, decode_events
 from dref_django.backends.raft.feeds import Subscriber
-from dref_django.backends.raft.node.host_lock import socket_path
-from dref_django.backends.raft.node.waiting import why_waiting
+from dref_django.backends.raft.node.host_lock import socket_path, why_waiting
 from dref_django.backends.raft.options import Options, Role
 from dref_django.backends.raft.requests import Answer, Answered, Ask, Question, ignore, pack_question
 from dref_django.backends.raft.transport import Channel, TransportError, dial

@@ -7,7 +7,7 @@ completes within one iteration of the loop. It answers clients before it sends t
 because only the clients are waiting.
 
 A new leader takes requests once it has applied its whole log and knows the time (`clock.py`). Its first entries are
-those of `inheritance.py`. Reads are served by `reads.py`.
+those of `inherited_leases.py`. Reads are served by `reads.py`.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from dref_django.backends.raft.feeds import Notifier
 from dref_django.backends.raft.requests import Answer, Answered, BatchRequest, ignore
 
 from .clock import TOLERANCE, ClockEstimate, LeaderClock, WallClocks
-from .inheritance import first_entries
+from .inherited_leases import first_entries
 from .proposals import Proposal, entry_of, grouped
 from .reads import PendingRead, Reads, Witness
 from .state_machine import ApplyResult, Kind, StateMachine, plain_entry

@@ -28,11 +28,10 @@ from dref_django.core.concurrency.supervisor import Supervisor
 
 from .admission import Admission
 from .driver import Driver
-from .host_lock import HostLock, socket_path
+from .host_lock import HostLock, note_waiting, socket_path
 from .local_clients import LocalClient
 from .node import ELECTION_TICKS, Node
 from .state_machine import StateMachine
-from .waiting import note_waiting
 
 logger = logging.getLogger("dref_django")
 

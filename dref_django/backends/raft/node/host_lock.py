@@ -22,6 +22,8 @@ with suppress(ImportError):  # on Windows `manage.py dref` imports this module, 
 
 LOCK_FILE: Final = "node.lock"
 SOCKET: Final = "node.sock"
+WAITING: Final = "node.waiting"
+"""Tells the other processes why the node does not serve yet. There is no socket to ask at that time."""
 LONGEST_PATH: Final = 100
 """Maximum bytes of a socket's path; slightly below the limits of operating systems."""
 MOST_NOTED: Final = 100
@@ -37,6 +39,22 @@ def socket_path(directory: Path) -> Path:
         return path
     digest = hashlib.sha256(os.fsencode(path)).hexdigest()[:32]
     return Path(tempfile.gettempdir(), f"dref-{digest}.sock")
+
+
+def note_waiting(directory: Path, reason: str) -> None:
+    """For the holder of the lock. An empty reason removes the note. Without it, errors are only less exact."""
+    with suppress(OSError):
+        (directory / WAITING).unlink(missing_ok=True)  # it may belong to another user
+        if reason:
+            (directory / WAITING).write_text(reason, encoding="utf-8")
+
+
+def why_waiting(directory: Path) -> str:
+    """Empty if the node does not wait."""
+    try:
+        return (directory / WAITING).read_text(encoding="utf-8", errors="replace")
+    except OSError:
+        return ""
 
 
 class HostLock:

@@ -8,7 +8,7 @@ the leader stamps each entry with its time, and the machine's time is the latest
 - OPEN, CLOSE: a session begins (its id is the entry's index, so it is never used twice), or ends because its process
   has ended. CLOSE releases the session's locks, and its requests that are still in flight change nothing.
 - LEAD: the first entry of a new leader, whose clock may be far ahead. Every lease gets its whole time again, as nobody
-  could renew it meanwhile (but see `inheritance.py`), and the jump in time expires no session. The very first LEAD sets
+  could renew it meanwhile (see `inherited_leases.py`), and the jump in time ends no session. The very first LEAD sets
   `cluster_id`, which watchers receive as the epoch.
 - RENAME: the cluster gets a new id, since it was recovered without its majority and may lack writes.
 - TIME: moves time on and collects garbage. The leader proposes it when something is due.

@@ -10,7 +10,7 @@ from django.core.checks import run_checks
 from django.core.exceptions import ImproperlyConfigured
 
 from dref_django.live import policy
-from dref_django.live import settings as limits
+from dref_django.live.settings import Limits, configured
 from tests.live.client import OnlyTest
 
 ROOT = Path(__file__).resolve().parent.parent.parent
@@ -18,15 +18,15 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 
 def test_defaults_hold_without_the_settings(settings: Any) -> None:
     del settings.DREF_POLICY
-    assert limits.configured() == limits.Limits()
+    assert configured() == Limits()
     assert type(policy.configured()) is policy.Policy
 
 
 def test_entries_replace_defaults(settings: Any) -> None:
     settings.DREF_LIVE = {"HEARTBEAT": 5, "URL": "/ws/", "ORIGINS": ["https://a.example"]}
-    configured = limits.configured()
-    assert (configured.heartbeat, configured.url, configured.origins) == (5, "/ws/", ("https://a.example",))
-    assert configured.burst == limits.Limits().burst
+    limits = configured()
+    assert (limits.heartbeat, limits.url, limits.origins) == (5, "/ws/", ("https://a.example",))
+    assert limits.burst == Limits().burst
 
 
 @pytest.mark.parametrize(
@@ -46,7 +46,7 @@ def test_entries_replace_defaults(settings: Any) -> None:
 def test_wrong_entries_are_named_and_checked(settings: Any, given: object, words: str) -> None:
     settings.DREF_LIVE = given
     with pytest.raises(ImproperlyConfigured, match=words):
-        limits.configured()
+        configured()
     assert [message.id for message in run_checks(tags=["dref"])] == ["dref.E040"]
 
 

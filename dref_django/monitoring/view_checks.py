@@ -1,4 +1,4 @@
-"""A system check for our views that `LoginRequiredMiddleware` closes, perhaps without the project's knowledge."""
+"""System checks of the views that programs call: their credentials, and whether a sign-in page is in their way."""
 
 from __future__ import annotations
 
@@ -20,6 +20,20 @@ FOR_POLICY: Final = (
     "Set `login_required = False` on your DREF_POLICY to let it decide about anonymous visitors too, or "
     "`login_required = True` to keep them out."
 )
+
+
+def check_credentials() -> list[checks.CheckMessage]:
+    if not hasattr(settings, "DREF_OFREP_KEYS") and not hasattr(settings, "DREF_OFREP_AUTHENTICATION"):
+        return []
+    from dref_django.live import callers  # needs django.contrib.auth, which other projects may lack
+
+    try:
+        callers.configured_keys()
+        callers.configured_authentication()
+    except ImproperlyConfigured as error:
+        # docs: `DREF_OFREP_KEYS` or `DREF_OFREP_AUTHENTICATION` is wrong
+        return [checks.Error(str(error), id="dref.E042")]
+    return []
 
 
 def check_routes(**_: Any) -> list[checks.CheckMessage]:

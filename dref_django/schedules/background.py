@@ -61,6 +61,13 @@ def stop_schedules() -> None:
     _services.stop()
 
 
+def _stop_at_exit() -> None:
+    try:
+        stop_schedules()
+    except SystemExit:  # after Ctrl-C, gunicorn and runserver tell the process to quit once more
+        stop_schedules()
+
+
 def _import_urls() -> None:
     """Declares the schedules that the URLs import, as the checks of a command do, without waiting for a request."""
     if isinstance(urls := getattr(settings, "ROOT_URLCONF", None), str):
@@ -83,4 +90,4 @@ schedule_declared.connect(_serve_its_back_end)
 register(Stage.FIELDS, at_exit=stop_schedules)
 # At exit Python first waits for the threads of all executors, which take no new work then, and calls `atexit` hooks
 # after that. A scheduler that went on meanwhile would claim async functions that fail at their first database call.
-getattr(threading, "_register_atexit", atexit.register)(stop_schedules)
+getattr(threading, "_register_atexit", atexit.register)(_stop_at_exit)

@@ -71,6 +71,7 @@ def test_runserver(command, backend, stop, exit_code, site_database):
         if stop == "reload":
             site.tell("SIGTERM")
         assert site.exit_code == exit_code
+        assert "in stop_schedules" not in site.log_tail(60)  # a traceback
 
 
 @pytest.mark.parametrize(("backend", "stop"), [("redis", "Ctrl-C"), ("raft", "SIGTERM")], indirect=["backend"])

@@ -1,7 +1,7 @@
 """Refs, locks, schedules and the health of back ends in Django's admin.
 
-Registered with the default site; `register(site)` adds the same pages to a site of your own. `urls.py` has the
-addresses. `editor.py` and `inputs.py` make forms from types.
+Registered with the default site; `register(site)` adds the same pages to a site of your own. Begin with `urls.py`,
+which leads to the file of each page. `editor.py` makes forms from types.
 """
 
 from __future__ import annotations

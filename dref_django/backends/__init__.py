@@ -1,5 +1,6 @@
-"""Returns the back end of an alias: one object per alias and process, made from the settings at first use.
+"""Where values are kept: in memory, Redis, PostgreSQL or an embedded Raft cluster. Begin with `base.py`, the contract.
 
+This file returns the back end of an alias: one object per alias and process, made from the settings at first use.
 `generation` changes whenever back ends are discarded (`override_settings`, tests, a fork). Refs that were bound to one
 of an earlier generation bind again.
 """

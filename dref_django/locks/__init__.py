@@ -1,4 +1,7 @@
-"""Locks, elections and the other primitives that are built on leases."""
+"""Locks, elections and the other primitives that are built on leases.
+
+Begin with `lock.py`. `lease.py` acquires a lease, and `renewal.py` renews it while it is held.
+"""
 
 from typing import TYPE_CHECKING
 

@@ -1,0 +1,1 @@
+"""`manage.py dref`. Django finds the command in `commands/`; its subcommands are in `dref/`."""

@@ -1,4 +1,4 @@
-"""Shared values: refs, counters, flags, and their transactions."""
+"""Shared values: refs, counters, and their transactions. Begin with `ref.py`, the class `DRef`."""
 
 from typing import TYPE_CHECKING
 

@@ -1,1 +1,1 @@
-"""Flags that are on for some visitors: rules, who a visitor is, and the class `Flag`."""
+"""Flags that are on for some visitors. Begin with `flag.py`; `evaluation.py` decides for whom a flag is on."""

@@ -1,8 +1,7 @@
 """Delivers changes of refs to the processes that watch them.
 
-`hub.py` is the centre: one per back end and process. The feed of the back end gives it notifications; it keeps the near
-cache up to date (`near_cache.py`), re-reads what may be out of date (`resync.py`), and hands each change to readers:
-`stream.py`, `callbacks.py`, `watchers.py`, and the pages of `dref_django.live`.
+Begin with `hub.py`. The feed of a back end gives the hub notifications; it keeps the near cache up to date, re-reads
+what may be out of date, and hands each change to streams, callbacks and live pages.
 """
 
 from typing import TYPE_CHECKING

@@ -1,7 +1,6 @@
 """The PostgreSQL back end keeps refs and leases in three tables of the project's own database.
 
-To read it in order: migrations/postgres_0001.sql, statements.py, backend.py, engine.py, connections.py, pool.py,
-blocked_rows.py, background.py, listener.py, liveness.py, join_transaction.py.
+Begin with `backend.py`, then `statements.py`. The tables and functions are in `migrations/postgres_0001.sql`.
 
 Limits: notifications may be lost (listeners compare versions every heartbeat); restoring a dump over the same database
 does not change the epoch; a joined transaction blocks other writers of its rows until it ends.

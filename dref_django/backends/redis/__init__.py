@@ -1,7 +1,6 @@
 """The back end for Redis and Valkey: one server, a primary found through Sentinel, or a Redis Cluster.
 
-To read it in order: backend.py, operations.py, scripts.py with its .lua files, pools.py, connection.py, listener.py.
-sentinel.py and topology.py find the servers.
+Begin with `backend.py`, then `operations.py`. The commands themselves are Lua scripts, which `scripts.py` calls.
 """
 
 from django.core.exceptions import ImproperlyConfigured

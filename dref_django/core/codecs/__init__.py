@@ -1,7 +1,8 @@
 """Encodes values as bytes and decodes them: codecs for plain values, schemas for typed ones. No Django, no I/O.
 
 A *codec* turns plain values into bytes (`MsgpackCodec`, the default; `JsonCodec`; `PickleCodec`). A `Schema` is what a
-ref uses: its type, its codec and its size limit, compiled once. `docs/internals/format.md` describes the bytes.
+ref uses: its type, its codec and its size limit, compiled once. Begin with `schema.py`.
+`docs/internals/format.md` describes the bytes.
 """
 
 from __future__ import annotations

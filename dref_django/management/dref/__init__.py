@@ -1,1 +1,1 @@
-"""The subcommands of `manage.py dref`, one file per subject. Begin with `commands/dref.py`, which lists them."""
+"""The subcommands of `manage.py dref`, one file per subject. Begin with `../commands/dref.py`, which lists them."""

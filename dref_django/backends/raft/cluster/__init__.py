@@ -1,1 +1,1 @@
-"""How nodes find each other, found a cluster, and change its members."""
+"""How nodes find each other, found a cluster, and change its members. Begin with `network.py`."""

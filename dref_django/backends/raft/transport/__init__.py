@@ -1,11 +1,6 @@
 """Connections between nodes, and from clients to nodes: TCP or a Unix socket, authenticated before anything else.
 
-frames.py, handshake.py     the protocol, without I/O
-channel.py                  one connection
-listener.py, dialer.py      its two ends
-peer_connections.py         persistent connections to the other nodes
-peer_process.py             whether the process at the other end has ended
-resolver.py                 host names
+Begin with `channel.py`, one connection. `handshake.py` and `frames.py` are its protocol, without I/O.
 """
 
 from __future__ import annotations

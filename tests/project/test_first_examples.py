@@ -43,7 +43,7 @@ def test_refs(run):
 
 
 def test_callbacks(run):
-    codes = examples("refs.md")[0], examples("refs.md", "## Watching")[0]
+    codes = examples("watching.md")[:1]
     for _ in range(TIMES):
         names = run(*codes)
         with names["banner_changed"]:
@@ -51,7 +51,7 @@ def test_callbacks(run):
 
 
 def test_streams(run):
-    codes = examples("refs.md")[0], *examples("refs.md", "## Watching")[:2]
+    codes = examples("watching.md")
     for _ in range(TIMES):
         assert run(*codes)["change"].value == "Sale!"
 

@@ -26,7 +26,8 @@ def memory() -> Iterator[None]:
 @pytest.mark.django_db
 @pytest.mark.usefixtures("memory")
 @pytest.mark.parametrize(
-    ("page", "least"), [("README.md", 1), ("docs/guide/refs.md", 6), ("docs/reference/refs.md", 2)]
+    ("page", "least"),
+    [("README.md", 1), ("docs/guide/refs.md", 4), ("docs/guide/watching.md", 2), ("docs/reference/refs.md", 2)],
 )
 def test_every_example_runs(page: str, least: int) -> None:
     assert run_examples(page) >= least

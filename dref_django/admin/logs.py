@@ -67,7 +67,9 @@ def one(layout: Layout, request: HttpRequest) -> HttpResponse:
     if before and not (before.isdecimal() and len(before) < 20):
         raise Http404("`before` must be the number of an event")
     info = log.info()
-    end = min(int(before) or 1, info.last.number + 1) if before else info.last.number + 1
+    end = info.last.number + 1
+    if before:
+        end = min(int(before) or 1, end)
     start = max(end - EVENTS, 1)
     events = log._run(reading.read(reading.Cursor[Any](log._bind(), first=start), end - start))
     has_older = info.first is not None and info.first.number < start

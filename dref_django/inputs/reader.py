@@ -100,7 +100,8 @@ def _read_part(path: str, type_: Any, data: Any) -> Any:
             raise
         kind = without_none(type_)[0]
         origin, args = get_origin(kind), get_args(kind)
-        if (scalar := scalar_for(type_)) is not None and not isinstance(data, dict | list):
+        scalar = scalar_for(type_)
+        if scalar is not None and not isinstance(data, dict | list):
             return _read_json_scalar(path, scalar, data)
         if isinstance(data, dict) and (members := members_of(kind)):
             return _read_record(path, kind, members, data)
@@ -110,7 +111,8 @@ def _read_part(path: str, type_: Any, data: Any) -> Any:
                 for key, item in data.items()
             }
         if isinstance(data, list) and origin in (list, set, frozenset, tuple) and args:
-            types = args if origin is tuple and args[-1] is not Ellipsis else [args[0]] * len(data)
+            has_fixed_length = origin is tuple and args[-1] is not Ellipsis
+            types = args if has_fixed_length else [args[0]] * len(data)
             if len(types) == len(data):
                 return origin(_read_part(f"{path}[{place}]", types[place], item) for place, item in enumerate(data))
         raise

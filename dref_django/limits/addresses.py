@@ -50,14 +50,16 @@ def client_address(request: HttpRequest) -> str:
 
 
 def address_behind(meta: Mapping[str, Any], proxies: Proxies) -> str:
-    address, hops = parsed(str(meta.get("REMOTE_ADDR") or "")[:LONGEST_HOP]), _hops(meta)
+    address = parsed(str(meta.get("REMOTE_ADDR") or "")[:LONGEST_HOP])
+    hops = _hops(meta)
     nearest = proxies.nearest
     if (proxies.networks or proxies.unix) and _has_lost_the_peer():
         nearest = 1
     for distance, hop in enumerate(reversed(hops)):
         if distance >= nearest and not _is_trusted(address, proxies):
             break
-        if (before := parsed(hop)) is None and not hop.startswith(UNIX):
+        before = parsed(hop)
+        if before is None and not hop.startswith(UNIX):
             break  # such as "unknown". What stands further left may be the client's own words.
         address = before
     if _in_a_row < SUSPICIOUS:

@@ -176,7 +176,8 @@ class Limit:
         if cost > self._lowest.limit:
             raise ValueError(f"{self!r}: a cost of {cost} can never pass {spelt(self._lowest)}")
         take = Take(entry_name(self.name, key), cost, self._windows)
-        refusals, outages = refusals_of(backend), outages_of(backend)
+        refusals = refusals_of(backend)
+        outages = outages_of(backend)
         if recalled := refusals.recall(take):
             return self._observed(Verdict(False, recalled[0], recalled[1] / 1e6))
         started = clock()
@@ -186,7 +187,9 @@ class Limit:
         except DRefError as error:
             choice = self.unavailable
             outages.failed(self.name, choice, take.name, error, clock() - started)
-            verdict = self._observed(Verdict(choice == "allow", 0, 0.0 if choice == "allow" else ASK_AGAIN, True))
+            passes = choice == "allow"
+            retry_after = 0.0 if passes else ASK_AGAIN
+            verdict = self._observed(Verdict(passes, 0, retry_after, True))
             if choice == "raise":
                 raise
             return verdict

@@ -75,7 +75,9 @@ def _filed_pages(execute: Execute, log: str, entries: Entries) -> list[LogPage]:
             pages, is_complete = _chain(log, entries)
         if is_complete:
             break
-        head, now = head_of(log, entries), LogPage.of(log, execute([Read(open_name(log))])[0].data)
+        head = head_of(log, entries)
+        (reply,) = execute([Read(open_name(log))])
+        now = LogPage.of(log, reply.data)
         if now._replace(last=head.last, body=head.body) == head:  # no rotation has removed them: they have expired
             living = (LogPage.of(log, entries[name].data) for name in stored if name in entries)
             return sorted((page for page in living if head.oldest <= page.first < head.first), key=lambda p: p.first)

@@ -116,7 +116,8 @@ class WriteBehind(ABC, Generic[P]):
                 due = {backend for (backend, _), pending in self._pending.items() if pending.due <= now}
                 if not due:
                     self._wakes_at = min((pending.due for pending in self._pending.values()), default=math.inf)
-                    self._changed.wait(self._wakes_at - now if self._pending else None)
+                    timeout = self._wakes_at - now if self._pending else None
+                    self._changed.wait(timeout)
             for backend in due:
                 for error in self.flush(backend, due=math.inf if self.writes_together else now):
                     logger.warning("dref: %s", error)

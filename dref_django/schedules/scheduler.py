@@ -171,7 +171,9 @@ class Scheduler:
         self._collect_events()
         now = clock.now()
         free = self._free_threads()
-        if free and len(self._unwritten) < AT_ONCE and (due := self._queue.due(now, AT_ONCE)):
+        may_claim = free and len(self._unwritten) < AT_ONCE
+        due = self._queue.due(now, AT_ONCE) if may_claim else []
+        if due:
             some = [self._known[name] for name in due]
             read(some)
             mend(some)

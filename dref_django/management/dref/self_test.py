@@ -70,17 +70,23 @@ def _memory(where: str) -> Iterator[CheckMessage]:
 
 def _clock(backend: Backend, where: str) -> Iterator[CheckMessage]:
     """Measures clock skew: the server's timestamp of a lease should lie between our request and its reply."""
-    lease, owner = f"lock:{GROUP}.{secrets.token_hex(8)}", f"{backend.node_id()}/doctor"
+    lease = f"lock:{GROUP}.{secrets.token_hex(8)}"
+    owner = f"{backend.node_id()}/doctor"
     before, started = time.time(), time.monotonic()
     try:
         backend.execute([Acquire(lease, owner, TTL)])
-        after, took = time.time(), time.monotonic() - started
+        after = time.time()
+        took = time.monotonic() - started
         (inspected,) = backend.execute([Inspect(lease)])
     finally:
         backend.execute([Release(lease, owner)])
     if inspected.lease is not None:
         server = inspected.lease.since / 1e6
-        skew = server - after if server > after else server - before if server < before else 0.0
+        skew = 0.0
+        if server > after:
+            skew = server - after
+        elif server < before:
+            skew = server - before
         if abs(skew) > MOST_SKEW:
             yield Warning(
                 f"{where}: the server's clock is {abs(skew):.1f} s {'ahead of' if skew > 0 else 'behind'} this host's.",

@@ -101,7 +101,9 @@ def duration(seconds: float | None) -> str:
 
 
 def _cell(cell: Any) -> str:
-    text = "" if cell is None else f"{cell:%Y-%m-%d %H:%M:%S}" if isinstance(cell, datetime) else one_line(str(cell))
+    if cell is None:
+        return ""
+    text = f"{cell:%Y-%m-%d %H:%M:%S}" if isinstance(cell, datetime) else one_line(str(cell))
     return text if len(text) <= WIDEST else text[: WIDEST - 1] + "\N{HORIZONTAL ELLIPSIS}"
 
 

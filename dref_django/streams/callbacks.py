@@ -29,7 +29,7 @@ from dref_django.backends.base import Backend
 from dref_django.backends.recipes import is_in_loop, server_time
 from dref_django.core.clock import clock
 from dref_django.core.concurrency.futures import Future
-from dref_django.core.concurrency.job_thread import Worker
+from dref_django.core.concurrency.job_thread import JobThread
 from dref_django.core.concurrency.user_functions import check_callback_result, checked_callback
 from dref_django.core.deprecation import warn_deprecated
 from dref_django.core.process import lifecycle
@@ -187,7 +187,7 @@ _registered: set[Subscription[Any]] = set()
 _unbound = False
 _active = False  # this process has begun to listen
 _server_times: WeakKeyDictionary[Backend, tuple[int, float]] = WeakKeyDictionary()
-_dispatcher: Worker[Callable[[], Any]] = Worker("dref-callbacks", run_job, "a callback raised")
+_dispatcher: JobThread[Callable[[], Any]] = JobThread("dref-callbacks", run_job, "a callback raised")
 """Runs all callbacks, one after the other. Each subscription is in its queue at most once."""
 
 

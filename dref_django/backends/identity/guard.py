@@ -22,7 +22,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from dref_django.backends import settings as conf
 from dref_django.backends.base import Backend
 from dref_django.core.commands import Add, Append, Command, Reply, Status, Write
-from dref_django.core.concurrency.job_thread import Worker
+from dref_django.core.concurrency.job_thread import JobThread
 from dref_django.core.concurrency.supervisor import Supervisor
 from dref_django.core.concurrency.threads import is_uwsgi_master
 from dref_django.core.concurrency.waker import Waker
@@ -264,7 +264,7 @@ def guarded(backend: Backend) -> Backend:
 
 
 _guards: Final[weakref.WeakSet[Guard]] = weakref.WeakSet()
-_worker: Final[Worker[tuple[Guard, Waker]]] = Worker(
+_worker: Final[JobThread[tuple[Guard, Waker]]] = JobThread(
     "dref-identity", lambda job: Guard._run(*job), "checking the store's id failed"
 )
 

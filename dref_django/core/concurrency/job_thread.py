@@ -14,7 +14,7 @@ logger = logging.getLogger("dref_django")
 T = TypeVar("T")
 
 
-class Worker(Generic[T]):
+class JobThread(Generic[T]):
     """Calls `do(job)` for each job, in order, on one thread. Logs exceptions with `error_message`."""
 
     def __init__(self, name: str, do: Callable[[T], object], error_message: str) -> None:

@@ -19,7 +19,7 @@ from collections.abc import Callable, Collection
 from typing import Any, Final, TypeAlias
 
 from dref_django.backends.base import Backend
-from dref_django.core.concurrency.job_thread import Worker
+from dref_django.core.concurrency.job_thread import JobThread
 from dref_django.core.names import RESERVED, prefixes_of
 from dref_django.core.process import lifecycle
 from dref_django.core.sorted_names import NameMap
@@ -294,7 +294,7 @@ def _is_change(raw: RawChange) -> bool:
     return not (raw.first or raw.gap or raw.data is None) and _is_ref(raw.name)
 
 
-_encoder: Worker[Fanout] = Worker("dref-fanout", Fanout.encode, "a change did not reach the pages")
+_encoder: JobThread[Fanout] = JobThread("dref-fanout", Fanout.encode, "a change did not reach the pages")
 """Decodes values and writes JSON, so that a 1 MiB value blocks neither the hub's loop nor the server's."""
 lifecycle.register(lifecycle.Stage.LIVE, after_fork=_encoder.forget)
 

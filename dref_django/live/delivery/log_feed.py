@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from dref_django.backends.recipes import adrive
-from dref_django.core.concurrency.job_thread import Worker
+from dref_django.core.concurrency.job_thread import JobThread
 from dref_django.core.process import lifecycle
 from dref_django.exceptions import DRefError
 from dref_django.live.protocol.json_view import to_json, view_of
@@ -205,6 +205,8 @@ async def _encoded(encode: Callable[[], list[str]]) -> list[str]:
     return await asyncio.wrap_future(done)
 
 
-_encoder: Worker[Callable[[], None]] = Worker("dref-log-feed", lambda job: job(), "events did not reach the pages")
+_encoder: JobThread[Callable[[], None]] = JobThread(
+    "dref-log-feed", lambda job: job(), "events did not reach the pages"
+)
 """Decodes events and writes JSON, so that a replay delays neither the server's loop nor the changes of refs."""
 lifecycle.register(lifecycle.Stage.LIVE, after_fork=_encoder.forget)

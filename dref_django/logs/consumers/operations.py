@@ -16,7 +16,7 @@ from dref_django.exceptions import InvalidValue
 from dref_django.logs.events import Position, origin, position_in
 from dref_django.logs.log import Log
 
-from . import dead_letters, register
+from . import dead_letters, registry
 from .checkpoints import Checkpoint, Failure, Stored, now_of, stored_names, undeclared_names
 from .dead_letters import DeadLetter
 from .declared import Start, consumers_of, election_of
@@ -124,7 +124,7 @@ def forget(log: Log[Any], name: str, *, actor: str = "") -> bool:
     if own is not None:
         dead_letters.delete(log, own)
     if not stored_names(log):
-        register.remove(log)
+        registry.remove(log)
     return _report(stored, "was forgotten", actor)
 
 

@@ -25,7 +25,7 @@ from dref_django.locks.inspection import this_holder
 from dref_django.logs.events import Event, Position, origin
 from dref_django.logs.pages import key_of_start
 
-from . import dead_letters, register, reports
+from . import dead_letters, registry, reports
 from .checkpoints import Checkpoint, Failure, Rule, Running, Stored, now_of
 from .declared import Consumer
 from .states import counted, why_at_gap, why_undecided
@@ -162,7 +162,7 @@ class ConsumerRunner:
             self._report_failure(died, new, f"{INTERRUPTED}, on {died.host}")
         self._token = token
         self.why_stopped = ""
-        register.add(self._log)
+        registry.add(self._log)
         return None
 
     def _first_checkpoint(self) -> Checkpoint:

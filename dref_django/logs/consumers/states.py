@@ -10,7 +10,7 @@ from dref_django.locks.election import Leader
 from dref_django.logs.events import Position
 from dref_django.logs.log import Log, declared_logs, undeclared
 
-from . import register
+from . import registry
 from .checkpoints import Checkpoint, Failure, Running, Stored, now_of, undeclared_names
 from .declared import GRACE, Consumer, consumers, consumers_of, election_of, label_of
 
@@ -89,7 +89,7 @@ def why_stranded(using: str) -> list[str]:
     """Names the consumers of undeclared logs whose events nobody handles: the log was renamed, or its name mistyped."""
     if not (known := declared_logs(using)):
         return []
-    strangers = (undeclared(name, using) for name in register.names(using) if name not in known)
+    strangers = (undeclared(name, using) for name in registry.names(using) if name not in known)
     return [
         f"consumer {each.label!r} has left {counted(each.lag)} unhandled, and is not declared. If its log was renamed, "
         f"declare the old one until they are handled; `manage.py dref consumers --forget {each.label}` gives them up"

@@ -5,7 +5,7 @@ from prometheus_client import CollectorRegistry
 
 from dref_django import Log
 from dref_django.core.concurrency import supervisor
-from dref_django.logs.consumers import operations, register
+from dref_django.logs.consumers import operations, registry
 from dref_django.logs.consumers.testing import consume
 from dref_django.logs.log import undeclared
 from dref_django.monitoring import health, metrics, probes
@@ -86,7 +86,7 @@ class TestHealth:
         assert reason.startswith("consumer 'purchases:billing' has left 1 event unhandled, and is not declared.")
         operations.forget(former, "billing")
         assert shown() == (State.READY, "")
-        assert register.names("default") == ["orders"]
+        assert registry.names("default") == ["orders"]
 
     def test_many_problems_are_counted(self, orders, clock):
         for number in range(7):

@@ -298,7 +298,7 @@ class PageConnection:
         return allowed
 
     async def _join(self, rooms: Sequence[str], request_id: wire.RequestId = None) -> None:
-        wanted = _without(rooms, self._rooms)
+        wanted = [room for room in rooms if room not in self._rooms]
         if self.subscriptions + self.rooms + len(wanted) > self._limits.max_subscriptions:
             text = (
                 f"a page may have at most {self._limits.max_subscriptions} rooms and subscriptions in total "

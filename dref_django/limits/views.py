@@ -88,14 +88,14 @@ def limit(
     label = by if isinstance(by, str) else "default"  # clients need not see a view's path
     if shared:
         label = shared.name
-    guards: dict[str, _Guard] = {}
+    guards: dict[str, _ViewLimit] = {}
     place = sys._getframe(1).f_code, sys._getframe(1).f_lasti
 
-    def guard_of(view: Callable[..., Any], caller: FrameType) -> _Guard:
+    def guard_of(view: Callable[..., Any], caller: FrameType) -> _ViewLimit:
         known_as = shared.name if shared else default_name(view, by, (place, windows, counted), caller)
         if known_as not in guards:
             its = shared or Limit(known_as, *own, **options)
-            guards[known_as] = _Guard(its, by, counted, response, label if headers else None)
+            guards[known_as] = _ViewLimit(its, by, counted, response, label if headers else None)
         return guards[known_as]
 
     def decorate(view: V) -> V:
@@ -117,7 +117,7 @@ def limit(
     return decorate
 
 
-class _Guard:
+class _ViewLimit:
     """One limit in front of one view. `label` names it in the header RateLimit; None: there is no such header."""
 
     def __init__(
@@ -178,7 +178,7 @@ class _Guard:
         return response
 
 
-def _guarded(view: Callable[..., Any], guard: _Guard) -> Callable[..., Any]:
+def _guarded(view: Callable[..., Any], guard: _ViewLimit) -> Callable[..., Any]:
     """Wraps a function `(request, ...)` or a method `(self, request, ...)`."""
     bound_to = _instance_of(view)
 

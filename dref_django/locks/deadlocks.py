@@ -36,7 +36,7 @@ Holds = Callable[[], list[str]]
 """Returns the leases that stay taken for as long as the caller waits."""
 
 
-class _Waiter(NamedTuple):
+class _LockWaiter(NamedTuple):
     gives_up: float
     """Microseconds, by the server's clock."""
     owner: str
@@ -45,7 +45,7 @@ class _Waiter(NamedTuple):
 
 def watching(backend: Backend, flow: Flow[Grant], wants: str, holds: Holds, timeout: float) -> Flow[Grant]:
     """Runs a recipe that acquires the lease `wants`. Raises `LockTimeout` in it if it must end a deadlock."""
-    watch = _Watch(backend, wants, holds, clock() + timeout)
+    watch = _DeadlockWatch(backend, wants, holds, clock() + timeout)
     try:
         step = next(flow)
         while True:
@@ -66,7 +66,7 @@ def watching(backend: Backend, flow: Flow[Grant], wants: str, holds: Holds, time
             release_all_soon(backend, watch.notes, watch.owner)
 
 
-class _Watch:
+class _DeadlockWatch:
     def __init__(self, backend: Backend, wants: str, holds: Holds, deadline: float) -> None:
         self._backend, self._wants, self._holds, self._deadline = backend, wants, holds, deadline
         self._due = clock() + CHECK_EVERY
@@ -103,9 +103,9 @@ class _Watch:
                 "is held until the transaction ends. Take them in one order, or together with lock(a, b), and retry."
             )
 
-    def _cycle(self) -> Flow[list[_Waiter]]:
+    def _cycle(self) -> Flow[list[_LockWaiter]]:
         """The waiters on a way from the wanted lock back to this caller; empty if there is none."""
-        ways: list[tuple[str, list[_Waiter]]] = [(self._wants, [])]
+        ways: list[tuple[str, list[_LockWaiter]]] = [(self._wants, [])]
         seen: set[str] = set()
         while ways and len(seen) < MOST_NOTES:
             wanted, way = ways.pop()
@@ -121,11 +121,11 @@ class _Watch:
         return []
 
 
-def _waiter_that_holds(lease: str) -> Flow[_Waiter | None]:
+def _waiter_that_holds(lease: str) -> Flow[_LockWaiter | None]:
     reply: Reply = yield Inspect(PREFIX + lease)
     note = reply.lease
     if note is None or not note.owner:
         return None
     meta = json.loads(note.meta)
     gives_up = math.inf if meta["timeout"] is None else note.since + meta["timeout"] * 1e6
-    return _Waiter(gives_up, note.owner, meta["wants"])
+    return _LockWaiter(gives_up, note.owner, meta["wants"])

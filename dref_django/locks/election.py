@@ -150,11 +150,11 @@ class Election:
 
     def leader(self) -> Leader | None:
         """Reads the current leader from the back end; None if there is no leader."""
-        return drive(self._backend(), self._look())
+        return drive(self._backend(), self._read_current())
 
     async def aleader(self) -> Leader | None:
         """The async version of `leader`."""
-        return await adrive(self._backend(), self._look())
+        return await adrive(self._backend(), self._read_current())
 
     def observe(self, timeout: Duration | None = None) -> LeaderObservation:
         """The leader now (or None), then each change: `for`, `async for`, also as a context manager.
@@ -177,7 +177,7 @@ class Election:
         term = self._term()
         return term if term is not None and term.remaining() > 0 else None
 
-    def _look(self) -> Flow[Leader | None]:
+    def _read_current(self) -> Flow[Leader | None]:
         info = yield from inspect_lease(f"{KIND}:{self.name}")
         if info is None or not info.held:
             return None
@@ -284,9 +284,9 @@ class LeaderObservation(Watcher["Leader | None"]):
         self._election = election
         self._token: int | None = None  # the token of the last reported leader; 0 for no leader
 
-    def _look(self) -> Flow[PollResult[Leader | None]]:
+    def _next_item(self) -> Flow[PollResult[Leader | None]]:
         self._buffer.pop()
-        leader = yield from self._election._look()
+        leader = yield from self._election._read_current()
         token = 0 if leader is None else leader.token
         if token != self._token:
             self._token = token

@@ -95,11 +95,11 @@ class Presence:
 
     def list(self) -> dict[str, Info]:
         """The members and their infos, in the order of their names."""
-        return drive(self._backend(), self._look())
+        return drive(self._backend(), self._read_current())
 
     async def alist(self) -> dict[str, Info]:
         """The async version of `list`."""
-        return await adrive(self._backend(), self._look())
+        return await adrive(self._backend(), self._read_current())
 
     def count(self) -> int:
         """How many members there are."""
@@ -141,7 +141,7 @@ class Presence:
         yield Await(done, f"leaving {self.name!r}")
         return was_in
 
-    def _look(self) -> Flow[dict[str, Info]]:
+    def _read_current(self) -> Flow[dict[str, Info]]:
         rows: list[Row] = []
         yield from scan(Scan(prefix_of(self.name), limit=presence_publisher.PAGE, values=True), rows.extend)
         entries: dict[str, Data] = {row.name: row.data for row in rows if row.data is not None}
@@ -162,7 +162,7 @@ class PresenceStream(Watcher[PresenceChange]):
         self._reported: dict[str, Info] | None = None
         backend.clock.on_move(self._wake)
 
-    def _look(self) -> Flow[PollResult[PresenceChange]]:
+    def _next_item(self) -> Flow[PollResult[PresenceChange]]:
         self._read_changes()
         yield from self._drop_dead_sessions()
         change = self._change()

@@ -52,7 +52,7 @@ class Follower(Watcher[Event[T]]):
         if self._cursor.position is None and not self._is_over():
             yield from self._read()
 
-    def _look(self) -> Flow[PollResult[Event[T]]]:
+    def _next_item(self) -> Flow[PollResult[Event[T]]]:
         if not self._ready:
             self._take_change()
             if self._must_read or not (self._ready or self._until_poll()):

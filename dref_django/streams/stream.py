@@ -43,7 +43,7 @@ class Stream(Watcher[Change[T]]):
         super().__init__(backend, timeout, name=name, prefix=prefix, every=every, buffer=buffer)
         self._decode = decode
 
-    def _look(self) -> Flow[PollResult[Change[T]]]:
+    def _next_item(self) -> Flow[PollResult[Change[T]]]:
         yield from ()  # a flow without a step
         raw = self._buffer.pop()
         return PollResult(None if raw is None else (Change(raw, self._decode, raw.gap),))

@@ -1,7 +1,7 @@
 """The base class of the iterators over changes of refs (`stream.py`), elections and presence.
 
-A watcher checks for a new item (`_look`). If there is none, it waits until an entry changes or the delay that `_look`
-returned has passed, and then checks again.
+A watcher checks for a new item (`_next_item`). If there is none, it waits until an entry changes or the delay that
+`_next_item` returned has passed, and then checks again.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class Watcher(ABC, Generic[T]):
         self._buffer = Buffer(every, buffer, self._waker.set)
 
     @abstractmethod
-    def _look(self) -> Flow[PollResult[T]]:
+    def _next_item(self) -> Flow[PollResult[T]]:
         """Takes changes out of the buffer, and finds out what is new."""
 
     def _next(self) -> Flow[tuple[T] | None]:
@@ -81,7 +81,7 @@ class Watcher(ABC, Generic[T]):
             if self._is_over():
                 return None
             try:
-                news, pause = yield from self._look()
+                news, pause = yield from self._next_item()
             except Unavailable as error:
                 if not self._has_delivered and (deadline < math.inf or isinstance(error, Unsupported)):
                     raise

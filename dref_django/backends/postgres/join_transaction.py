@@ -1,7 +1,7 @@
 """Runs operations as part of the caller's database transaction: `join_transaction()`.
 
 Within it the commands of this thread run on Django's own connection, with that transaction's isolation, and are
-committed or rolled back with it. Every joined change leaves an `_Announcement` in the transaction's own list of
+committed or rolled back with it. Every joined change leaves an `_AfterCommit` in the transaction's own list of
 `on_commit` callbacks. Django drops those of a savepoint that is rolled back, and runs them after the outermost commit:
 so that list alone determines which changes are announced, and which rows this thread has locked.
 """
@@ -45,7 +45,7 @@ class OwnLock(DRefError):
     """The row is held by this thread's own open transaction: waiting for it would never end."""
 
 
-class _Announcement:
+class _AfterCommit:
     """What a joined change does when its transaction commits."""
 
     def __init__(self, names: frozenset[str], events: Sequence[Event], announce: Announce) -> None:
@@ -64,7 +64,7 @@ def _only_the_test_holds(holder: BaseDatabaseWrapper, commands: Sequence[Command
     """
     still_open = set(map(id, newest_first(holder)))
     ended = (
-        hook for _, hook, *_ in holder.run_on_commit if isinstance(hook, _Announcement) and id(hook) not in still_open
+        hook for _, hook, *_ in holder.run_on_commit if isinstance(hook, _AfterCommit) and id(hook) not in still_open
     )
     groups = {name.partition(GROUP_SEPARATOR)[0] for hook in ended for name in hook.names}
     logs = tuple(group + GROUP_SEPARATOR for group in groups if group.startswith(LOGS + ":"))
@@ -97,7 +97,7 @@ class Joining:
         if holder is None or (is_within and not isinstance(commands[0], Take)):
             return holder is not None
         callbacks = [func for _, func, *_ in holder.run_on_commit]
-        held = frozenset[str]().union(*(each.names for each in callbacks if isinstance(each, _Announcement)))
+        held = frozenset[str]().union(*(each.names for each in callbacks if isinstance(each, _AfterCommit)))
         if not held and not is_within:
             self.holders.pop(threading.get_ident(), None)
         if threading.get_ident() in self.holders and _only_the_test_holds(holder, commands):
@@ -165,7 +165,7 @@ class Joining:
             ) from error
         replies, events = request.read(rows)
         if names:  # the rows of refused changes are locked now, too
-            transaction.on_commit(_Announcement(names, events, self._announce), using=self._alias)
+            transaction.on_commit(_AfterCommit(names, events, self._announce), using=self._alias)
         return replies
 
     def _execute(self, django: Any, request: BatchStatement, *, waits: bool) -> Rows:

@@ -190,7 +190,7 @@ class ThreadConnection:
 # --- for event loops --------------------------------------------------------------------------------------------
 
 
-class _Reader(asyncio.StreamReader):
+class _StreamReader(asyncio.StreamReader):
     has_news = False
     """Whether data has arrived since this was reset."""
 
@@ -207,11 +207,11 @@ class _Writer(asyncio.StreamWriter):
 @cache
 def _with_streams(kind: type) -> type:
     class Connection(kind):  # type: ignore[misc]
-        streams: tuple[_Reader, _Writer] | None = None
+        streams: tuple[_StreamReader, _Writer] | None = None
 
         async def _connect(self) -> None:
             await super()._connect()
-            self._reader.__class__, self._writer.__class__ = _Reader, _Writer  # asyncio lets nobody choose them
+            self._reader.__class__, self._writer.__class__ = _StreamReader, _Writer  # asyncio lets nobody choose them
             self.streams = self._reader, self._writer
 
         def __del__(self) -> None:

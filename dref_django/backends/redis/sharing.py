@@ -59,7 +59,7 @@ def _stores_its_key(command: Command) -> bool:
 
 
 @dataclass(slots=True)
-class _Call:
+class _SharedCall:
     payload: bytes
     count: int
     deadline: float
@@ -73,7 +73,7 @@ class SharedWrite:
 
     def __init__(self, pool: LoopPool) -> None:
         self._pool = pool
-        self._calls: list[_Call] = []
+        self._calls: list[_SharedCall] = []
         self._size = 0
         self._is_open = True
         self._loop = asyncio.get_running_loop()
@@ -85,7 +85,7 @@ class SharedWrite:
 
     async def exchange(self, payload: bytes, count: int, deadline: float, claim: Claim) -> list[Any] | None:
         """As `LoopPool.exchange`. Returns None if nothing was sent, because the call may no longer share a write."""
-        call = _Call(payload, count, deadline, claim, self._loop.create_future())
+        call = _SharedCall(payload, count, deadline, claim, self._loop.create_future())
         self._calls.append(call)
         self._size += len(payload)
         timer = self._loop.call_later(deadline - time.monotonic(), self._expire, call)
@@ -97,7 +97,7 @@ class SharedWrite:
         finally:
             timer.cancel()
 
-    def _expire(self, call: _Call) -> None:
+    def _expire(self, call: _SharedCall) -> None:
         if not call.replies.done():
             call.replies.set_exception(self._pool.unanswered(call.is_sent))
             self._end_if_unwanted()

@@ -38,7 +38,7 @@ from .outbox import Outbox
 
 logger = logging.getLogger("dref_django")
 
-LOOK: Final = 1.0
+STATUS_INTERVAL: Final = 1.0
 """Seconds between two status checks, which ask whether the back end is lost or back."""
 CATCHING_UP: Final = 5
 """Number of status checks to wait for a hub to catch up before pages are marked stale. A failure counts at once."""
@@ -124,8 +124,8 @@ class Fanout:
         self._again: set[str] = set()
         """Names whose value the encoder has to read again, with the ref that is now described."""
         self._pages: set[Outbox] = set()
-        self._next_look: asyncio.TimerHandle | None = None
-        self._stale_looks = 0
+        self._next_check: asyncio.TimerHandle | None = None
+        self._stale_checks = 0
         self._is_lost = False
 
     @property
@@ -139,25 +139,25 @@ class Fanout:
         if self.ended:
             self._loop.call_soon(outbox.end)
         self._pages.add(outbox)
-        if self._next_look is None:
-            self._next_look = self._loop.call_later(LOOK, self._look)
+        if self._next_check is None:
+            self._next_check = self._loop.call_later(STATUS_INTERVAL, self._check_status)
         if self._is_lost:
             outbox.tell_staleness()
 
     def leave(self, outbox: Outbox) -> None:
         self._pages.discard(outbox)
-        if not self._pages and self._next_look is not None:
-            self._next_look.cancel()
-            self._next_look = None
+        if not self._pages and self._next_check is not None:
+            self._next_check.cancel()
+            self._next_check = None
 
-    def _look(self) -> None:
-        self._next_look = self._loop.call_later(LOOK, self._look)
-        was_stale = self._stale_looks > 0
+    def _check_status(self) -> None:
+        self._next_check = self._loop.call_later(STATUS_INTERVAL, self._check_status)
+        was_stale = self._stale_checks > 0
         was_lost = self._is_lost
-        self._stale_looks = self._stale_looks + 1 if self.stale else 0
+        self._stale_checks = self._stale_checks + 1 if self.stale else 0
         tolerated = 0 if self._hub.trouble else CATCHING_UP
-        self._is_lost = self._stale_looks > tolerated
-        if (self._is_lost and not was_lost) or (was_stale and not self._stale_looks):
+        self._is_lost = self._stale_checks > tolerated
+        if (self._is_lost and not was_lost) or (was_stale and not self._stale_checks):
             for outbox in self._pages:
                 outbox.tell_staleness()
 

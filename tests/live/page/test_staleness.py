@@ -63,7 +63,7 @@ async def test_limit_is_logged(limits, caplog):
 @pytest.mark.parametrize("name", ["test.a", "dref.flag:test.a"])
 async def test_lost_back_end_is_told_before_the_next_heartbeat(name, hub, limits, monkeypatch):
     limits(HEARTBEAT=FOR_EVER)
-    monkeypatch.setattr(fanout, "LOOK", 0.01)
+    monkeypatch.setattr(fanout, "STATUS_INTERVAL", 0.01)
     monkeypatch.setattr(fanout, "CATCHING_UP", FOR_EVER * 100)
     async with Client() as client:
         await client.expect("hello")

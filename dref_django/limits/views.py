@@ -85,7 +85,7 @@ def limit(
     options: dict[str, Any] = {"unavailable": checked_choice(unavailable), "using": using or conf.DEFAULT_ALIAS}
     if name is not None:
         shared = Limit(name, *own, **options)
-    label = by if isinstance(by, str) else "default"  # clients need not see a view's path
+    label: str = by if isinstance(by, str) else "default"  # clients need not see a view's path
     if shared:
         label = shared.name
     guards: dict[str, _ViewLimit] = {}

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import logging
 import sys
-import time
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, Literal, NamedTuple, cast
 
@@ -25,6 +24,7 @@ from dref_django import backends
 from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core.commands import Add, Delete, Read, Reply, Status, Write
 from dref_django.core.names import COPIED_SUFFIX
+from dref_django.core.progress import progress_printer
 from dref_django.exceptions import DRefError
 from dref_django.refs.catalog import checked
 
@@ -42,8 +42,6 @@ COPIED: Final = "_copied"
 """Ends the name of the column that keeps what was copied."""
 ROWS = 200
 """Rows per UPDATE when a migration is reversed; the statement lists every row."""
-PROGRESS_EVERY = 2.0
-"""Seconds between two lines of progress."""
 
 
 class RenameRefField(Operation):
@@ -319,14 +317,12 @@ def late_changes(rows: models.QuerySet[Any], column: str, copied: Any) -> Iterat
 
 def _pages(rows: models.QuerySet[Any], *fields: str) -> Iterator[list[tuple[Any, ...]]]:
     """`pages` with progress. A line break comes first, since `migrate` ends its line with " OK"."""
-    count, shown_at = 0, time.monotonic()
+    progress = progress_printer(lambda line: sys.stderr.write(f"\n    {line}"))
+    count = 0
     for page in pages(rows, *fields):
         yield page
         count += len(page)
-        if time.monotonic() - shown_at >= PROGRESS_EVERY:
-            shown_at = time.monotonic()
-            sys.stderr.write(f"\n    {count:,} rows of {rows.model._meta.label} ...")
-            sys.stderr.flush()
+        progress(f"rows of {rows.model._meta.label}", count)
 
 
 def _apply(tasks: list[Task]) -> None:

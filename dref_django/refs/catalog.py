@@ -12,7 +12,6 @@ import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from difflib import get_close_matches
 from typing import Any, Final
 
 from dref_django import backends
@@ -321,13 +320,6 @@ def records(name: str, *, using: str = conf.DEFAULT_ALIAS, absent: Any = None) -
     `absent` stands where there was no value.
     """
     return drive(backends.get_backend(using), history.read(checked(name), _schema(name, using).decode, absent))
-
-
-def similar(name: str, *, using: str = conf.DEFAULT_ALIAS) -> list[str]:
-    """Returns declared names that are similar to `name`, as suggestions."""
-    names = declared_names(using=using)
-    longer = [known for known in names if known.endswith("." + name)]
-    return longer or get_close_matches(name, names)
 
 
 def containing(part: str, *, using: str = conf.DEFAULT_ALIAS) -> list[str]:

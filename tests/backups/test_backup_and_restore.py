@@ -207,7 +207,7 @@ def test_full_redis_can_be_saved(new_store, file):
 
 
 def test_backup_runs_in_a_thread_and_shows_progress(saved, monkeypatch):
-    monkeypatch.setattr(transfer, "PROGRESS_EVERY", 0)
+    monkeypatch.setattr("dref_django.core.progress.INTERVAL", 0)
     with ThreadPoolExecutor() as pool:
         outcome = pool.submit(dref, "backup", saved).result()
     assert outcome.code == 0

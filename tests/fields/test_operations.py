@@ -68,7 +68,7 @@ def test_values_are_carried_over_with_what_both_releases_change_meanwhile(rows: 
 
 
 def test_long_copy_shows_progress(rows, capsys):
-    with patch("dref_django.fields.operations.PROGRESS_EVERY", 0):
+    with patch("dref_django.core.progress.INTERVAL", 0):
         migrate(rows.db, CopyToRefs(*READERS))
     migrate(rows.db, FinishCopyToRefs(*READERS))
     assert "2,100 rows of shop.Magazine ..." in capsys.readouterr().err

@@ -26,7 +26,7 @@ def test_lists_shows_and_resets():
 
 def test_resets_a_limit_that_is_made_at_run_time():
     Limit("plan", "1/m").take("ada")
-    assert "No limit 'plan' is declared" in dref("limits", "plan", "ada").err
+    assert "The limit 'plan' is not declared" in dref("limits", "plan", "ada").err
     assert dref("limits", "plan", "--reset").code == exits.USAGE
     assert dref("limits", "plan", "ada", "--reset").code == exits.OK
     assert Limit("plan", "1/m").take("ada")

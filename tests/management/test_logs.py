@@ -129,7 +129,7 @@ def test_clearing_asks_first(orders, monkeypatch, answer, left):
         ("log orders --clear --follow", exits.USAGE, "cannot be combined"),
         ("consumers --skip billing", exits.USAGE, "as in orders:billing"),
         ("consumers --skip order:billing", exits.USAGE, "Do you mean 'orders'?"),
-        ("consumers --skip orders:biling", exits.USAGE, "it has billing"),
+        ("consumers --skip orders:biling", exits.USAGE, "Do you mean 'orders:billing'?"),
         ("consumers --skip orders:billing", exits.NO, "is not failing"),
         ("consumers --seek orders:billing soon", exits.USAGE, "is no position"),
         ("consumers --forget orders:billing", exits.USAGE, "still declared"),

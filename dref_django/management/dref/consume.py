@@ -17,6 +17,7 @@ from dref_django.logs.consumers.worker import STOP_WITHIN, ConsumerWorkers
 
 from .console import exits
 from .console.arguments import duration_from
+from .console.lookup import why_unknown
 from .console.signals import run_until_ended
 from .console.terminal import show_log
 
@@ -68,9 +69,18 @@ def _chosen(names: Sequence[str]) -> list[Consumer]:
         raise CommandError("There are no consumers: declare them in the logs.py of an app.", returncode=exits.NO)
     for name in names:
         if not any(name in (each.name, each.label) for each in declared):
-            known = ", ".join(each.label for each in declared)
-            raise CommandError(f"There is no consumer {name!r}. These are declared: {known}.", returncode=exits.USAGE)
+            known = declared_labels if ":" in name else _declared_names
+            doubt = why_unknown("consumer", name, None, known, verdict="is not declared")
+            raise CommandError(doubt, returncode=exits.USAGE)
     return [each for each in declared if not names or each.name in names or each.label in names]
+
+
+def declared_labels(using: str) -> list[str]:
+    return [each.label for each in consumers(using)]
+
+
+def _declared_names(using: str) -> list[str]:
+    return [each.name for each in consumers(using)]
 
 
 def _exit_soon() -> None:

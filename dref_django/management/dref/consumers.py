@@ -11,14 +11,17 @@ from dref_django.exceptions import InvalidValue
 from dref_django.logs import catalog
 from dref_django.logs.consumers import operations
 from dref_django.logs.consumers.checkpoints import Failure, stored_names
+from dref_django.logs.consumers.declared import consumers_of
 from dref_django.logs.consumers.states import ConsumerState, counted, states
 from dref_django.logs.log import Log
 
 from .console import exits
-from .console.arguments import add_json, add_prefix, add_using, prefix_of, user_name
+from .console.arguments import add_json, add_using, add_yes, confirm, user_name
+from .console.lookup import add_prefix, prefix_of, refuse_prefix, why_unknown
 from .console.printing import duration, write_json, write_table
 from .console.terminal import one_line
-from .logs import add_yes, confirm, doubt_about_log, event_line, event_record
+from .consume import declared_labels
+from .logs import doubt_about_log, event_line, event_record
 
 HEADS: Final = ("NAME", "AT", "LAG", "BEHIND", "ASIDE", "HOLDER", "STATE")
 NOTHING_TO_DO: Final = {
@@ -57,8 +60,7 @@ class ConsumersCommand(BaseCommand):
             raise CommandError("--event belongs to --skip, --retry or --discard.", returncode=exits.USAGE)
         if action is None:
             return self._list(prefix_of(options["prefix"], self.stderr), options["using"], options["json"])
-        if options["prefix"]:
-            raise CommandError(f"{options['prefix']!r} is too much: NAME is log:consumer.", returncode=exits.USAGE)
+        refuse_prefix(options, "Name a consumer with its log, as in orders:billing.")
         label = options["seek"][0] if action == "seek" else options[action]
         log, name = _named(label, options["using"])
         try:
@@ -130,9 +132,12 @@ def _named(label: str, using: str) -> tuple[Log[Any], str]:
             f"Name a consumer with its log, as in orders:billing, not {label!r}.", returncode=exits.USAGE
         )
     log = catalog.log_for(log_name, using)
-    if (doubt := doubt_about_log(log)) and not stored_names(log):
-        raise CommandError(doubt, returncode=exits.USAGE)
-    return log, name
+    stored = stored_names(log)
+    if name in stored or name in consumers_of(log):
+        return log, name
+    if stored or not (doubt := doubt_about_log(log)):
+        doubt = why_unknown("consumer", label, using, declared_labels, stored=[f"{log_name}:{each}" for each in stored])
+    raise CommandError(doubt, returncode=exits.USAGE)
 
 
 def _row(state: ConsumerState) -> tuple[Any, ...]:

@@ -33,7 +33,7 @@ def _add_database(parser: CommandParser) -> None:
 
 def _check_databases(chosen: list[str] | None) -> None:
     if unknown := set(chosen or ()) - set(connections):
-        raise CommandError(f"--database {min(unknown)!r} is not an alias of DATABASES")
+        raise CommandError(f"--database {min(unknown)!r} is not an alias of DATABASES", returncode=exits.USAGE)
 
 
 def _holder(flusher: Flusher, report: TableReport) -> LockInfo | None:
@@ -79,7 +79,8 @@ class MirrorCommand(BaseCommand):
         _check_databases(options["database"])
         known = sorted({columns.field.ref_using for columns in mirrored_columns()})
         if unknown := set(options["using"] or ()) - set(known):
-            raise CommandError(f"--using {min(unknown)!r}: no mirrored field has its refs there; choose from {known}")
+            text = f"--using {min(unknown)!r}: no mirrored field has its refs there; choose from {known}"
+            raise CommandError(text, returncode=exits.USAGE)
         flushers = [
             Flusher(using, lag=options["lag"], databases=options["database"]) for using in options["using"] or known
         ]

@@ -14,43 +14,48 @@ from dref_django.limits.limit import Limit, resetting
 
 from .console import exits
 from .console.arguments import add_json, add_using
+from .console.lookup import is_prefix, prefix_of, why_unknown
 from .console.printing import duration, write_json, write_table
 
 
 class LimitsCommand(BaseCommand):
-    help = "Lists the limits, or shows what a key has used of one."
+    help = "Lists the limits whose names begin with a prefix, or shows what a key has used of one."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        parser.add_argument("name", nargs="?", help="the limit")
+        parser.add_argument("name", nargs="?", help='the limit, or a prefix: shop. or "shop*" (default: all)')
         parser.add_argument("key", nargs="?", help='an address, a user\'s primary key ...; "" for calls without one')
         parser.add_argument("--reset", action="store_true", help="forget the counts of this key")
         add_using(parser)
         add_json(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
-        name, key, using = options["name"], options["key"], options["using"]
+        name, key, using = options["name"] or "", options["key"], options["using"]
         backend = backends.get_backend(using)
-        found = [each for each in catalog.limits(using) if name in (None, each.name)]
+        declared = catalog.limits(using)
+        found = [each for each in declared if each.name == name]
         if key is not None and found:
             key = catalog.typed_key(found[0], key)
-        unknown = "" if found else f" No limit {name!r} is declared on the back end {using!r}."
         if options["reset"]:
             if key is None:
                 raise CommandError('--reset needs a limit and a key; "" is that of everybody.', returncode=exits.USAGE)
             if not drive(backend, resetting(backend, check_name(name), key)):  # also one that is made at run time
-                raise CommandError(f"The key {key!r} has no counts.{unknown}", returncode=exits.NO)
+                doubt = "" if found else f" {_doubt(name, using)}"
+                raise CommandError(f"The key {key!r} has no counts.{doubt}", returncode=exits.NO)
             if options["json"]:
                 write_json(self.stdout, {"name": name, "key": key, "reset": True})
             else:
                 self.stdout.write(f"The key {key!r} of {name} was reset.")
-        elif name is not None and not found:
-            raise CommandError(unknown.strip(), returncode=exits.NO)
-        elif key is None:
-            self._list(found, options["json"])
-        else:
+        elif found and key is not None:
             self._show(found, key, options["json"])
+        elif found:
+            self._list(found, name, options["json"])
+        elif key is None and is_prefix(name):
+            prefix = prefix_of(name, self.stderr)
+            self._list([each for each in declared if each.name.startswith(prefix)], prefix, options["json"])
+        else:
+            raise CommandError(_doubt(name, using), returncode=exits.NO)
 
-    def _list(self, found: list[Limit], as_json: bool) -> None:
+    def _list(self, found: list[Limit], prefix: str, as_json: bool) -> None:
         if as_json:
             for each in found:
                 write_json(self.stdout, {"name": each.name, "rates": each.rates, "unavailable": each.unavailable})
@@ -59,7 +64,7 @@ class LimitsCommand(BaseCommand):
         for each in found:
             self.stdout.write(f"{each.name:{width}}  {', '.join(each.rates)}  (unavailable: {each.unavailable})")
         if not found:
-            self.stdout.write("No limits are declared.")
+            self.stdout.write(f"No limit begins with {prefix!r}." if prefix else "No limits are declared.")
 
     def _show(self, found: list[Limit], key: str, as_json: bool) -> None:
         usages = [usage for each in found for usage in each.usage(key)]
@@ -69,3 +74,9 @@ class LimitsCommand(BaseCommand):
             return
         rows = [(key, *usage[:3], duration(usage.retry_after or None)) for usage in usages]
         write_table(self.stdout, ("KEY", "RATE", "USED", "REMAINING", "REFUSES FOR"), rows)
+
+
+def _doubt(name: str, using: str) -> str:
+    return why_unknown(
+        "limit", name, using, lambda alias: [each.name for each in catalog.limits(alias)], verdict="is not declared"
+    )

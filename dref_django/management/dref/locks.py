@@ -16,7 +16,8 @@ from dref_django.locks.election import Election
 from dref_django.refs.catalog import label
 
 from .console import exits
-from .console.arguments import add_json, add_prefix, add_using, prefix_of, user_name
+from .console.arguments import add_json, add_using, user_name
+from .console.lookup import add_prefix, prefix_of
 from .console.printing import duration, lock_record, write_json, write_table
 from .console.terminal import one_line
 

@@ -8,11 +8,10 @@ import sys
 from collections.abc import Callable, Generator
 from contextlib import closing, nullcontext, suppress
 from datetime import UTC, datetime
-from difflib import get_close_matches
 from itertools import islice
 from typing import Any, Final
 
-from django.core.management.base import BaseCommand, CommandError, CommandParser, OutputWrapper
+from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.core.management.color import Style
 
 from dref_django.core.parsing import bare
@@ -21,10 +20,11 @@ from dref_django.inputs.reader import read_text
 from dref_django.logs import catalog
 from dref_django.logs.bounds import SECOND
 from dref_django.logs.events import Event, position_in
-from dref_django.logs.log import Log, known_log
+from dref_django.logs.log import Log, declared_logs, known_log
 
 from .console import exits
-from .console.arguments import add_json, add_prefix, add_using, duration_from, prefix_of
+from .console.arguments import add_json, add_using, add_yes, confirm, duration_from
+from .console.lookup import add_prefix, prefix_of, why_unknown
 from .console.printing import to_json_or_repr, value_record, write_json, write_table
 from .console.terminal import Printable, one_line
 
@@ -167,26 +167,7 @@ def doubt_about_log(log: Log[Any]) -> str:
     """Says why the name may be a typing error; "" if it is known."""
     if known_log(log.name, log.using) or catalog.is_stored(log.name, log.using):
         return ""
-    if alias := catalog.declaring_alias(log.name):
-        return f"The log {log.name!r} is on another back end: add --using {alias}."
-    similar = " or ".join(map(repr, get_close_matches(log.name, catalog.names(using=log.using))))
-    return f"The log {log.name!r} is neither declared nor stored." + (f" Do you mean {similar}?" if similar else "")
-
-
-def add_yes(parser: CommandParser) -> None:
-    parser.add_argument("--yes", action="store_true", help="do not ask before anything is removed")
-
-
-def confirm(question: str, options: dict[str, Any], stderr: OutputWrapper) -> None:
-    """Asks a person at a terminal. A script needs `--yes`."""
-    if options["yes"]:
-        return
-    if not (sys.stdin and sys.stdin.isatty() and stderr.isatty()):
-        raise CommandError(f"{question} Then add --yes. Nothing was changed.", returncode=exits.USAGE)
-    stderr.write(f"{question} [y/N] ", ending="")
-    stderr.flush()
-    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-        raise CommandError("Nothing was changed.", returncode=exits.USAGE)
+    return why_unknown("log", log.name, log.using, declared_logs, stored=catalog.stored_names(using=log.using))
 
 
 def _whole(least: int) -> Callable[[str], int]:

@@ -24,15 +24,15 @@ from .console import exits
 from .console.arguments import (
     add_json,
     add_new,
-    add_prefix,
     add_ref,
     add_using,
     confirmed_name,
+    declared_refs,
     duration_from,
-    prefix_of,
     ref_name,
     user_name,
 )
+from .console.lookup import add_prefix, is_prefix, prefix_of, why_unknown
 from .console.printing import (
     duration,
     name_record,
@@ -46,7 +46,6 @@ from .console.printing import (
 from .console.terminal import Printable, one_line
 
 PAGE: Final = 500
-SEPARATORS: Final = (".", ":", "/", "-", "_")
 
 
 class ListCommand(BaseCommand):
@@ -97,9 +96,10 @@ class GetCommand(BaseCommand):
         add_ref(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
-        ref = catalog.find(ref_name(options), using=options["using"])
+        name, using = ref_name(options), options["using"]
+        ref = catalog.find(name, using=using)
         if ref is None:
-            self.stderr.write(f"{options['name']!r} has no value.")
+            self.stderr.write(why_unknown("ref", name, using, declared_refs, verdict="has no value"))
             sys.exit(exits.NO)
         if options["json"]:
             return write_json(self.stdout, ref_record(ref))
@@ -201,7 +201,7 @@ class WatchCommand(BaseCommand):
         found, _ = catalog.page(given and check_name(given), limit=1, using=using)
         if found and found[0].name == given:
             return given
-        if not given or given.endswith(SEPARATORS):
+        if is_prefix(given):
             return given + "*"
         if found:
             self.stderr.write(f"Waiting for a ref called {given!r}. For all that begin so, watch {given + '*'!r}.")

@@ -24,6 +24,7 @@ from dref_django.schedules.timetable import Cron
 
 from .console import exits
 from .console.arguments import add_json, duration_from, user_name
+from .console.lookup import add_prefix, prefix_of, refuse_prefix, why_unknown
 from .console.printing import duration, write_json, write_table
 from .console.signals import run_until_ended
 from .console.terminal import show_log
@@ -74,6 +75,7 @@ class SchedulesCommand(BaseCommand):
     help = "Lists the schedules: when each is due, how its last run ended and where; pauses, resumes and runs them."
 
     def add_arguments(self, parser: CommandParser) -> None:
+        add_prefix(parser)
         do = parser.add_mutually_exclusive_group()
         do.add_argument("--pause", metavar="NAME", help="start no occurrence of it until --resume")
         do.add_argument("--resume", metavar="NAME", help="start it again from now on")
@@ -81,34 +83,40 @@ class SchedulesCommand(BaseCommand):
         do.add_argument("--change-times", nargs=2, metavar=("NAME", "TIMES"), help="start it by this cron line instead")
         do.add_argument("--reset-times", metavar="NAME", help="go back to its declared times")
         do.add_argument("--forget", metavar="NAME", help="delete what is stored of one that is no longer declared")
+        parser.add_argument("--using", metavar="ALIAS", help="which of DREF_BACKENDS (default: all)")
         add_json(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
-        for action, act in ACTIONS.items():
-            if (name := options[action]) is not None:
-                return self._act(act, name)
-        if options["change_times"] is not None:
+        using = options["using"]
+        if using is not None:
+            backends.get_backend(using)  # refuses an unknown alias
+        action = next((each for each in (*ACTIONS, "change_times", "forget") if options[each] is not None), None)
+        if action is None:
+            return self._list(prefix_of(options["prefix"], self.stderr), using, options["json"])
+        refuse_prefix(options, "Name the schedule after the option.")
+        if action == "forget":
+            return self._forget(options["forget"], using)
+        if action == "change_times":
             name, expression = options["change_times"]
-            return self._change_times(name, expression)
-        if options["forget"] is not None:
-            return self._forget(options["forget"])
-        return self._list(as_json=options["json"])
+            return self._change_times(_known(name, using), expression)
+        return self._act(ACTIONS[action], _known(options[action], using))
 
-    def _list(self, *, as_json: bool) -> None:
-        found = records.statuses()
+    def _list(self, prefix: str, using: str | None, as_json: bool) -> None:
+        found = [status for status in records.statuses(using) if status.schedule.name.startswith(prefix)]
         if as_json:
             for status in found:
                 write_json(self.stdout, _record(status))
         elif found:
             write_table(self.stdout, HEADS, map(_row, found))
         else:
-            self.stdout.write("There are no schedules.")
+            self.stdout.write(f"No schedule begins with {prefix!r}." if prefix else "There are no schedules.")
         used = sorted({status.schedule.using for status in found})
         for status in found:
             if status.times is not None:
                 self.stderr.write(_changed(status, status.times))
-        for each in _undeclared():
-            self.stderr.write(f"The {each}.")
+        for each in _undeclared(using):
+            if each.name.startswith(prefix):
+                self.stderr.write(f"The {each}.")
         reasons = [reason for alias in used for reason in why_late(backends.get_backend(alias))]
         for reason in reasons:
             self.stderr.write(f"Schedules are not started in time: {reason}.")
@@ -118,8 +126,6 @@ class SchedulesCommand(BaseCommand):
     def _act(self, act: Callable[[str, str], bool], name: str) -> None:
         try:
             is_changed = act(name, user_name())
-        except LookupError as error:
-            raise CommandError(f"{error.args[0]}; `dref schedules` lists them.", returncode=exits.USAGE) from error
         except ValueError as error:
             raise CommandError(f"{error}.", returncode=exits.USAGE) from error
         if not is_changed:
@@ -133,16 +139,29 @@ class SchedulesCommand(BaseCommand):
             for doubt in timetable.doubts:
                 self.stderr.write(f"Warning: the times were changed, but note that {doubt}.")
 
-    def _forget(self, name: str) -> None:
-        stored = [each for each in _undeclared() if each.name == name]
+    def _forget(self, name: str, using: str | None) -> None:
+        stored = [each for each in _undeclared(using) if each.name == name]
         if not stored:
             raise CommandError(f"{name!r} is still declared, or nothing is stored of it.", returncode=exits.USAGE)
         for each in stored:
             undeclared.forget(name, user_name(), each.using)
 
 
-def _undeclared() -> list[undeclared.UndeclaredSchedule]:
+def _known(name: str, using: str | None) -> str:
+    if name not in _declared_names(using):
+        doubt = why_unknown("schedule", name, using, _declared_names, verdict="is not declared")
+        raise CommandError(doubt, returncode=exits.USAGE)
+    return name
+
+
+def _declared_names(using: str | None) -> list[str]:
+    return [schedule.name for schedule in schedules(using)]
+
+
+def _undeclared(using: str | None) -> list[undeclared.UndeclaredSchedule]:
     """On the back ends that have schedules, and the default one: another may be down, or belong to another site."""
+    if using is not None:
+        return undeclared.find(using)
     used = {conf.DEFAULT_ALIAS, *(schedule.using for schedule in schedules())}
     found = []
     for alias in sorted(used.intersection(conf.aliases())):

@@ -11,10 +11,12 @@ from dref_django.exceptions import InvalidValue
 from dref_django.series import catalog
 from dref_django.series.buckets import STATISTICS
 from dref_django.series.reading import Query
+from dref_django.series.series import declared_series
 from dref_django.series.spans import span, spelt
 
 from .console import exits
 from .console.arguments import add_json, add_using
+from .console.lookup import is_prefix, prefix_of, why_unknown
 from .console.printing import write_json, write_table
 
 POINTS: Final = 48
@@ -22,23 +24,26 @@ POINTS: Final = 48
 
 
 class SeriesCommand(BaseCommand):
-    help = "Lists the series, or prints the points of one."
+    help = "Lists the series whose names begin with a prefix, or prints the points of one."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        parser.add_argument("name", nargs="?", help="the series to print")
+        parser.add_argument("name", nargs="?", help='the series to print, or a prefix: shop. or "shop*" (default: all)')
         parser.add_argument("--window", help="how far back: 90m, 24h, 30d (default: a day)")
         parser.add_argument("--step", help=f"the time of one line (default: a round one, for up to {POINTS} lines)")
         add_using(parser)
         add_json(parser)
 
     def handle(self, *args: Any, **options: Any) -> None:
-        if options["name"] is None:
-            return self._list(options["using"], options["json"])
-        listed = catalog.listed(options["name"], options["using"])
-        if not listed.resolutions:
-            alias = catalog.declaring_alias(options["name"])
-            why = f"is on another back end: add --using {alias}" if alias else "is neither declared nor stored"
-            raise CommandError(f"The series {options['name']!r} {why}.", returncode=exits.NO)
+        name, using = options["name"] or "", options["using"]
+        if name and (listed := catalog.listed(name, using)).resolutions:
+            self._show(listed, options)
+        elif is_prefix(name):
+            self._list(prefix_of(name, self.stderr), using, options["json"])
+        else:
+            doubt = why_unknown("series", name, using, declared_series, stored=catalog.sizes(using=using))
+            raise CommandError(doubt, returncode=exits.NO)
+
+    def _show(self, listed: catalog.Listed, options: dict[str, Any]) -> None:
         try:
             window = span("--window", options["window"] or listed.usual_window)
             step = options["step"] and span("--step", options["step"])
@@ -50,14 +55,14 @@ class SeriesCommand(BaseCommand):
         if options["json"]:
             for row in rows:
                 write_json(self.stdout, dict(zip(("time", *STATISTICS), row, strict=True)))
-            return None
+            return
         heads = (f"TIME ({timezone.get_current_timezone_name()})", *map(str.upper, STATISTICS))
         rows.append(("all", *map(found.total, STATISTICS)))
-        return write_table(self.stdout, heads, [(*row[:3], row[3] and f"{row[3]:.8g}", *row[4:]) for row in rows])
+        write_table(self.stdout, heads, [(*row[:3], row[3] and f"{row[3]:.8g}", *row[4:]) for row in rows])
 
-    def _list(self, using: str, as_json: bool) -> None:
+    def _list(self, prefix: str, using: str, as_json: bool) -> None:
         rows = []
-        for name, size in catalog.sizes(using=using).items():
+        for name, size in catalog.sizes(prefix, using).items():
             record: dict[str, Any] = {"name": name, "size": size}
             try:
                 listed = catalog.listed(name, using)

@@ -10,7 +10,7 @@ from django.core.management import CommandError, call_command
 
 from dref_django import DRef, Election, Flag
 from dref_django.management.dref import copy, refs
-from dref_django.management.dref.console import terminal, transfer
+from dref_django.management.dref.console import terminal
 from tests.management.conftest import dref
 from tests.support.kinds import installed, make
 from tests.support.patience import FOR_EVER, PATIENCE
@@ -131,7 +131,7 @@ def follow_once(source, target, monkeypatch):
 
 
 def test_copy_takes_urls_and_never_prints_them(redis_server, settings, monkeypatch):
-    monkeypatch.setattr(transfer, "PROGRESS_EVERY", 0)
+    monkeypatch.setattr("dref_django.core.progress.INTERVAL", 0)
     source, target = (f"{redis_server.url}?key_prefix=url-{side}&timeout=60" for side in ("from", "to"))
     settings.DREF_BACKEND, settings.DREF_TEST_BACKEND = source, None
     DRef("a", 0).set(1, ttl=FOR_EVER)

@@ -17,8 +17,10 @@ from dref_django.core.durations import EXAMPLES
 from dref_django.core.names import grouped
 from dref_django.core.parsing import as_seconds, bare
 from dref_django.refs import catalog
+from dref_django.refs.declared import declared_names
 
 from . import exits
+from .lookup import why_unknown
 
 
 def add_using(parser: CommandParser) -> None:
@@ -42,20 +44,6 @@ def ref_name(options: dict[str, Any]) -> str:
     return grouped(options["name"], options["group"])
 
 
-def add_prefix(parser: CommandParser) -> None:
-    parser.add_argument(
-        "prefix", nargs="?", default="", help='what the names begin with: shop. or "shop.*" (default: all)'
-    )
-
-
-def prefix_of(pattern: str, stderr: OutputWrapper) -> str:
-    """What the names begin with: the pattern without its star."""
-    prefix = pattern.removesuffix("*")
-    if "*" in prefix:
-        stderr.write(f"Warning: a star matches only at the end. The other one in {pattern!r} is part of the name.")
-    return prefix
-
-
 def add_new(parser: CommandParser) -> None:
     parser.add_argument("--new", action="store_true", help="allow a name that is neither declared nor stored")
 
@@ -70,12 +58,7 @@ def known_name(options: dict[str, Any]) -> str:
 def confirmed_name(options: dict[str, Any], stderr: OutputWrapper) -> str:
     """Like `known_name`, but a person at a terminal is asked, and a script goes on with a warning."""
     doubt = doubt_about_name(options)
-    if doubt and sys.stdin and sys.stdin.isatty() and stderr.isatty():
-        stderr.write(f"{doubt} Create it? [y/N] ", ending="")
-        stderr.flush()
-        if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-            raise CommandError("Nothing was changed.", returncode=exits.USAGE)
-    elif doubt:
+    if doubt and not _ask(f"{doubt} Create it?", stderr):
         stderr.write(f"Warning: {doubt} It is taken as a new ref; --new hides this warning.")
     return ref_name(options)
 
@@ -85,8 +68,32 @@ def doubt_about_name(options: dict[str, Any]) -> str:
     name, using = ref_name(options), options["using"]
     if options["new"] or catalog.find(name, using=using) is not None:
         return ""
-    similar = " or ".join(repr(catalog.label(other)) for other in catalog.similar(name, using=using)[:3])
-    return f"{catalog.label(name)!r} is neither declared nor stored." + (f" Do you mean {similar}?" if similar else "")
+    return why_unknown("ref", name, using, declared_refs)
+
+
+def declared_refs(using: str) -> list[str]:
+    return declared_names(using=using)
+
+
+def add_yes(parser: CommandParser) -> None:
+    parser.add_argument("--yes", action="store_true", help="do not ask before anything is removed")
+
+
+def confirm(question: str, options: dict[str, Any], stderr: OutputWrapper) -> None:
+    """Asks a person at a terminal. A script needs `--yes`."""
+    if not options["yes"] and not _ask(question, stderr):
+        raise CommandError(f"{question} Then add --yes. Nothing was changed.", returncode=exits.USAGE)
+
+
+def _ask(question: str, stderr: OutputWrapper) -> bool:
+    """Returns False if there is no terminal to ask at. Ends the command unless the answer is yes."""
+    if not (sys.stdin and sys.stdin.isatty() and stderr.isatty()):
+        return False
+    stderr.write(f"{question} [y/N] ", ending="")
+    stderr.flush()
+    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+        raise CommandError("Nothing was changed.", returncode=exits.USAGE)
+    return True
 
 
 def duration_from(least: float) -> Callable[[str], float]:

@@ -15,7 +15,9 @@ from typing import Any, Final
 from django.core.management.base import OutputWrapper
 from django.core.management.color import Style
 
-SILENCE: Final = 2.0
+from dref_django.core import progress
+
+SILENCE: Final = progress.INTERVAL
 """Seconds without output after which a command says that it is still working."""
 
 _CONTROLS: Final = r"\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff"

@@ -4,20 +4,17 @@ from __future__ import annotations
 
 import signal
 import threading
-import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from typing import Any, Final
+from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
 
 from dref_django.backups.entries import EmptySource, TransferRefused
+from dref_django.core.progress import progress_printer
 
 from . import exits
 from .signals import handling
-
-PROGRESS_EVERY: Final = 2.0
-"""Seconds between two lines of progress."""
 
 
 def ending_with(handler: Callable[[int, Any], object]) -> AbstractContextManager[None]:
@@ -35,8 +32,11 @@ class TransferCommand(BaseCommand):
         raise NotImplementedError
 
     def handle(self, *args: Any, **options: Any) -> None:
-        self._shown_at = time.monotonic()
-        self._is_quiet = options["verbosity"] == 0
+        def show(line: str) -> None:
+            if options["verbosity"]:
+                self.stderr.write(line, str)
+
+        self.progress = progress_printer(show)
         try:
             with ending_with(signal.default_int_handler):
                 self.transfer(options)
@@ -45,11 +45,6 @@ class TransferCommand(BaseCommand):
             raise CommandError(f"{str(error).rstrip('.')}. {self.refused}".strip(), returncode=code) from error
         except KeyboardInterrupt:
             raise CommandError("Interrupted before the end. Run it again.", returncode=exits.OUTCOME_UNKNOWN) from None
-
-    def progress(self, done: str, count: int) -> None:
-        if not self._is_quiet and (now := time.monotonic()) - self._shown_at >= PROGRESS_EVERY:
-            self._shown_at = now
-            self.stderr.write(f"{count:,} {done} ...", str)
 
     def warn(self, text: str) -> None:
         self.stderr.write(text, self.style.WARNING)

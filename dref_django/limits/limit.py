@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import itertools
 import time
-import weakref
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, NamedTuple, TypeAlias
@@ -12,12 +10,13 @@ from typing import Final, NamedTuple, TypeAlias
 from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.base import Backend
+from dref_django.backends.named import Named, Registry
 from dref_django.backends.recipes import Flow, Pause, adrive, drive, new_idempotency_key
 from dref_django.core.clock import Duration, any_seconds, clock
-from dref_django.core.commands import Delete, Read, Reply, Status, Take, check_name
+from dref_django.core.commands import Delete, Read, Reply, Status, Take
 from dref_django.core.concurrency.waker import Waker
 from dref_django.core.sliding_window import read_tallies, room_in
-from dref_django.exceptions import DRefError, InvalidName, LimitTimeout, WrongKind
+from dref_django.exceptions import DRefError, LimitTimeout, WrongKind
 
 from .keys import Key, entry_name
 from .outages import outages_of
@@ -25,8 +24,6 @@ from .rates import Rate, is_rate, spelt, windows_of
 from .refusal_cache import refusals_of
 from .settings import CHOICES, WhenUnavailable, configured
 
-LONGEST_NAME: Final = 100
-"""Characters. The name is part of the names of the entries."""
 ASK_AGAIN: Final = 1.0
 """Seconds: the longest pause of `wait`, so that it notices a reset, and the `retry_after` of an outage."""
 
@@ -34,8 +31,7 @@ Observer: TypeAlias = Callable[["Limit", str], None]
 observers: Final[list[Observer]] = []
 """Called with each outcome: "passed", "refused" or "unavailable". Empty unless metrics are on."""
 
-_declared: Final[weakref.WeakValueDictionary[int, Limit]] = weakref.WeakValueDictionary()
-_numbers: Final = itertools.count()
+_declared: Final[Registry[Limit]] = Registry()
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +68,7 @@ class Usage(NamedTuple):
     """Seconds until this rate has room for one more; 0 if it has now."""
 
 
-class Limit:
+class Limit(Named):
     """Lets at most so many calls pass in any span of a period, for each key, in all processes together::
 
         logins = Limit("login", "2/m", "100/d")
@@ -89,25 +85,23 @@ class Limit:
     `using` is the alias in `DREF_BACKENDS`.
     """
 
+    _kind = "Limit"
+
     def __init__(
         self, name: str, *rates: Rate, unavailable: WhenUnavailable | None = None, using: str = conf.DEFAULT_ALIAS
     ) -> None:
-        if len(check_name(name)) > LONGEST_NAME:
-            raise InvalidName(f"the name of a limit may have {LONGEST_NAME} characters, this one has {len(name)}")
+        super().__init__(name, using)
         if is_rate(name):
             raise ValueError(f'{name!r} is a rate. The name comes first: Limit("login", "5/m")')
         if not rates:
             raise ValueError(f'the limit {name!r} has no rate. Give one after the name: Limit("login", "5/m")')
-        self.name = name
-        self.using = using
         self._unavailable = checked_choice(unavailable)
         self._windows = windows_of(rates)
         self._lowest = min(self._windows, key=lambda window: window.limit)
-        _declared[next(_numbers)] = self
+        _declared.add(self)
 
     def __repr__(self) -> str:
-        using = "" if self.using == conf.DEFAULT_ALIAS else f", using={self.using!r}"
-        return f"Limit({self.name!r}, {', '.join(map(repr, self.rates))}{using})"
+        return self._spelt(*self.rates)
 
     @property
     def rates(self) -> tuple[str, ...]:
@@ -124,7 +118,7 @@ class Limit:
 
         Raises ValueError for a cost that a rate could never allow.
         """
-        backend = backends.get_backend(self.using)
+        backend = backends.get_backend(self.using)  # not `_run`, which would look it up again
         return drive(backend, self._take(backend, key, cost))
 
     async def atake(self, key: Key = None, cost: int = 1) -> Verdict:
@@ -137,36 +131,30 @@ class Limit:
 
         Raises `LimitTimeout` as soon as it is certain that this takes longer than `timeout` seconds (None: for ever).
         """
-        backend = backends.get_backend(self.using)
-        return drive(backend, self._wait(backend, key, cost, timeout))
+        return self._run(self._wait(key, cost, timeout))
 
     async def await_(self, key: Key = None, cost: int = 1, *, timeout: Duration | None = 30.0) -> Verdict:
         """The async twin of `wait`. `await` is a keyword."""
-        backend = backends.get_backend(self.using)
-        return await adrive(backend, self._wait(backend, key, cost, timeout))
+        return await self._arun(self._wait(key, cost, timeout))
 
     def usage(self, key: Key = None) -> list[Usage]:
         """What the key has used of each rate. It counts nothing, and raises `Unavailable` if the back end is away."""
-        backend = backends.get_backend(self.using)
-        return drive(backend, self._usage(backend, key))
+        return self._run(self._usage(key))
 
     async def ausage(self, key: Key = None) -> list[Usage]:
         """The async version of `usage`."""
-        backend = backends.get_backend(self.using)
-        return await adrive(backend, self._usage(backend, key))
+        return await self._arun(self._usage(key))
 
     def reset(self, key: Key = None) -> bool:
         """Forgets the counts of one key, and returns whether it had any. Raises `Unavailable` if the back end is away.
 
         Other processes may go on refusing the key for a second.
         """
-        backend = backends.get_backend(self.using)
-        return drive(backend, resetting(backend, self.name, key))
+        return self._run(resetting(backends.get_backend(self.using), self.name, key))
 
     async def areset(self, key: Key = None) -> bool:
         """The async version of `reset`."""
-        backend = backends.get_backend(self.using)
-        return await adrive(backend, resetting(backend, self.name, key))
+        return await self._arun(resetting(backends.get_backend(self.using), self.name, key))
 
     def _take(self, backend: Backend, key: Key, cost: int) -> Flow[Verdict]:
         if type(cost) is not int or cost < 1:
@@ -211,7 +199,8 @@ class Limit:
                 observer(self, "passed" if verdict else "refused")
         return verdict
 
-    def _wait(self, backend: Backend, key: Key, cost: int, timeout: Duration | None) -> Flow[Verdict]:
+    def _wait(self, key: Key, cost: int, timeout: Duration | None) -> Flow[Verdict]:
+        backend = backends.get_backend(self.using)
         patience = float("inf") if timeout is None else any_seconds("timeout", timeout)
         deadline = clock() + patience
         while not (verdict := (yield from self._take(backend, key, cost))):
@@ -228,7 +217,8 @@ class Limit:
         error.retry_after = verdict.retry_after
         return error
 
-    def _usage(self, backend: Backend, key: Key) -> Flow[list[Usage]]:
+    def _usage(self, key: Key) -> Flow[list[Usage]]:
+        backend = backends.get_backend(self.using)
         reply: Reply = yield Read(entry_name(self.name, key))
         now = backend.clock.now() or max(time.time_ns() // 1000, reply.version)  # the version is the server's time
         try:
@@ -264,6 +254,5 @@ def checked_choice(unavailable: WhenUnavailable | None) -> WhenUnavailable | Non
 
 def declared_limits() -> list[Limit]:
     """Of all back ends, in the order of their names. Of several that are alike, one."""
-    living = (reference() for reference in _declared.valuerefs())
-    found = {(each.name, each.using, each._windows): each for each in living if each is not None}
+    found = {(each.name, each.using, each._windows): each for each in _declared.all()}
     return [found[alike] for alike in sorted(found)]

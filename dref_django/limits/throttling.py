@@ -21,9 +21,10 @@ from rest_framework import throttling
 from rest_framework.settings import api_settings
 
 from dref_django.backends import settings as conf
+from dref_django.backends.named import LONGEST_NAME
 
 from .addresses import address_behind
-from .limit import LONGEST_NAME, Limit, Verdict
+from .limit import Limit, Verdict
 from .rates import Rate, windows_of
 from .settings import Proxies, WhenUnavailable, configured
 

@@ -21,9 +21,8 @@ from weakref import WeakKeyDictionary
 
 from django.http import HttpRequest
 
+from dref_django.backends.named import LONGEST_NAME
 from dref_django.core.process import lifecycle
-
-from .limit import LONGEST_NAME
 
 logger = logging.getLogger("dref_django")
 

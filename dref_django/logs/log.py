@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import itertools
-import weakref
 from types import UnionType
 from typing import Any, Final, Generic, TypedDict, TypeVar, Unpack, overload
 
 from dref_django import backends
 from dref_django.backends import settings as conf
-from dref_django.backends.recipes import Flow, adrive, drive
+from dref_django.backends.named import Named, Registry
+from dref_django.backends.recipes import Flow
 from dref_django.core.clock import Duration
-from dref_django.core.commands import check_name
 from dref_django.core.process.lifecycle import same_process
-from dref_django.exceptions import DRefError, InvalidName
+from dref_django.exceptions import DRefError
 from dref_django.refs import unit_of_work
 from dref_django.refs.on_commit import after_commit
 
@@ -26,16 +24,8 @@ from .following import Follower
 from .reading import Cursor, Info
 
 T = TypeVar("T")
-R = TypeVar("R")
 
-LONGEST_NAME: Final = 100
-"""Characters. The name is part of those of the stored entries."""
-
-_declared: Final[weakref.WeakValueDictionary[tuple[str, str], weakref.WeakValueDictionary[int, Log[Any]]]] = (
-    weakref.WeakValueDictionary()
-)
-"""By (back-end alias, name): the logs in the order of their declaration. Each keeps its inner dictionary alive."""
-_numbers: Final = itertools.count()
+_declared: Final[Registry[Log[Any]]] = Registry()
 
 
 class LogOptions(TypedDict, total=False):
@@ -46,7 +36,7 @@ class LogOptions(TypedDict, total=False):
     using: str
 
 
-class Log(Generic[T]):
+class Log(Named, Generic[T]):
     """Events in one order, which every process can append to, and read from where it has stopped::
 
         orders = Log("orders", type=int, keep=100_000)
@@ -62,6 +52,7 @@ class Log(Generic[T]):
     the back end cannot be reached within its TIMEOUT.
     """
 
+    _kind = "Log"
     _type: Any = None
     _codec: str | None = None
     _bounds: Bounds | None = None
@@ -84,20 +75,14 @@ class Log(Generic[T]):
         codec: str | None = None,
         using: str = conf.DEFAULT_ALIAS,
     ) -> None:
-        self.name = checked_name(name)
-        self.using = using
+        super().__init__(name, using)
         self._type, self._codec = type, codec
         self._bounds = declared_bounds(name, keep, max_bytes, ttl)
-        self._namesakes = _declared.setdefault((using, name), weakref.WeakValueDictionary())
-        self._namesakes[next(_numbers)] = self
-
-    def __repr__(self) -> str:
-        using = "" if self.using == conf.DEFAULT_ALIAS else f", using={self.using!r}"
-        return f"Log({self.name!r}{using})"
+        _declared.add(self)
 
     def __getstate__(self) -> dict[str, Any]:
         """A copy, also one that another process unpickles, binds to the back end by itself."""
-        return {name: value for name, value in vars(self).items() if name not in ("_bound", "_namesakes")}
+        return {**super().__getstate__(), "_bound": None}
 
     # --- writing ------------------------------------------------------------------------------------------------
 
@@ -201,7 +186,7 @@ class Log(Generic[T]):
         """
         return declare(self, name, **options)
 
-    # --- for the other parts of dref_django ---------------------------------------------------------------------
+    # --- within this package; others use `internal.py` ----------------------------------------------------------
 
     def _cursor(self, after: Position | str | None = None, last: int | None = None) -> Cursor[T]:
         if after is not None and last is not None:
@@ -217,7 +202,7 @@ class Log(Generic[T]):
 
     def _has_declared_bounds(self) -> bool:
         """Whether this or another declaration of its name gives any."""
-        return any(each._bounds for each in _declared.get((self.using, self.name), {0: self}).values())
+        return any(each._bounds for each in _declared.named(self.name, self.using) or [self])
 
     def _bind(self) -> Binding:
         bound = self._bound
@@ -229,12 +214,6 @@ class Log(Generic[T]):
         if unit_of_work.current.get() is not None:
             raise DRefError(f"{self!r} cannot be changed in a transaction(), which may run again. Use {instead}.")
         return self._bind()
-
-    def _run(self, flow: Flow[R]) -> R:
-        return drive(self._bind().backend, flow)
-
-    async def _arun(self, flow: Flow[R]) -> R:
-        return await adrive(self._bind().backend, flow)
 
 
 class LogOnCommit(Generic[T]):
@@ -251,28 +230,24 @@ def _append(binding: Binding, value: object) -> Flow[Position]:
     return writing.append(binding, *binding.encode(value))
 
 
-def checked_name(name: str) -> str:
-    if len(check_name(name)) > LONGEST_NAME:
-        raise InvalidName(f"the name of a log may have {LONGEST_NAME} characters, this one has {len(name)}")
-    return name
-
-
-def undeclared(name: str, using: str = conf.DEFAULT_ALIAS) -> Log[Any]:
-    """A log without a type, and with the bounds that are stored. It does not count as declared."""
+def undeclared(name: str, using: str = conf.DEFAULT_ALIAS, type_: Any = None, codec: str | None = None) -> Log[Any]:
+    """A log with the bounds that are stored. It does not count as declared."""
     log: Log[Any] = Log.__new__(Log)
-    log.name, log.using = checked_name(name), using
+    Named.__init__(log, name, using)
+    log._type = type_
+    log._codec = codec
     return log
 
 
 def known_log(name: str, using: str = conf.DEFAULT_ALIAS) -> Log[Any] | None:
     """The log that this process has declared under the name, if any; the first of several."""
-    namesakes = _declared.get((using, name))
-    living = (reference() for reference in (namesakes.valuerefs() if namesakes is not None else ()))
-    return next((log for log in living if log is not None), None)
+    return next(iter(_declared.named(name, using)), None)
 
 
 def declared_logs(using: str = conf.DEFAULT_ALIAS) -> dict[str, Log[Any]]:
-    """By name."""
-    groups = [group for reference in _declared.valuerefs() if (group := reference()) is not None]
-    living = (reference() for group in groups for reference in reversed(group.valuerefs()))
-    return {log.name: log for log in living if log is not None and log.using == using}
+    """By name. Of several with one name, the first."""
+    found: dict[str, Log[Any]] = {}
+    for log in _declared.all():
+        if log.using == using:
+            found.setdefault(log.name, log)
+    return found

@@ -11,7 +11,7 @@ from dref_django.core.commands import Read, Scan
 
 from .head import Head, head_name
 from .pages import PREFIX, series_of
-from .series import Series, declared_series, undeclared
+from .series import Series, declared_series, known_series, undeclared
 from .spans import DAY, Resolution, spelt
 
 
@@ -37,12 +37,12 @@ class Listed(NamedTuple):
 
 def series_for(name: str, using: str = conf.DEFAULT_ALIAS) -> Series:
     """The declared series of that name, or one that can only read what is stored."""
-    return declared_series(using).get(name) or undeclared(name, using)
+    return known_series(name, using) or undeclared(name, using)
 
 
 def declaring_alias(name: str) -> str | None:
     """The first back end on which this process declares a series of that name."""
-    return next((alias for alias in conf.aliases() if name in declared_series(alias)), None)
+    return next((alias for alias in conf.aliases() if known_series(name, alias)), None)
 
 
 def listed(name: str, using: str = conf.DEFAULT_ALIAS) -> Listed:

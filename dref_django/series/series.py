@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import weakref
 from collections.abc import Mapping
 from datetime import datetime
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from django.conf import settings
 from django.utils import timezone
@@ -16,10 +15,11 @@ from django.utils import timezone
 from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.base import Backend
-from dref_django.backends.recipes import Flow, adrive, drive, new_idempotency_key, refuse_running_loop, scan
+from dref_django.backends.named import Named, Registry
+from dref_django.backends.recipes import Flow, new_idempotency_key, refuse_running_loop, scan
 from dref_django.core.clock import Duration, seconds
-from dref_django.core.commands import Delete, Row, Scan, check_name, in_batches
-from dref_django.exceptions import DRefError, InvalidName, InvalidValue
+from dref_django.core.commands import Delete, Row, Scan, in_batches
+from dref_django.exceptions import DRefError, InvalidValue
 from dref_django.refs import unit_of_work
 from dref_django.refs.on_commit import after_commit
 
@@ -32,16 +32,11 @@ from .spans import resolutions_of, span, spelt
 if TYPE_CHECKING:
     from django.utils.functional import Promise
 
-R = TypeVar("R")
-
 DEFAULT_KEEP: Final = MappingProxyType({"1m": "1d", "1h": "90d"})
-LONGEST_NAME: Final = 100
-"""Characters. The name is part of longer ones: of the stored entries, and of what a chart watches."""
 FURTHEST_AHEAD: Final = 3600
 """Seconds by which `at` may be in the future, since clocks differ."""
 
-_declared: Final[weakref.WeakValueDictionary[int, Series]] = weakref.WeakValueDictionary()
-_numbers: Final = itertools.count()
+_declared: Final[Registry[Series]] = Registry()
 
 
 class Point(NamedTuple):
@@ -53,7 +48,7 @@ class Point(NamedTuple):
     """An int, a float or a Decimal, as were the values. None where there is no mean, minimum or maximum."""
 
 
-class Series:
+class Series(Named):
     """Count, sum, minimum and maximum of the values that all processes add, for each step of time::
 
         revenue = Series("revenue", keep={"1m": "1d", "1h": "90d"})
@@ -69,6 +64,8 @@ class Series:
     `using` is the alias in `DREF_BACKENDS`.
     """
 
+    _kind = "Series"
+
     def __init__(
         self,
         name: str,
@@ -78,16 +75,11 @@ class Series:
         flush_interval: Duration = 1.0,
         using: str = conf.DEFAULT_ALIAS,
     ) -> None:
-        self.name = checked_name(name)
+        super().__init__(name, using)
         self.label = label or name
-        self.using = using
         self.resolutions = frozenset(resolutions_of(name, keep))
         self._interval = seconds("flush_interval", flush_interval, 0.001)
-        _declared[next(_numbers)] = self
-
-    def __repr__(self) -> str:
-        using = "" if self.using == conf.DEFAULT_ALIAS else f", using={self.using!r}"
-        return f"Series({self.name!r}{using})"
+        _declared.add(self)
 
     @property
     def keep(self) -> dict[str, str]:
@@ -192,12 +184,6 @@ class Series:
         for batch in in_batches(rows, 250, lambda row: 0):  # the head comes last, and tells open charts
             yield [Delete(row.name, op=new_idempotency_key()) for row in batch]
 
-    def _run(self, flow: Flow[R]) -> R:
-        return drive(backends.get_backend(self.using), flow)
-
-    async def _arun(self, flow: Flow[R]) -> R:
-        return await adrive(backends.get_backend(self.using), flow)
-
 
 class SeriesOnCommit:
     """Adds a value when the transaction commits, and never after a rollback. It is checked at the call."""
@@ -227,18 +213,17 @@ def _query(window: Duration, step: Duration | None) -> reading.Query:
 def undeclared(name: str, using: str) -> Series:
     """A series for reading only, with whatever resolutions are stored."""
     series = Series.__new__(Series)
-    series.name = series.label = checked_name(name)
-    series.using, series.resolutions = using, frozenset()
+    Named.__init__(series, name, using)
+    series.label = name
+    series.resolutions = frozenset()
     return series
 
 
-def checked_name(name: str) -> str:
-    if len(check_name(name)) > LONGEST_NAME:
-        raise InvalidName(f"the name of a series may have {LONGEST_NAME} characters, this one has {len(name)}")
-    return name
+def known_series(name: str, using: str = conf.DEFAULT_ALIAS) -> Series | None:
+    """The series that this process has declared under the name, if any; the last of several."""
+    return next(reversed(_declared.named(name, using)), None)
 
 
 def declared_series(using: str = conf.DEFAULT_ALIAS) -> dict[str, Series]:
     """By name. Of several with one name, the last."""
-    living = (reference() for reference in _declared.valuerefs())
-    return {each.name: each for each in living if each is not None and each.using == using}
+    return {each.name: each for each in _declared.all() if each.using == using}

@@ -2,6 +2,7 @@ import weakref
 
 import pytest
 
+from dref_django.backends.named import Registry
 from dref_django.limits import addresses
 from dref_django.testing import ManualClock, isolate
 
@@ -9,7 +10,7 @@ from dref_django.testing import ManualClock, isolate
 @pytest.fixture(autouse=True)
 def own_limits(monkeypatch):
     """A limit that stayed declared would make the health checks of later tests probe their back ends."""
-    monkeypatch.setattr("dref_django.limits.limit._declared", weakref.WeakValueDictionary())
+    monkeypatch.setattr("dref_django.limits.limit._declared", Registry())
     monkeypatch.setattr("dref_django.limits.view_names._numbers", {})
     monkeypatch.setattr("dref_django.limits.view_names._numbers_of_classes", weakref.WeakKeyDictionary())
     monkeypatch.setattr("dref_django.limits.view_names._warned", set())

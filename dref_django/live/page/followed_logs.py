@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final, NamedTuple
 
+from dref_django.backends.named import checked_name
 from dref_django.core.concurrency.backoff import RETRY, Backoff
 from dref_django.exceptions import DRefError, InvalidName, InvalidValue
 from dref_django.live import policy as policies
@@ -21,7 +22,8 @@ from dref_django.live.protocol import wire
 from dref_django.live.settings import Limits
 from dref_django.logs.catalog import declaring_alias, log_for
 from dref_django.logs.events import position_in
-from dref_django.logs.log import Log, checked_name, known_log
+from dref_django.logs.internal import declaration_of
+from dref_django.logs.log import Log, known_log
 
 from .watches import Watches
 
@@ -80,7 +82,7 @@ class FollowedLogs:
             refused[key] = _Refusal("too-many", text, text)
         for key in fresh.keys() - refused.keys():
             try:
-                checked_name(fresh[key].name)
+                checked_name("log", fresh[key].name)
             except InvalidName as error:
                 refused[key] = _Refusal("invalid-name", str(error), str(error))
         refused |= await self._denied(user, {key: each.name for key, each in fresh.items() if key not in refused})
@@ -185,7 +187,7 @@ _feeds: Final[dict[tuple[Fanout, str, str], LogFeed]] = {}
 @contextmanager
 def _feed_of(log: Log[Any], fanout: Fanout, most_characters: int) -> Iterator[LogFeed]:
     """Pages share a feed if they have the same back end and loop, and read the log alike."""
-    key = fanout, log.name, repr((log._type, log._codec))
+    key = fanout, log.name, repr(declaration_of(log))
     if key not in _feeds or _feeds[key].is_ended:
         _feeds[key] = LogFeed(log, most_characters)
     feed = _feeds[key]

@@ -10,12 +10,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from dref_django.backends.named import LONGEST_NAME
 from dref_django.backends.recipes import drive
 from dref_django.logs import reading, writing
 from dref_django.logs.binding import Binding
 from dref_django.logs.bounds import Bounds
 from dref_django.logs.events import Event, Position, checksum
-from dref_django.logs.log import LONGEST_NAME, Log
+from dref_django.logs.log import Log
 
 from .checkpoints import Checkpoint, Failure, Stored
 from .declared import label_of

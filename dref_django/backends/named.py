@@ -1,0 +1,87 @@
+"""What logs, series and limits have in common: a name on a back end, under which the process declares them."""
+
+from __future__ import annotations
+
+import itertools
+from typing import Any, ClassVar, Final, Generic, TypeVar
+from weakref import WeakValueDictionary
+
+from dref_django import backends
+from dref_django.core.commands import check_name
+from dref_django.exceptions import InvalidName
+
+from .base import DEFAULT_ALIAS
+from .recipes import Flow, adrive, drive
+
+N = TypeVar("N", bound="Named")
+R = TypeVar("R")
+V = TypeVar("V")
+
+LONGEST_NAME: Final = 100
+"""Characters. The name is part of longer ones, such as those of the stored entries."""
+
+
+class Named:
+    """Has a name and the alias of a back end, and runs recipes there."""
+
+    _kind: ClassVar[str]
+    """The public class, for messages."""
+    _namesakes: object
+    """Keeps the registry's group of this name alive."""
+
+    def __init__(self, name: str, using: str) -> None:
+        self.name = checked_name(self._kind.lower(), name)
+        self.using = using
+
+    def __repr__(self) -> str:
+        return self._spelt()
+
+    def __getstate__(self) -> dict[str, Any]:
+        """A copy, also one that another process unpickles, does not count as declared."""
+        return {name: value for name, value in vars(self).items() if name != "_namesakes"}
+
+    def _spelt(self, *more: str) -> str:
+        arguments = [repr(each) for each in (self.name, *more)]
+        if self.using != DEFAULT_ALIAS:
+            arguments.append(f"using={self.using!r}")
+        return f"{self._kind}({', '.join(arguments)})"
+
+    def _run(self, flow: Flow[R]) -> R:
+        return drive(backends.get_backend(self.using), flow)
+
+    async def _arun(self, flow: Flow[R]) -> R:
+        return await adrive(backends.get_backend(self.using), flow)
+
+
+class Registry(Generic[N]):
+    """The declarations of one kind. Each counts until it is garbage-collected."""
+
+    def __init__(self) -> None:
+        self._groups: WeakValueDictionary[tuple[str, str], WeakValueDictionary[int, N]] = WeakValueDictionary()
+        self._numbers = itertools.count()
+
+    def add(self, declared: N) -> None:
+        """The last step of a constructor: other threads may use the object from now on."""
+        group = self._groups.setdefault((declared.using, declared.name), WeakValueDictionary())
+        group[next(self._numbers)] = declared
+        declared._namesakes = group
+
+    def named(self, name: str, using: str) -> list[N]:
+        """Those of one name, the oldest first. Its cost does not grow with the number of other names."""
+        group = self._groups.get((using, name))
+        return [] if group is None else _living(group)
+
+    def all(self) -> list[N]:
+        """Of all back ends. Among those of one name, the oldest comes first."""
+        return [declared for group in _living(self._groups) for declared in _living(group)]
+
+
+def checked_name(kind: str, name: str) -> str:
+    if len(check_name(name)) > LONGEST_NAME:
+        raise InvalidName(f"the name of a {kind} may have {LONGEST_NAME} characters, this one has {len(name)}")
+    return name
+
+
+def _living(table: WeakValueDictionary[Any, V]) -> list[V]:
+    """Not `values()`, which fails if another thread adds one meanwhile."""
+    return [value for reference in table.valuerefs() if (value := reference()) is not None]

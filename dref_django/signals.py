@@ -16,6 +16,7 @@ from typing import Any
 from django.dispatch import Signal
 
 from dref_django.backends import settings as conf
+from dref_django.refs.internal import decode_watched
 
 from .refs.ref import DRef, ref_for
 from .streams.callbacks import Subscription
@@ -74,7 +75,7 @@ class ChangeSignal(Signal):
                 self._announce(ref, change)
 
         def decode(name: str, data: Any) -> Any:
-            return ref_for(name, alias)._decode(name, data)
+            return decode_watched(ref_for(name, alias), data)
 
         return Subscription(alias, decode, announce, name=None, prefix="")
 

@@ -18,6 +18,7 @@ from dref_django.core.commands import ABSENT, Data
 from dref_django.exceptions import Conflict, CounterOverflow, DRefError, InvalidValue, ValueTooLarge
 from dref_django.refs import catalog
 from dref_django.refs.base import UNSET, BaseRef
+from dref_django.refs.internal import decode_or_fail, default_of, has_default, help_text_of, label_of
 from dref_django.refs.transactions import transaction
 
 from .inputs import Input, form_type, inputs_for, refuse_other_kind, with_edits
@@ -33,15 +34,15 @@ class Editor:
     def __init__(self, ref: BaseRef[Any], stored: catalog.StoredRef, label: str = "") -> None:
         self.ref = ref
         self.stored = stored
-        self.label = str(ref._label) or label or stored.label
-        self.help_text = ref._help_text
+        self.label = label_of(ref) or label or stored.label
+        self.help_text = help_text_of(ref)
         self.error = ""
         self.resets = False
         self.was_changed_by_another = False
         self._is_reset_contested = False
         self._data: Data | None = None
         try:
-            self._value = ref._decode_or_fail(stored.data)
+            self._value = decode_or_fail(ref, stored.data)
         except DRefError as error:  # no value, or one that does not fit: the inputs start empty
             self._value, self.error = UNSET, str(error).replace(stored.label, self.label) if stored.version else ""
         self._type = form_type(ref, self._value)
@@ -53,13 +54,13 @@ class Editor:
 
     @property
     def may_reset(self) -> bool:
-        return self.ref._default is not UNSET and self.stored.version != ABSENT
+        return has_default(self.ref) and self.stored.version != ABSENT
 
     def rows(self) -> list[tuple[Input, str | None]]:
         """Each input with its default in words; None without a default."""
-        if self.ref._default is UNSET:
+        if not has_default(self.ref):
             return [(each, None) for each in self.inputs]
-        defaults = inputs_for(self.stored.name, self._type, self.ref._decode_or_fail(None))
+        defaults = inputs_for(self.stored.name, self._type, default_of(self.ref))
         return [(each, each.in_words(default.value)) for each, default in zip(self.inputs, defaults, strict=True)]
 
     @property

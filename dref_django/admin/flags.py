@@ -18,8 +18,9 @@ from dref_django.refs import catalog
 from dref_django.refs.base import UNSET
 from dref_django.refs.declared import known_ref
 from dref_django.refs.history import Missing, Record
+from dref_django.refs.internal import default_of, help_text_of, label_of
 from dref_django.rollouts.audience import may_be_user_key, unknown_groups
-from dref_django.rollouts.flag import Flag, flag_for, flags_of
+from dref_django.rollouts.flag import Flag, flag_for, flags_of, state_in_words
 from dref_django.rollouts.rollout import Rollout, changed
 
 from . import rights
@@ -41,8 +42,8 @@ class Switch:
         self.flag = flag
         self.name = catalog.label(flag.name)
         unlabelled = self.name if rights.may_see_refs(request) else in_words(self.name)
-        self.title = str(flag._label) or labels.get(flag.name) or unlabelled
-        self.help_text = flag._help_text
+        self.title = label_of(flag) or labels.get(flag.name) or unlabelled
+        self.help_text = help_text_of(flag)
         self.url = layout.url("change", object_id=flag.name)
         self.rules_url = layout.url("change", object_id=flag.name, rules=1)
         self.states = {state: text for state, text in STATES.items() if state != SOME or flag.can_roll_out}
@@ -61,12 +62,12 @@ class Switch:
     def state_for(self, value: Any, rollout: object) -> str:
         if value is UNSET and rollout is not None:
             return SOME
-        is_on = self.flag._default if value is UNSET else value
+        is_on = default_of(self.flag) if value is UNSET else value
         return ON if is_on else OFF
 
     @property
     def words(self) -> str:
-        return self.problem or self.flag._state(_)
+        return self.problem or state_in_words(self.flag, _)
 
 
 def _switchable(using: str) -> list[Flag]:

@@ -11,6 +11,7 @@ from dref_django.refs import catalog
 from dref_django.refs.base import UNSET
 from dref_django.refs.declared import known_ref
 from dref_django.refs.history import Missing
+from dref_django.refs.internal import default_of, has_default
 
 from .inputs import form_type, inputs_for
 
@@ -18,7 +19,7 @@ from .inputs import form_type, inputs_for
 def changes_of(name: str, using: str) -> list[dict[str, Any]]:
     """The newest first. `revert` is the JSON that restores the old value; `resets` says that there was none."""
     ref = known_ref(name, using)
-    default = UNSET if ref is None or ref._default is UNSET else ref._decode_or_fail(None)
+    default = UNSET if ref is None or not has_default(ref) else default_of(ref)
     found = []
     for record in catalog.records(name, using=using, absent=UNSET):
         old, new = (default if value is UNSET else value for value in (record.old, record.new))

@@ -28,6 +28,7 @@ from dref_django.inputs.records import Member, assembled, members_of, parts_of, 
 from dref_django.inputs.scalars import needs_area, with_plain_lines
 from dref_django.refs.base import UNSET, BaseRef
 from dref_django.refs.catalog import json_text
+from dref_django.refs.internal import default_of, has_default, value_type_of
 
 MOST_ROWS: Final = 24
 """Lines of a text area."""
@@ -179,7 +180,7 @@ def form_type(ref: BaseRef[Any], *values: Any) -> Any:
         item_types = {type(item) for value in lists for item in value}
         if item_types == {str}:
             return list[str]
-    return ref._value_type()
+    return value_type_of(ref)
 
 
 def refuse_other_kind(ref: BaseRef[Any], value: Any) -> None:
@@ -192,9 +193,9 @@ def refuse_other_kind(ref: BaseRef[Any], value: Any) -> None:
 
 
 def _untyped_default(ref: BaseRef[Any]) -> Any:
-    if ref._default is UNSET or ref._value_type() is not None:
+    if not has_default(ref) or value_type_of(ref) is not None:
         return UNSET
-    return ref._decode_or_fail(None)
+    return default_of(ref)
 
 
 def inputs_for(name: str, type_: Any, value: Any, path: tuple[Member, ...] = ()) -> Iterator[Input]:

@@ -11,6 +11,7 @@ from django.utils.text import camel_case_to_spaces, capfirst
 
 from dref_django.refs.base import BaseRef
 from dref_django.refs.declared import declared_classes
+from dref_django.refs.internal import label_of
 
 
 def refs_of(owner: type[Any], using: str) -> list[tuple[BaseRef[Any], str]]:
@@ -19,7 +20,7 @@ def refs_of(owner: type[Any], using: str) -> list[tuple[BaseRef[Any], str]]:
     for attribute in dict.fromkeys(name for base in reversed(owner.__mro__) for name in vars(base)):
         ref = inspect.getattr_static(owner, attribute, None)
         if issubclass(type(ref), BaseRef) and ref is not None and ref.using == using:  # isinstance wakes lazy objects
-            found.setdefault(ref.name, (ref, str(ref._label) or pretty_name(attribute)))
+            found.setdefault(ref.name, (ref, label_of(ref) or pretty_name(attribute)))
     return list(found.values())
 
 

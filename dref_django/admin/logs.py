@@ -11,10 +11,11 @@ from django.utils.translation import gettext as _
 
 from dref_django.exceptions import InvalidName, InvalidValue
 from dref_django.live.protocol.json_view import view_of
-from dref_django.logs import catalog, reading
+from dref_django.logs import catalog
 from dref_django.logs.consumers.checkpoints import stored_names
 from dref_django.logs.consumers.states import states
 from dref_django.logs.events import Event
+from dref_django.logs.internal import read_numbered
 from dref_django.logs.log import Log, known_log
 
 from . import rights
@@ -71,7 +72,7 @@ def one(layout: Layout, request: HttpRequest) -> HttpResponse:
     if before:
         end = min(int(before) or 1, end)
     start = max(end - EVENTS, 1)
-    events = log._run(reading.read(reading.Cursor[Any](log._bind(), first=start), end - start))
+    events = read_numbered(log, start, end - start)
     has_older = info.first is not None and info.first.number < start
     context = {
         "title": log.name,

@@ -18,8 +18,8 @@ from dref_django.inputs.scalars import with_plain_lines
 from dref_django.live.protocol.json_view import view_of
 from dref_django.live.rendering import render
 from dref_django.refs import catalog
-from dref_django.refs.base import UNSET
 from dref_django.refs.declared import known_ref
+from dref_django.refs.internal import decode_or_fail, has_default, help_text_of, label_of
 from dref_django.rollouts.flag import Flag, running_rollout
 
 from . import flags, rights
@@ -89,12 +89,12 @@ def _title(layout: Layout, name: str) -> str:
     if not layout.is_inspector:
         return setting_labels(layout.using)[name]
     declared = known_ref(name, layout.using)
-    return ("" if declared is None else str(declared._label)) or catalog.label(name)
+    return ("" if declared is None else label_of(declared)) or catalog.label(name)
 
 
 def _has_default(layout: Layout, name: str) -> bool:
     declared = known_ref(name, layout.using)
-    return declared is not None and declared._default is not UNSET
+    return declared is not None and has_default(declared)
 
 
 def _show(layout: Layout, ref: catalog.StoredRef | None, name: str, **more: Any) -> HttpResponse:
@@ -105,7 +105,7 @@ def _show(layout: Layout, ref: catalog.StoredRef | None, name: str, **more: Any)
         "title": _title(layout, name),
         "name": name,
         "stored_name": catalog.label(name),
-        "help_text": "" if declared is None else declared._help_text,
+        "help_text": "" if declared is None else help_text_of(declared),
         "ref": ref,
         "version": 0 if ref is None else ref.version,
         "pretty": "" if ref is None else _pretty(ref),
@@ -148,7 +148,7 @@ def _change(layout: Layout, request: HttpRequest, name: str, before: catalog.Sto
     try:
         data = catalog.encoded(name, entered, using=layout.using)
         if (declared := known_ref(name, layout.using)) is not None:
-            value = declared._decode_or_fail(data)
+            value = decode_or_fail(declared, data)
             if current is not None and catalog.text_of(name, value, using=layout.using) == current:
                 return _unchanged(layout, request, name)
             refuse_other_kind(declared, value)

@@ -15,6 +15,7 @@ from dref_django.exceptions import InvalidName, InvalidValue
 from dref_django.live.sources.charts import MOST_BUCKETS
 from dref_django.series import catalog
 from dref_django.series.buckets import STATISTICS, Statistic
+from dref_django.series.internal import read_series
 from dref_django.series.reading import Query, Reading
 from dref_django.series.spans import DAY, span, spelt
 
@@ -92,7 +93,7 @@ def _can_draw(listed: catalog.Listed, window: int) -> bool:
 
 def _read(listed: catalog.Listed, window: int) -> Reading:
     query = Query(window, None, timezone.get_current_timezone(), POINTS, MOST_BUCKETS)
-    return listed.series._run(listed.series._read(query))
+    return read_series(listed.series, query)
 
 
 def _shown(value: Any, of: Statistic) -> str:

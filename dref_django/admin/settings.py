@@ -12,7 +12,7 @@ from django.utils.translation import gettext as _
 from dref_django.backends import settings as conf
 from dref_django.models import RefFlag, RefSettings
 from dref_django.refs.declared import declared_classes
-from dref_django.rollouts.flag import Flag, running_rollout
+from dref_django.rollouts.flag import Flag, running_rollout, state_in_words
 
 from . import rights
 from .editor import Editor, Sheet
@@ -62,6 +62,6 @@ def _row(layout: Layout, request: HttpRequest, editor: Editor) -> dict[str, Any]
     if isinstance(editor.ref, Flag):
         is_locked = not rights.may_change(request, RefSettings) or not rights.may_change(request, RefFlag)
         if is_locked or (running_rollout(name, layout.using) and not editor.is_edited):
-            state = editor.ref._state(_)
+            state = state_in_words(editor.ref, _)
     address = layout.url("change", object_id=name, entry=entry) if rights.may_see(request, entry) else ""
     return {"editor": editor, "address": address, "state": state}

@@ -221,6 +221,10 @@ class Backend(ABC):
         """Whether the back end has called the caller to set up a connection. It must not wait for the feed then."""
         return False
 
+    def would_create_store(self) -> bool:
+        """Whether even a read would create a new store on this host, as `migrate` in an image's build must not."""
+        return False
+
     def slot(self, name: str) -> object:
         """Names with equal slots may be changed in one batch."""
         return None
@@ -302,10 +306,10 @@ class Backend(ABC):
                 delivery = redeliver(self, commands, error, started + limit)
                 replies = run(delivery, partial(self._attempt, now))
         except BaseException as error:
-            self._observe(commands, started, (), error)
+            tell_observers(self, commands, started, (), error)
             raise
         if self.observers:
-            self._observe(commands, started, replies, None)
+            tell_observers(self, commands, started, replies, None)
         if self.guard is not None:
             self.guard.note_use(commands, replies, started)
         return replies
@@ -324,10 +328,10 @@ class Backend(ABC):
                 delivery = redeliver(self, commands, error, started + limit)
                 replies = await arun(delivery, partial(self._aattempt, now))
         except BaseException as error:
-            self._observe(commands, started, (), error)
+            tell_observers(self, commands, started, (), error)
             raise
         if self.observers:
-            self._observe(commands, started, replies, None)
+            tell_observers(self, commands, started, replies, None)
         if self.guard is not None:
             self.guard.note_use(commands, replies, started)
         return replies
@@ -350,14 +354,6 @@ class Backend(ABC):
             "changed. Logs need Append, and limits need Take. Implement it and say so in the method `supports` (a "
             "wrapper asks the back end that it wraps), or choose another back end with `using=`."
         )
-
-    def _observe(
-        self, commands: Sequence[Command], started: float, replies: Sequence[Reply], error: BaseException | None
-    ) -> None:
-        if commands and getattr(commands[0], "name", "").startswith(STORE):
-            return  # the checks of the store are no operations of the project
-        for observer in self.observers:
-            observer(Executed(self, commands, replies, error, time.monotonic() - started))
 
     def _attempt(self, now: int | None, attempt: Attempt) -> list[Reply]:
         time.sleep(attempt.pause)
@@ -401,6 +397,15 @@ class Backend(ABC):
             f"{self.params.setting}: {where} cannot be reached ({type(error).__name__}: {error}). "
             "Nothing was changed. Check that the server runs and that the setting points at it."
         )
+
+
+def tell_observers(
+    backend: Backend, commands: Sequence[Command], started: float, replies: Sequence[Reply], error: BaseException | None
+) -> None:
+    if commands and getattr(commands[0], "name", "").startswith(STORE):
+        return  # the checks of the store are no operations of the project
+    for observer in backend.observers:
+        observer(Executed(backend, commands, replies, error, time.monotonic() - started))
 
 
 _in_process: weakref.WeakSet[Backend] = weakref.WeakSet()

@@ -11,9 +11,11 @@ from dref_django.core.commands import Data
 from dref_django.core.names import HISTORY_SUFFIX
 from dref_django.core.reserved import group_of
 from dref_django.exceptions import InvalidValue
+from dref_django.logs.internal import declaration_of
 from dref_django.logs.log import known_log
 from dref_django.logs.pages import CODECS, LogPage, entry_name, log_of, open_name
 from dref_django.refs.catalog import label
+from dref_django.refs.internal import codec_of
 
 from .entries import TransferRefused, declaration
 
@@ -34,11 +36,11 @@ class CodecCheck:
         aliases = self._target.alias, self._using
         if (log := log_of(name)) is None:
             ref = declaration(name.removesuffix(HISTORY_SUFFIX), *aliases)
-            if ref is None or not ref._codec:
+            if ref is None or not codec_of(ref):
                 raise self._refusal(repr(label(name)))
         elif _short_name(self._codec) not in CODECS.values() and _has_unnamed_codec(log, name, data):
             declared = (known_log(log, alias) for alias in aliases)
-            if not any(each and each._codec for each in declared):
+            if not any(each and declaration_of(each).codec for each in declared):
                 raise self._refusal(f"The log {log!r}")
 
     def _refusal(self, what: str) -> TransferRefused:

@@ -17,6 +17,7 @@ from dref_django.logs.backup import by_log, is_filed, whole
 from dref_django.logs.pages import log_of, open_name
 from dref_django.logs.restore import LeftOut, LogRestore
 from dref_django.refs.counter import BufferedCounter, Counter
+from dref_django.refs.internal import decode_watched
 from dref_django.schedules import states
 from dref_django.series import copy
 from dref_django.series.pages import series_of
@@ -235,7 +236,7 @@ class Copier:
         if before is not None and before.number is not None and not before.has_expired(self._now()):
             start = before.number
         else:
-            start = 0 if ref is None else ref._decode(row.name, None)
+            start = 0 if ref is None else decode_watched(ref, None)
         amount = row.data - start
         return Add(row.name, amount, start, new_idempotency_key()) if abs(amount) <= INT_MAX else None
 

@@ -48,7 +48,7 @@ def inexact_default(kind: type[Any], default: Any) -> Any:
 
 def lose_leases(renewer: LeaseRenewer, leases: Collection[tuple[str, str]], reason: str) -> None:
     """`Backend.on_loss(leases, reason)`: only the leases with these names and owners have ended."""
-    for handle in renewer._live_handles():
+    for handle in renewer.live_handles():
         if (handle.lease, handle.owner) in leases:
             renewer.remove(handle)
             handle.mark_lost(reason)

@@ -23,9 +23,9 @@ from dref_django.core.commands import Scan
 from dref_django.core.names import GROUP_SEPARATOR
 from dref_django.exceptions import DRefError
 from dref_django.fields.definitions import declared_fields
-from dref_django.fields.renames.unclaimed import would_found
 from dref_django.refs import catalog
 from dref_django.refs.declared import declared_names, known_ref
+from dref_django.refs.internal import value_type_of
 
 from . import stripes, templates
 from .hot_counter import HotCounter
@@ -59,7 +59,7 @@ def check_stripes(**_: Any) -> list[checks.CheckMessage]:
     messages: list[checks.CheckMessage] = []
     with suppress(DRefError, ImproperlyConfigured):  # the checks of settings and servers report these
         for using in conf.aliases():
-            if would_found(backends.get_backend(using)):
+            if backends.get_backend(using).would_create_store():
                 continue
             refs = {name: known_ref(name, using) for name in declared_names(using=using)}
             plain = [name for name, ref in refs.items() if hasattr(ref, "increment") and type(ref) is not HotCounter]
@@ -110,7 +110,7 @@ def _sources(folder: Path) -> Iterator[Path]:
 
 def hidden_attributes(using: str) -> Iterator[checks.CheckMessage]:
     refs = (known_ref(name, using) for name in declared_names(using=using))
-    types = {repr(ref): ref._value_type() for ref in refs if ref is not None}
+    types = {repr(ref): value_type_of(ref) for ref in refs if ref is not None}
     fields = declared_fields(tuple(apps.get_models()))
     types |= {str(field): field.value_type for field in fields if field.ref_using == using}
     for label, kind in types.items():

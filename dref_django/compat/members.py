@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from dref_django.backends.base import Backend
+from dref_django.backends.base import Backend, tell_observers
 from dref_django.core.clock import Clock
 from dref_django.core.commands import Command, Reply
 from dref_django.core.deprecation import warn_deprecated
@@ -51,7 +51,7 @@ class _AllObservers:
 
     def ended(self, mark: Any, replies: Sequence[Reply] | None, error: BaseException | None) -> None:
         backend, commands, started = mark
-        backend._observe(commands, started, replies or (), error)
+        tell_observers(backend, commands, started, replies or (), error)
 
 
 class _Observer:

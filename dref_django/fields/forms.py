@@ -22,6 +22,7 @@ from dref_django.core.commands import INT_MAX, INT_MIN
 from dref_django.exceptions import DRefError
 from dref_django.inputs.lists import Lines, input_for
 from dref_django.inputs.scalars import Scalar, needs_area, with_its_thousands, with_plain_lines
+from dref_django.refs.internal import run_recipe
 
 from . import row_state
 from .row_state import Drafted, Edited, Staged
@@ -106,7 +107,7 @@ class RefFormField(forms.Field):
     def _stored(self, row: models.Model, shown: Any) -> Any:
         """Returns the current value. Raises ValidationError if it differs from the value that the form showed."""
         ref = getattr(row, self.ref_field.name)
-        current = ref._run(ref._now())
+        current = run_recipe(ref, ref._now())
         if self._as_sent(current) != shown:
             raise ValidationError(
                 _("Somebody has changed this meanwhile: it is %(current)s now, not %(shown)s. Load the form again."),

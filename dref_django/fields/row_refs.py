@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
 
 from django.core.validators import EMPTY_VALUES
@@ -151,6 +152,9 @@ class RowRef(DRef[T]):
 
     def _make_schema(self, backend: Backend) -> Schema:
         return self._field._stored()  # made once for all rows
+
+    def _choices(self) -> Iterable[tuple[Any, Any]]:
+        return self._field.flatchoices
 
     def _now(self) -> Flow[T]:
         reply: Reply = yield Read(self.name)

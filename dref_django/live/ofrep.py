@@ -207,7 +207,7 @@ def _watching(refs: list[DRef[Any]], changed: asyncio.Event) -> Iterator[list[_W
     loop = asyncio.get_running_loop()
     keys = []
     try:
-        for key, ref in {(loop, ref._using, ref.name): ref for ref in refs}.items():
+        for key, ref in {(loop, ref.using, ref.name): ref for ref in refs}.items():
             if key not in _watches:
                 _watches[key] = _Watch(ref, loop)
             _watches[key].streams.add(changed)

@@ -129,7 +129,7 @@ class LeaseRenewer:
     def renew_all_now(self) -> None:
         """Finds out which leases the server still knows: it refuses to renew the others."""
         self._lost_at = self._clock()
-        handles = self._live_handles()
+        handles = self.live_handles()
         for handle in handles:
             handle.renew_at = 0.0
         if handles:
@@ -144,7 +144,7 @@ class LeaseRenewer:
     def lose_all(self, reason: str) -> None:
         """Marks all leases of this process as lost and notifies their holders at once. The back end calls this."""
         self._lost_at = self._clock()
-        handles = self._live_handles()
+        handles = self.live_handles()
         for handle in handles:
             self.remove(handle)
         for handle in handles:
@@ -156,7 +156,7 @@ class LeaseRenewer:
         At exit, daemon threads run on for a while. The leases of their blocks stay, and end as after a crash.
         """
         self._closed = True
-        handles = [handle for handle in self._live_handles() if not (at_exit and handle.is_in_use_elsewhere())]
+        handles = [handle for handle in self.live_handles() if not (at_exit and handle.is_in_use_elsewhere())]
         releases = [Release(handle.lease, handle.owner) for handle in handles]
         for handle in handles:
             self.remove(handle)
@@ -211,14 +211,14 @@ class LeaseRenewer:
                 self._calls.get_nowait()
 
     def _next_moment(self, now: float) -> float:
-        moments = [min(handle.renew_at, handle.deadline()) for handle in self._live_handles()]
+        moments = [min(handle.renew_at, handle.deadline()) for handle in self.live_handles()]
         if self._releases:
             moments.append(now + self._release_at - clock())
         if self._called_for > now:
             moments.append(self._called_for)
         return min(moments, default=now + IDLE)
 
-    def _live_handles(self) -> list[LockHandle]:
+    def live_handles(self) -> list[LockHandle]:
         """The handles that somebody still refers to. Releases the leases of all others."""
         handles = []
         for reference in list(self._handles):
@@ -245,7 +245,7 @@ class LeaseRenewer:
         Only one thread renews at a time: an earlier renewal must not arrive after a later renewal.
         """
         with self._renewing:
-            now, handles = self._clock(), self._live_handles()
+            now, handles = self._clock(), self.live_handles()
             if not any(handle.renew_at <= now or handle.deadline() <= now for handle in handles):
                 return
             due = [handle for handle in handles if handle.renew_at <= now + handle.ttl / (2 * RENEWALS)]
@@ -296,7 +296,7 @@ class LeaseRenewer:
     def _time_limit(self) -> float:
         """The timeout of one request. It leaves time for a retry before the first lease expires."""
         now = self._clock()
-        left = min((handle.deadline() - now for handle in self._live_handles()), default=CLOSE_TIMEOUT)
+        left = min((handle.deadline() - now for handle in self.live_handles()), default=CLOSE_TIMEOUT)
         return min(self._backend.params.timeout, max(left / 2, min(left, LAST_TRY), SOONEST))
 
     def _listen_for_breaks(self) -> None:

@@ -10,7 +10,6 @@ Operations are counted in one place, `Backend.execute`. Gauges are computed at e
 from __future__ import annotations
 
 import os
-import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
@@ -27,6 +26,7 @@ from dref_django.backends.base import Executed
 from dref_django.core.commands import Acquire, Break, Release, Renew, Reply, Status
 from dref_django.core.hooks.view_exemptions import endpoint
 from dref_django.exceptions import DRefError, OutcomeUnknown, Unavailable
+from dref_django.fields.mirror.flusher import Flusher
 from dref_django.limits import limit
 from dref_django.live.page_counts import counts
 from dref_django.locks import renewal
@@ -197,10 +197,8 @@ def _live(aliases: Sequence[str]) -> Iterator[Metric]:
 def _mirror() -> Metric:
     """The delay of mirrored columns that this process writes."""
     lag = GaugeMetricFamily("dref_mirror_lag_seconds", "Age of the oldest change to flush.", labels=["alias"])
-    flusher = sys.modules.get("dref_django.fields.mirror.flusher")  # loaded only where one runs
-    if flusher is not None:
-        for alias, seconds in flusher.Flusher.lags().items():
-            lag.add_metric([alias], seconds)
+    for alias, seconds in Flusher.lags().items():
+        lag.add_metric([alias], seconds)
     return lag
 
 

@@ -1,6 +1,6 @@
 """The base of all refs: the name, the type, the back end, and this process's copy of the value.
 
-A ref binds to its back end at first use. Its operations are in `ref.py`.
+A ref binds to its back end at first use. Its operations are in `ref.py`. Other packages use `internal.py`.
 """
 
 from __future__ import annotations
@@ -309,6 +309,9 @@ class BaseRef(Generic[T]):
             return cast("object | None", self._type)
         default = self._default
         return type_of_default(default() if callable(default) else default)
+
+    def _choices(self) -> Iterable[tuple[Any, Any]]:
+        return ()
 
     def _executor(self) -> Executor:
         """Where commands go: to the back end, or to the unit of work of the caller's transaction."""

@@ -305,7 +305,12 @@ def running_rollout(name: str, using: str = conf.DEFAULT_ALIAS, _: Callable[[str
             return ""
     except InvalidValue:  # with damaged rules it is off
         return ""
-    return flag._state(_)
+    return state_in_words(flag, _)
+
+
+def state_in_words(flag: Flag, translate: Callable[[str], str]) -> str:
+    """`Flag.state` in the reader's language."""
+    return flag._state(translate)
 
 
 def declared_flags() -> list[Flag]:

@@ -11,6 +11,7 @@ from typing import Any, Literal, Union, get_args, get_origin
 from dref_django.exceptions import InvalidValue, NotFound
 from dref_django.refs.catalog import json_text
 from dref_django.refs.counter import BufferedCounter, Counter
+from dref_django.refs.internal import value_type_of
 from dref_django.refs.ref import DRef
 
 
@@ -32,14 +33,14 @@ async def aplain_value(ref: DRef[Any]) -> Any:
 def _plain(ref: DRef[Any], value: Any) -> Any:
     if type(value) in (bool, int, float, str, NoneType):
         return value
-    if (text := json_text(ref._value_type() or type(value), value)) is None:
+    if (text := json_text(value_type_of(ref) or type(value), value)) is None:
         raise InvalidValue(f"{ref.name}: JSON cannot express the value")
     return json.loads(text)
 
 
 def is_setting(ref: DRef[Any]) -> bool:
     """Whether the ref is declared as one boolean, text or number, and is no counter, which changes all the time."""
-    return not isinstance(ref, Counter | BufferedCounter) and _is_scalar(ref._value_type())
+    return not isinstance(ref, Counter | BufferedCounter) and _is_scalar(value_type_of(ref))
 
 
 def _is_scalar(type_: Any) -> bool:

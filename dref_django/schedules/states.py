@@ -20,6 +20,7 @@ from dref_django.core.names import grouped
 from dref_django.exceptions import DRefError, InvalidValue, Unavailable
 from dref_django.refs.base import undeclared
 from dref_django.refs.counter import Counter
+from dref_django.refs.internal import decode_watched, schema_of
 from dref_django.refs.ref import AT_ONCE, DRef
 
 from . import reports
@@ -77,7 +78,7 @@ class CachedEntry(Generic[T]):
             return
         self.version, self.data = reply.expected_version, reply.data
         try:
-            self.value = self.ref._decode(self.ref.name, reply.data)
+            self.value = decode_watched(self.ref, reply.data)
         except InvalidValue as error:
             self.give_up(error)
 
@@ -86,7 +87,7 @@ class CachedEntry(Generic[T]):
         self.value = None
 
     def encode(self, value: T) -> Data:
-        return self.ref._bind().schema.encode(value, base=self.data)
+        return schema_of(self.ref).encode(value, base=self.data)
 
     def replacement(self, data: Data) -> Write:
         return Write(self.ref.name, data, self.version, KEEP, new_idempotency_key())

@@ -25,6 +25,7 @@ from dref_django.logs.log import Log
 from dref_django.logs.pages import log_of, open_name
 from dref_django.refs.base import undeclared
 from dref_django.refs.in_templates import value_of
+from dref_django.refs.internal import hub_of
 from dref_django.refs.ref import DRef
 
 from .elements import RefArgument, as_ref, carried, warn_once
@@ -160,7 +161,7 @@ def _version_before(ref: DRef[Any], serving: CurrentRequest | None) -> int | Non
     """
     if log_of(ref.name) is None:  # the page of a log is no value
         value_of(ref)  # fills the near cache
-    near = ref._bind().hub.copy_of(ref.name)
+    near = hub_of(ref).copy_of(ref.name)
     if near is None or serving is None:
         return None
     is_old = near.version / 1e6 < time.time() - (clock() - serving.started) - CLOCK_SKEW  # a version is a time

@@ -23,6 +23,7 @@ from dref_django.live.rendering.parts import Part
 from dref_django.logs import catalog as logs
 from dref_django.refs.declared import known_ref
 from dref_django.refs.in_templates import refs_as_they_are
+from dref_django.refs.internal import decode_watched
 from dref_django.refs.ref import DRef, ref_for
 from dref_django.series.catalog import declaring_alias
 
@@ -84,7 +85,7 @@ def carried(
     try:
         if ticket := tickets.issue(ref, prefix):
             found["data-ticket"] = ticket
-        if fields and not tickets.is_of_a_row(ref) and (default := ref._decode(ref.name, None)) is not None:
+        if fields and not tickets.is_of_a_row(ref) and (default := decode_watched(ref, None)) is not None:
             found["data-default"] = to_json((part if right else part._replace(is_truth=False)).of(view_of(default)))
     except DRefError as error:
         warn_once(f"a page gets {ref.name!r} without its type or default: {error}")

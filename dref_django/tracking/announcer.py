@@ -24,6 +24,7 @@ from dref_django.core.process import lifecycle
 from dref_django.exceptions import CounterOverflow, DRefError, WrongKind
 from dref_django.refs import unit_of_work
 from dref_django.refs.counter import Counter
+from dref_django.refs.internal import incrementing
 
 logger = logging.getLogger("dref_django")
 
@@ -66,7 +67,7 @@ class Announcer:
         if may_block and not self._owed and not self._backend.is_joined():  # a joined transaction may roll back
             try:
                 with unit_of_work.outside():  # the database has committed, even if a transaction() of refs fails
-                    drive(_Hurried(self._backend), counter._add(1))
+                    drive(_Hurried(self._backend), incrementing(counter, 1))
             except (WrongKind, CounterOverflow):
                 raise
             except DRefError as error:

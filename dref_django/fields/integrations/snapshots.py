@@ -17,6 +17,7 @@ from dref_django.core.commands import Read
 from dref_django.fields import row_state
 from dref_django.fields.lifecycle import saving
 from dref_django.fields.row_state import Drafted, Edited, Restored, Saved, Staged
+from dref_django.refs.internal import hub_of
 
 if TYPE_CHECKING:
     from dref_django.fields.definitions import DRefField
@@ -92,7 +93,7 @@ def _stored(field: DRefField[Any], row: models.Model) -> tuple[str, int, Any]:
     """The name, version and value of the row's ref, with what the open transaction has assigned to it."""
     alias = field.database_of(row)
     name = field.pattern.name(row.pk, alias)
-    (reply,) = field.ref_class(field, alias, row.pk)._bind().backend.execute([Read(name)])
+    (reply,) = hub_of(field.ref_class(field, alias, row.pk)).backend.execute([Read(name)])
     task = saving.waiting(field.ref_using, name)
     data = reply.data if task is None else task.data
     return name, reply.expected_version, field.decode(data)

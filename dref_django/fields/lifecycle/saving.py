@@ -26,6 +26,7 @@ from dref_django.fields.integrations import reversion
 from dref_django.fields.mirror import notes
 from dref_django.fields.row_state import Edited, Loaded, Saved, Staged
 from dref_django.refs import in_templates, unit_of_work
+from dref_django.refs.internal import run_recipe
 from dref_django.refs.on_commit import reporting_failure
 from dref_django.streams.hub import Hub, get_hub
 
@@ -103,7 +104,7 @@ def _stage_edited(row: models.Model) -> None:
     """Compares at once, so that a conflict rolls the row's transaction back as well."""
     for name, (shown, value) in row_state.notes(row, Edited):
         ref = getattr(row, name)
-        staged = ref._run(ref._staged_edit(shown, value))
+        staged = run_recipe(ref, ref._staged_edit(shown, value))
         if staged is None:
             raise conflict(ref.name)
         row_state.put(row, name, staged)

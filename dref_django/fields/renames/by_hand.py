@@ -18,6 +18,7 @@ from dref_django.fields.names import Label
 from dref_django.refs.base import BaseRef
 from dref_django.refs.counter import BufferedCounter, Counter
 from dref_django.refs.declared import declared_names, known_ref
+from dref_django.refs.internal import default_of
 from dref_django.rollouts.flag import ROLLOUTS
 
 from .moves import Move
@@ -111,7 +112,7 @@ def _of_refs(old: str, new: str, former_group: str | None) -> Iterator[tuple[str
             if former_group is not None:
                 group = former_group
             source = names.grouped_pattern(former, group or None)
-            start = ref._decode_or_fail(None) if isinstance(ref, Counter | BufferedCounter) else None
+            start = default_of(ref) if isinstance(ref, Counter | BufferedCounter) else None
             yield ref.using, Move(source, ref.name, start)
             for before, behind in (("", HISTORY_SUFFIX), (ROLLOUTS, ""), (ROLLOUTS, HISTORY_SUFFIX)):
                 yield ref.using, Move(before + source + behind, before + ref.name + behind)

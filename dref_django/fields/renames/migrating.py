@@ -151,7 +151,7 @@ def after(plan: Plan, alias: str, report: Report, warn: Report) -> None:
     must_succeed = any(isinstance(each, GuardOperation) for migration, _ in plan for each in migration.operations)
     try:
         for journal in journals(alias):
-            if unclaimed.would_found(journal.backend):
+            if journal.backend.would_create_store():
                 continue
             owner = journal.ownership.other_owner(partial(ownership.has_rows, alias))
             if owner is not None:

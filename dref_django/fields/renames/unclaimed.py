@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 import shlex
-import sys
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
@@ -25,7 +24,6 @@ from django.db.migrations.loader import MigrationLoader
 
 from dref_django import backends
 from dref_django.backends import settings as conf
-from dref_django.backends.base import Backend
 from dref_django.core.commands import Read, Scan
 from dref_django.core.cursors import skip_to
 from dref_django.core.names import GROUP_SEPARATOR, is_reserved
@@ -106,26 +104,17 @@ def find(*, sample: bool = False) -> list[Unclaimed]:
     """Reads all names, or a bounded `sample` of them."""
     found: dict[tuple[object, ...], Unclaimed] = {}
     for using in conf.aliases():
-        if sample and would_found(backends.get_backend(using)):
+        if sample and backends.get_backend(using).would_create_store():
             continue
         search = Search(using)
         for _, values in search.names(sample=sample):
             found.setdefault((values.old, values.group), values).count += 1
         for other in conf.aliases():
             with suppress(DRefError, ImproperlyConfigured):  # a back end that this process does not need may be away
-                if other != using and not would_found(backends.get_backend(other)):
+                if other != using and not backends.get_backend(other).would_create_store():
                     for values in search.left_in(other, sample=sample):
                         found.setdefault((values.old, values.using), values).count += 1
     return list(found.values())
-
-
-def would_found(backend: Backend) -> bool:
-    """Whether a read would start a Raft node in a new folder, as `migrate` in an image's build must not."""
-    raft = sys.modules.get("dref_django.backends.raft.options")  # only a project that uses it has imported it
-    options: Any = getattr(backend, "options", None)
-    if raft is None or not isinstance(options, raft.Options):
-        return False
-    return options.role is not raft.Role.CLIENT and not any(options.data_dir.glob("*"))
 
 
 def check_unclaimed() -> list[checks.CheckMessage]:

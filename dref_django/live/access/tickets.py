@@ -22,9 +22,11 @@ from dref_django.live.protocol import wire
 from dref_django.live.rendering.parts import Part
 from dref_django.live.sources.flags import flag_of
 from dref_django.logs import log as logs
+from dref_django.logs.internal import binding_of, declaration_of
 from dref_django.logs.pages import open_name
 from dref_django.refs.base import undeclared
 from dref_django.refs.declared import known_ref
+from dref_django.refs.internal import codec_of, schema_of
 from dref_django.refs.ref import DRef
 
 _NAMES: Final[dict[Any, str]] = {NoneType: "types.NoneType", ...: "builtins.Ellipsis"}
@@ -32,14 +34,16 @@ _NAMES: Final[dict[Any, str]] = {NoneType: "types.NoneType", ...: "builtins.Elli
 
 def issue(ref: DRef[Any], prefix: str = "") -> str:
     """Returns the ticket for a ref, or for what is watched as `prefix` plus its name; "" if the name says it all."""
-    facts = {} if prefix or is_of_a_row(ref) else _facts(ref._codec, ref._bind().schema)
+    facts = {} if prefix or is_of_a_row(ref) else _facts(codec_of(ref), schema_of(ref))
     alias = "" if ref.using == conf.DEFAULT_ALIAS else ref.using
     return _signer(prefix + ref.name, alias).sign_object(facts) if facts or alias else ""
 
 
 def issue_for_log(log: logs.Log[Any]) -> str:
     """It has the back end in it, since a script passes nothing else on."""
-    facts = _facts(log._codec, log._bind().schema) | ({} if log.using == conf.DEFAULT_ALIAS else {"using": log.using})
+    facts = _facts(declaration_of(log).codec, binding_of(log).schema)
+    if log.using != conf.DEFAULT_ALIAS:
+        facts["using"] = log.using
     return _signer(open_name(log.name), "").sign_object(facts)
 
 
@@ -72,9 +76,9 @@ def redeem_for_log(name: str, ticket: str, own_alias: str) -> logs.Log[Any]:
     facts = _signer(open_name(name), "").unsign_object(ticket)
     alias = _checked_alias(facts.get("using", own_alias))
     if (log := logs.known_log(name, alias)) is None:
-        log = logs.undeclared(name, alias)
-        log._type, log._codec = _type_of(facts["type"]) if "type" in facts else None, facts.get("codec")
-        log._bind()  # imports the codec
+        type_ = _type_of(facts["type"]) if "type" in facts else None
+        log = logs.undeclared(name, alias, type_, facts.get("codec"))
+        binding_of(log)  # imports the codec
     return log
 
 

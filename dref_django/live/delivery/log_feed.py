@@ -22,6 +22,7 @@ from dref_django.core.process import lifecycle
 from dref_django.exceptions import DRefError
 from dref_django.live.protocol.json_view import to_json, view_of
 from dref_django.logs.events import Event, Position
+from dref_django.logs.internal import binding_of
 from dref_django.logs.log import Log
 from dref_django.logs.reading import Cursor
 from dref_django.streams.change import RawChange
@@ -65,7 +66,7 @@ class LogFeed:
         self.pages = 0
         self.is_ended = False
         """No further change will be noticed."""
-        self._binding = log._bind()
+        self._binding = binding_of(log)
         self._most_characters = most_characters
         self._count = MOST_EVENTS // 10
         """Events to fetch: about as many as fit into a piece."""

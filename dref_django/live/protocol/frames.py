@@ -11,6 +11,7 @@ from dref_django.core.splices import make_splice
 from dref_django.exceptions import DRefError
 from dref_django.live.rendering.parts import Part
 from dref_django.refs.declared import known_ref
+from dref_django.refs.internal import decode_watched
 from dref_django.refs.ref import DRef, ref_for
 from dref_django.streams.change import RawChange
 
@@ -85,7 +86,7 @@ class WatchedName:
                 self._ref = described
             else:
                 self._ref = ref_for(name, alias)  # kept: an undeclared one would be made anew for every change
-            value = self._ref._decode(name, raw.data)
+            value = decode_watched(self._ref, raw.data)
             view = self._part.of(view_of(value))
             text = to_json(view).encode("ascii")
         except DRefError as error:

@@ -10,6 +10,7 @@ from urllib.parse import quote, unquote
 from dref_django.core.codecs.typed import unwrapped
 from dref_django.live.protocol.json_view import fields_of, key_of, to_json, view_of
 from dref_django.refs.base import BaseRef
+from dref_django.refs.internal import value_type_of
 
 PREFIX: Final = "dref.part:"
 
@@ -70,7 +71,7 @@ def part_of(value: Any, path: str) -> Any:
 def classes_at(ref: BaseRef[Any], path: str) -> set[type]:
     """The classes that a value at the path may have. `object` is among them where the ref does not say."""
     (written,) = get_args(getattr(ref, "__orig_class__", None)) or (Any,)  # DRef[Decimal]("price")
-    found = _members(ref._value_type() or written)
+    found = _members(value_type_of(ref) or written)
     for step in filter(None, path.split(".")):
         found = [member for each in found for member in _members(_inner(each, step))]
     classes = (get_origin(each) or each for each in found)

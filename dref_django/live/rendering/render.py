@@ -19,6 +19,7 @@ from django.utils.timezone import template_localtime  # type: ignore[attr-define
 from dref_django.exceptions import DRefError
 from dref_django.live.protocol.json_view import view_of
 from dref_django.refs.in_templates import value_of
+from dref_django.refs.internal import choices_of
 from dref_django.refs.ref import DRef
 
 from .formats import formats_for, labels_for
@@ -35,7 +36,7 @@ def shown(
 ) -> tuple[str, dict[str, str]]:
     """`formatted` for the ref's current value, or for the part of it that `field` leads to."""
     classes = classes_at(ref, field)
-    choices = () if field else getattr(getattr(ref, "_field", None), "flatchoices", ())
+    choices = () if field else choices_of(ref)
     try:
         return formatted(part_of(value_of(ref), field), classes, options, choices, context)
     except DRefError as error:

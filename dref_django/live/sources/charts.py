@@ -28,6 +28,7 @@ from dref_django.series import reading
 from dref_django.series.buckets import Statistic, checked_statistic
 from dref_django.series.catalog import series_for
 from dref_django.series.head import head_name
+from dref_django.series.internal import reading_series
 from dref_django.series.pending import now_of
 from dref_django.series.series import Series
 from dref_django.series.spans import DAY, span, spelt
@@ -89,7 +90,7 @@ class Chart(NamedTuple):
         """As docs/internals/protocol.md describes it. What changes most often comes last, which keeps splices short."""
         if self.query.step and self.query.window > MOST_POINTS * self.query.step:
             raise ValueError(f"a chart may have {MOST_POINTS:,} points: give it a longer step, or none")
-        found = yield from self.series._read(self.query._replace(largest=MOST_BUCKETS))
+        found = yield from reading_series(self.series, self.query._replace(largest=MOST_BUCKETS))
         step, edges = found.plan.step, found.plan.edges
         numbers = [*found.values(self.of), found.total(self.of)]
         if self.of == "mean":

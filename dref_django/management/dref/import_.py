@@ -20,6 +20,7 @@ from dref_django.refs import catalog
 from dref_django.refs.base import UNSET, undeclared
 from dref_django.refs.declared import known_ref
 from dref_django.refs.history import acting
+from dref_django.refs.internal import default_of, has_default, schema_of, value_type_of
 from dref_django.refs.ref import DRef
 from dref_django.rollouts.flag import Flag, flag_for
 from dref_django.rollouts.rollout import Rules, changed
@@ -86,7 +87,7 @@ def _alias(name: str, using: str) -> str:
 def _flag(one: Found, using: str, overwrite: bool) -> str:
     """Writes the flag and returns a description of its new state."""
     flag, declared = flag_for(one.name, using), known_ref(one.name, using)
-    holds_a_bool = declared is not None and declared._value_type() in (bool, bool | None, None)
+    holds_a_bool = declared is not None and value_type_of(declared) in (bool, bool | None, None)
     if not isinstance(declared, Flag | None) and (one.value is None or not holds_a_bool):
         raise InvalidValue(f"it is declared here as {declared!r}; declare it as a Flag")
     _refuse(not overwrite and (flag.for_everybody.get() is not None or flag.rollout.get() is not None))
@@ -111,7 +112,7 @@ def _setting(one: Found, using: str, overwrite: bool) -> str:
     default = one.default if type(one.default) is type(one.value) else UNSET  # such as (0, "help", float)
     ref = declared if isinstance(declared, DRef) else undeclared(DRef(None, default, using=using), one.name)
     _refuse(not overwrite and ref.version() > 0)
-    schema = ref._bind().schema
+    schema = schema_of(ref)
     try:
         value = schema.decode(schema.encode(one.value))
     except InvalidValue:
@@ -119,7 +120,7 @@ def _setting(one: Found, using: str, overwrite: bool) -> str:
             raise
         value = read_text(one.name, schema.type_, str(one.value))
     catalog.validated(one.name, value, using=using)
-    if ref._default is not UNSET and value == ref._decode_or_fail(None):
+    if has_default(ref) and value == default_of(ref):
         ref.delete()
         if declared is None:
             return f"{to_json_or_repr(value)}; not stored, as it is the default: declare the ref with this default"

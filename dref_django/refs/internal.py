@@ -1,0 +1,92 @@
+"""What the other packages of dref_django may ask of a ref, beside its public API. Not for projects.
+
+These are functions, so that they do not show among a ref's methods. Only subclasses use its underscore members.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from .base import UNSET, BaseRef
+
+if TYPE_CHECKING:
+    from django.utils.functional import Promise
+
+    from dref_django.backends.recipes import Flow
+    from dref_django.core.codecs import Schema
+    from dref_django.core.commands import Data
+    from dref_django.streams.hub import Hub
+
+    from .counter import Counter
+
+T = TypeVar("T")
+
+# --- as it was declared -------------------------------------------------------------------------------------------
+
+
+def label_of(ref: BaseRef[Any]) -> str:
+    """Its `label=` in the current language, or ""."""
+    return str(ref._label)
+
+
+def help_text_of(ref: BaseRef[Any]) -> str | Promise:
+    return ref._help_text
+
+
+def choices_of(ref: BaseRef[Any]) -> Iterable[tuple[Any, Any]]:
+    """Pairs of value and label. Only the ref of a model field has any."""
+    return ref._choices()
+
+
+def codec_of(ref: BaseRef[Any]) -> str | None:
+    """Its `codec=`. None: that of the back end."""
+    return ref._codec
+
+
+def value_type_of(ref: BaseRef[Any]) -> object | None:
+    """Its `type=`, else the type of its default. None: any value."""
+    return ref._value_type()
+
+
+def has_default(ref: BaseRef[Any]) -> bool:
+    return ref._default is not UNSET
+
+
+# --- with its back end, which these look up but do not ask --------------------------------------------------------
+
+
+def default_of(ref: BaseRef[T]) -> T:
+    """A copy that the caller may change. Raises `NotFound` if there is none."""
+    return ref._decode_or_fail(None)
+
+
+def decode_or_fail(ref: BaseRef[T], data: Data | None) -> T:
+    """What `get()` returns for stored data, or raises."""
+    return ref._decode_or_fail(data)
+
+
+def decode_watched(ref: BaseRef[T], data: Data | None) -> T:
+    """What a watcher sees for stored data: None, not an error, if there is neither a value nor a default."""
+    return ref._decode(ref.name, data)
+
+
+def schema_of(ref: BaseRef[Any]) -> Schema:
+    return ref._bind().schema
+
+
+def hub_of(ref: BaseRef[Any]) -> Hub:
+    return ref._bind().hub
+
+
+# --- recipes ------------------------------------------------------------------------------------------------------
+
+
+def run_recipe(ref: BaseRef[Any], flow: Flow[T]) -> T:
+    """Runs it as the ref runs its own operations: within the caller's transaction, if there is one."""
+    return ref._run(flow)
+
+
+def incrementing(counter: Counter, amount: int) -> Flow[int]:
+    """The recipe of `increment`."""
+    return counter._add(amount)

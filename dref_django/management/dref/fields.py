@@ -127,8 +127,10 @@ class MirrorCommand(BaseCommand):
                     record = {"field": str(source.columns.field), "using": flusher.using, "databases": source.databases}
                     record |= report.figures(is_running=holder is not None)
                     write_json(self.stdout, {**record, "holder": holder and lock_record(holder), "behind": behind})
-                who, since = ("nobody", None) if holder is None else (f"{holder.host} pid {holder.pid}", holder.since)
-                rows.append((source.columns.field, flusher.using, who, since, *([] if behind is None else [behind])))
+                who = "nobody" if holder is None else f"{holder.host} pid {holder.pid}"
+                since = None if holder is None else holder.since
+                row = (source.columns.field, flusher.using, who, since)
+                rows.append(row if behind is None else (*row, behind))
         if not rows:
             self.stdout.write("No field is mirrored.")
         elif not options["json"]:

@@ -95,7 +95,8 @@ class LogCommand(BaseCommand):
                 raise CommandError(doubt + hint, returncode=exits.USAGE if is_change else exits.NO)
             self.stderr.write(f"Warning: {doubt} Waiting for its first event.")
         if options["append"] is not None:
-            self._append(log, json.dumps(options["append"]) if options["text"] else options["append"], options["json"])
+            value = json.dumps(options["append"]) if options["text"] else options["append"]
+            self._append(log, value, options["json"])
         elif options["clear"]:
             confirm(f"Remove all {log.info().count:,} events of the log {log.name!r}?", options, self.stderr)
             log.clear()
@@ -129,7 +130,9 @@ def _events(log: Log[Any], options: dict[str, Any]) -> Generator[Event[Any], Non
         after = None if options["after"] is None else position_in(log.name, options["after"])
     except ValueError as error:
         raise CommandError(f"--after: {error}", returncode=exits.USAGE) from error
-    last = None if after or options["all"] else LAST if options["last"] is None else options["last"]
+    last = LAST if options["last"] is None else options["last"]
+    if after or options["all"]:
+        last = None
     if options["follow"]:
         with log.follow(after=after, last=last, timeout=options["timeout"]) as follower:
             yield from follower

@@ -10,7 +10,7 @@ from __future__ import annotations
 import ipaddress
 import os
 import ssl
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
@@ -97,6 +97,8 @@ class Options:
     """Whether the settings name more hosts than founders on purpose, which says that some of them start later."""
     is_one_off: bool = False
     """Whether this process is a command or a shell, whose host may end with it. Not a setting."""
+    is_lasting: Callable[[], bool] = lambda: True
+    """Whether this process is known to belong to a host of the site. A server may show that late. Not a setting."""
 
     @property
     def listen_tls(self) -> ssl.SSLContext | None:

@@ -6,9 +6,9 @@ from dref_django.backends.raft.cluster.identity import Identity
 from dref_django.backends.raft.cluster.membership import Situation
 from tests.support.effort import IN_CI, repeats
 
-from .simulation import newcomers
+from .simulation import deploys, newcomers
 from .simulation.checkers import Violation
-from .simulation.deploys import ENDS, Commands, sweep_deploys
+from .simulation.deploys import ENDS, Commands, Scripts, sweep_deploys
 from .simulation.mutations import MUTATIONS, first_caught, focused
 from .simulation.newcomers import Newcomers
 from .simulation.sweep import missed, report, sweep
@@ -41,9 +41,16 @@ def test_deploys_end_a_cluster_whose_dead_voters_keep_their_votes(monkeypatch: p
         sweep_deploys(range(5))
 
 
-def test_one_off_commands_never_take_the_majority_with_them() -> None:
-    met = sweep_deploys(range(repeats(60)), Commands)
+@pytest.mark.parametrize("kind", [Commands, Scripts])
+def test_one_off_programs_never_take_the_majority_with_them(kind: type[Commands]) -> None:
+    met = sweep_deploys(range(repeats(60)), kind)
     assert all(met[end] for end in ENDS), met
+
+
+def test_scripts_end_a_cluster_if_they_count_as_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(deploys, "is_extra", lambda **_: False)
+    with pytest.raises(Violation, match="progress"):
+        sweep_deploys(range(5), Scripts)
 
 
 @pytest.mark.parametrize(
@@ -56,8 +63,7 @@ def test_commands_end_a_cluster_without_the_rule(monkeypatch: pytest.MonkeyPatch
 
 
 def test_empty_hosts_neither_found_beside_a_listed_cluster_nor_displace_one() -> None:
-    founded = [Newcomers(seed).run() for seed in range(repeats(200))]
-    assert set(founded) == {False, True}
+    assert {Newcomers(seed).run() for seed in range(repeats(200))} == {"joined", "gave way", "went on"}
 
 
 def test_empty_hosts_found_a_second_cluster_if_they_ignore_silent_addresses(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,5 +1,7 @@
 """Hosts with empty disks and one-off commands beside a site: real nodes, all in this process."""
 
+import json
+import os
 import socket
 import sys
 from contextlib import ExitStack, closing
@@ -9,17 +11,22 @@ import pytest
 
 from dref_django.backends import Params
 from dref_django.backends.raft.backend import RaftBackend
-from dref_django.backends.raft.client import attachment
+from dref_django.backends.raft.client import attachment, joining
 from dref_django.backends.raft.cluster import discovery, network, survey
 from dref_django.backends.raft.cluster.diagnosis import leader_status, verify
+from dref_django.backends.raft.cluster.recovery import recover
 from dref_django.backends.raft.node import roster
 from dref_django.backends.raft.transport import dial
-from dref_django.core.commands import Add
+from dref_django.core.commands import Add, Read
 from dref_django.exceptions import Unavailable
+from tests.support.forked import Python
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 from tests.support.proxy import TcpProxy
 from tests.support.servers import free_port
+
+SERVER, COMMAND, SCRIPT = ["manage.py", "runserver"], ["manage.py", "shell"], ["nightly.py"]
+ONE_OFF = pytest.mark.parametrize("program", [COMMAND, SCRIPT], ids=["command", "script"])
 
 
 @pytest.fixture
@@ -27,12 +34,12 @@ def start(tmp_path, monkeypatch):
     """Starts a host that may found a cluster alone. `listed`: the ports that the name of its service stands for."""
     monkeypatch.setattr(attachment, "SHORT_LIVED_WAIT", 0)
 
-    def start(port, listed, *, is_command=False, **more):
+    def start(port, listed, *, program=SERVER, **more):
         options = {"SERVICES": [f"localhost:{each}" for each in listed], "BIND": "127.0.0.1", "PORT": port}
         options |= {"DATA_DIR": str(tmp_path / str(port)), "BOOTSTRAP_EXPECT": 1, **more}
         backend = started.enter_context(closing(RaftBackend(Params(timeout=PATIENCE, options=options))))
         with monkeypatch.context() as patch:
-            patch.setattr(sys, "argv", ["manage.py", "shell"] if is_command else ["gunicorn"])
+            patch.setattr(sys, "argv", program)
             backend.attach()
         return backend
 
@@ -48,6 +55,12 @@ def expect_waiting(backend, reason):
     wait_until(lambda: reason in backend.attach().trouble, reason, PATIENCE)
     with pytest.raises(Unavailable, match="waiting for an answer from"):
         backend.execute([Add("n", 1)], timeout=0.05)
+
+
+def voters(site, members):
+    """Their number, once all members have their places."""
+    wait_until(lambda: len(leader_status(site)["settled"]) == members, "their places", PATIENCE)
+    return len(leader_status(site)["voters"])
 
 
 def is_ready(backend):
@@ -95,9 +108,33 @@ class TestFounding:
             expect_waiting(start(port, [], **{setting: places}), f"{places[0]} did not answer")
 
     @pytest.mark.parametrize("setting", ["SERVICES", "NODES"])
-    def test_spare_hosts_of_a_written_list_need_not_have_started(self, start, setting):
-        port = free_port()
-        assert count(start(port, [], **{setting: [f"127.0.0.1:{each}" for each in (port, free_port())]})) == 1
+    def test_spare_hosts_of_a_written_list_need_not_have_started(self, start, setting, caplog):
+        port, spare = free_port(), free_port()
+        assert count(start(port, [], **{setting: [f"127.0.0.1:{each}" for each in (port, spare)]})) == 1
+        assert f"founds a new, empty cluster without 127.0.0.1:{spare}," in caplog.text
+
+    @pytest.mark.trial
+    @pytest.mark.parametrize("is_written", [False, True], ids=["empty", "written"])
+    def test_stopped_host_that_was_taken_for_a_spare_one_loses_nothing(self, start, is_written):
+        old_port, *ports = (free_port() for _ in range(3))
+        written = {"NODES": [f"127.0.0.1:{each}" for each in (old_port, *ports)]}
+        old = start(old_port, [], **written)
+        count(old)
+        old.close()
+        new = [start(port, [], **written, BOOTSTRAP_EXPECT=2) for port in ports]
+        for host in new:
+            assert host.execute([Read("n")])[0].data is None
+            if is_written:
+                host.execute([Add("other", 1)])
+        old = start(old_port, [], **written)
+        for host in [old] if is_written else new:
+            wait_until(lambda host=host: "data of another cluster" in host.attach().trouble, "the refusal", PATIENCE)
+        if is_written:  # the steps that the refusal names
+            for host in (old, *new):
+                host.close()
+            recover(old.options)
+            old = start(old_port, [])
+        assert count(old) == 2
 
     def test_new_host_waits_for_the_name_server_but_not_for_a_name_without_addresses(self, start, monkeypatch):
         errors = {"web": socket.EAI_AGAIN}
@@ -107,9 +144,10 @@ class TestFounding:
         errors["web"] = socket.EAI_NONAME
         assert count(new) == 1
 
-    def test_command_founds_nothing_while_the_site_is_stopped(self, start, monkeypatch):
+    @ONE_OFF
+    def test_one_off_founds_nothing_while_the_site_is_stopped(self, start, monkeypatch, program):
         monkeypatch.setattr(discovery, "resolve", failing_with({"web": socket.EAI_NONAME}))
-        expect_waiting(start(free_port(), [], SERVICES=["web"], is_command=True), "the name server says so")
+        expect_waiting(start(free_port(), [], SERVICES=["web"], program=program), "the name server says so")
 
     def test_addresses_of_the_kind_that_nodes_do_not_listen_on_hold_nobody_up(self, start):
         port = free_port()
@@ -131,14 +169,14 @@ class TestFounding:
 
 
 class TestCommands:
-    def test_two_commands_at_once_leave_a_cluster_of_one_as_it_is(self, start):
+    @ONE_OFF
+    def test_two_at_once_leave_a_cluster_of_one_as_it_is(self, start, program):
         port = free_port()
         site = start(port, [port])
         count(site)
-        commands = [start(free_port(), [port], is_command=True) for _ in range(2)]
+        commands = [start(free_port(), [port], program=program) for _ in range(2)]
         assert [count(command) for command in commands] == [2, 3]
-        wait_until(lambda: len(leader_status(site)["settled"]) == 3, "their places", PATIENCE)
-        assert len(leader_status(site)["voters"]) == 1
+        assert voters(site, members=3) == 1
         for command in commands:
             command.close()
         assert count(site) == 4
@@ -147,10 +185,92 @@ class TestCommands:
         monkeypatch.setattr(roster, "LEAVE_TIMEOUT", PATIENCE)
         monkeypatch.setattr(attachment, "STOP_TIMEOUT", PATIENCE)
         first, port = free_port(), free_port()
-        command = start(first, [first], is_command=True)
+        command = start(first, [first], program=COMMAND)
         count(command)
         site = start(port, [first, port])
         assert count(site) == 2
         wait_until(lambda: is_ready(site), "the site to be ready", PATIENCE)
         command.close()
         assert count(site) == 3
+
+
+NIGHTLY = """
+import sys, django
+django.setup()
+from dref_django import Counter
+print(Counter("runs").increment(), flush=True)
+sys.stdin.read()
+"""
+
+
+class TestUnknownPrograms:
+    """A script, or a worker of a task queue: only the settings tell which."""
+
+    @pytest.mark.trial
+    @pytest.mark.parametrize("end", [Python.communicate, Python.kill], ids=["exit", "killed"])
+    def test_site_of_one_outlives_two_scripts(self, start, tmp_path, end):
+        port = free_port()
+        site = start(port, [port])
+        count(site)
+        with ExitStack() as running:
+            scripts = []
+            for name in "ab":
+                options = {"NODES": [f"127.0.0.1:{port}"], "PORT": free_port(), "DATA_DIR": str(tmp_path / name)}
+                setting = json.dumps({"BACKEND": "raft", "TIMEOUT": PATIENCE, "OPTIONS": options})
+                env = {**os.environ, "DJANGO_SETTINGS_MODULE": "tests.faults.settings", "DREF_FAULT_BACKEND": setting}
+                scripts.append(running.enter_context(Python(NIGHTLY, env=env)))
+                assert int(scripts[-1].stdout.readline()) == len(scripts)
+            assert voters(site, members=3) == 1
+            for script in scripts:
+                end(script)
+                script.wait(PATIENCE)
+        assert count(site) == 2
+
+    @pytest.mark.parametrize("sign", ["listed", "role", "known worker"])
+    def test_two_hosts_make_three_voters_of_one(self, start, sign):
+        port = free_port()
+        site = start(port, [port])
+        count(site)
+        for _ in range(2):
+            own = free_port()
+            start(
+                own,
+                [port, own] if sign == "listed" else [port],
+                program=["manage.py", "rqworker"] if sign == "known worker" else SCRIPT,
+                ROLE="voter" if sign == "role" else "auto",
+            )
+        assert voters(site, members=3) == 3
+
+    def test_process_gets_a_vote_when_it_begins_to_serve(self, start, monkeypatch, caplog):
+        monkeypatch.setattr(network, "LONG_RUN", 0)
+        port = free_port()
+        site = start(port, [port], VOTERS=2)
+        count(site)
+        late = start(free_port(), [port], program=SCRIPT)
+        assert voters(site, members=2) == 1
+        assert "set ROLE to 'voter'" in caplog.text
+        with monkeypatch.context() as patch:
+            patch.setattr(joining.conf, "is_test_run", lambda: False)
+            patch.setattr(joining.backends, "get_backend", lambda alias: late)
+            joining.join("default")
+        wait_until(lambda: len(leader_status(site)["voters"]) == 2, "its vote", PATIENCE)
+
+    @pytest.mark.trial
+    def test_workers_that_the_site_needs_keep_their_votes_through_a_restart(self, start):
+        port, first, second = free_port(), free_port(), free_port()
+        site = start(port, [port], BOOTSTRAP_EXPECT=3)
+        workers = [start(each, [port], program=SCRIPT, BOOTSTRAP_EXPECT=3) for each in (first, second)]
+        assert voters(site, members=3) == 3
+        for worker in workers:
+            worker.close()
+        start(first, [port], program=SCRIPT)
+        assert count(site) == 1
+        assert len(leader_status(site)["voters"]) == 3
+
+    @pytest.mark.trial
+    def test_worker_that_knows_one_host_of_three_votes(self, start):
+        ports = [free_port() for _ in range(3)]
+        site, *_ = [start(each, ports, BOOTSTRAP_EXPECT=3) for each in ports]
+        assert voters(site, members=3) == 3
+        start(free_port(), ports[:1], program=SCRIPT)
+        assert voters(site, members=4) == 4

@@ -61,7 +61,9 @@ class Attachment:
     """Started by `acquire`. Methods run on the attachment's own loop, except those "from any thread"."""
 
     def __init__(self, options: Options) -> None:
-        self.options = replace(options, is_one_off=is_short_lived())
+        self.options = replace(options, is_one_off=is_short_lived(), is_lasting=lambda: self.is_lasting)
+        self.is_lasting = options.has_priority or _is_long_lived_command()
+        """Also set when the process begins to serve."""
         self.trouble = ""
         """Why no node serves this process; used in error messages."""
         self.users = 0
@@ -267,13 +269,20 @@ def is_short_lived() -> bool:
     """True for interactive interpreters, and for management commands other than `LONG_LIVED_COMMANDS`."""
     if hasattr(sys, "ps1") or sys.flags.interactive:
         return True
+    return bool(_command()) and not _is_long_lived_command()
+
+
+def _is_long_lived_command() -> bool:
+    arguments = _command()[1:]
+    return bool({" ".join(arguments[:1]), " ".join(arguments[:2])} & LONG_LIVED_COMMANDS)
+
+
+def _command() -> list[str]:
+    """The command line, if this process is a management command."""
     program = os.path.basename(sys.argv[0]) if sys.argv else ""  # noqa: PTH119 -- only a string, no file access
-    arguments = sys.argv[1:]
     if program == "__main__.py" and "django" in os.path.dirname(sys.argv[0]):  # noqa: PTH120
         program = "django-admin"
-    if program not in {"manage.py", "django-admin", "django-admin.py"}:
-        return False
-    return not {" ".join(arguments[:1]), " ".join(arguments[:2])} & LONG_LIVED_COMMANDS
+    return sys.argv if program in {"manage.py", "django-admin", "django-admin.py"} else []
 
 
 # --- process-wide state -------------------------------------------------------------------------------------------

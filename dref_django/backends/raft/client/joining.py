@@ -23,6 +23,6 @@ def join(alias: str) -> None:
             and not backend.options.is_alone
             and backend.options.role is not Role.CLIENT
         ):
-            backend.attach()
+            backend.attach().is_lasting = True
     except Exception:
         logger.exception("dref: the Raft node of %r cannot be started, so this host does not vote", alias)

@@ -5,7 +5,7 @@ stays a member, as a learner. So a wrong guess costs little: a node that was onl
 votes again once it has caught up.
 
 A node in a one-off command will not come back. So it only stands in for a missing voter, and when it stops, it leaves
-the others a majority.
+the others a majority. A script counts as such a command if the site does not need its vote: see `is_extra`.
 
 No change risks an acknowledged write. Each adds or takes away one vote, and is committed by a majority of the new
 voters, who then have all earlier entries too.
@@ -38,6 +38,16 @@ class Rules(NamedTuple):
     @property
     def floor(self) -> int:
         return min(FLOOR, self.voters)
+
+
+def is_extra(*, is_host: bool, listed: int, needed: int) -> bool:
+    """Whether a program that is no management command counts as a one-off command.
+
+    A script looks like a task queue's worker, which must keep its vote. So the settings decide: if they list all hosts
+    that the site needs, any other node is extra. `is_host`: this node is listed, or is known to last. `listed`: the
+    addresses that the settings lead to. `needed`: the founders that they ask for, or the voters that run, if more.
+    """
+    return not is_host and listed >= needed
 
 
 class Situation:

@@ -30,6 +30,7 @@ from dref_django.exceptions import DRefError
 from .discovery import find_places, own_address
 from .founding import NOBODY, News, Step, decide, first_members
 from .identity import STEPS, STRANGERS, Identity, Kinship, Peer
+from .membership import is_extra
 from .survey import PROBE, Survey, answer_probe
 
 logger = logging.getLogger("dref_django")
@@ -40,6 +41,8 @@ ROUND: Final = 0.1
 """Seconds between two rounds of news while the cluster is founded."""
 WARN_AFTER: Final = 10.0
 """Seconds after which a node warns that it has enough founders, and still waits for an address."""
+LONG_RUN: Final = 600.0
+"""Seconds after which a process warns that it still counts as a one-off script."""
 FOUNDERS: Final = "founders"
 NEWS: Final = 3
 """The first byte of a frame with news; see `node.py` for the others."""
@@ -54,6 +57,14 @@ FOLDER_LOST: Final = (
     "the nodes still has its folders, restart this host's processes: it joins as a new member. If not, first run "
     "`manage.py dref backup FILE` with ROLE 'client', and restore the file after the restart. Keep DATA_DIR outside of "
     "release folders."
+)
+EXTRA: Final = (
+    "dref: this process counts as a one-off script, so its Raft node votes only in the place of a missing voter. If it "
+    "is a lasting host, list it in NODES or SERVICES, or set ROLE to 'voter'."
+)
+WITHOUT_SPARES: Final = (
+    "dref: this node founds a new, empty cluster without %s, where no node runs: the settings list more hosts than "
+    "BOOTSTRAP_EXPECT. If a stopped host there has the site's values, stop this one and move its DATA_DIR away."
 )
 
 
@@ -93,6 +104,9 @@ class Network:
         self._news_arrived = asyncio.Event()
         self._sent, self._sent_at = News(True), 0.0  # the last news that this node sent, and when
         self._finding: asyncio.Task[None] | None = None
+        self._began_as_voter = node_id in self.identity.members.voters
+        self._is_extra = False
+        self._warn_extra_at = time.monotonic() + LONG_RUN
 
     async def open(self) -> None:
         """Listens, and begins to look for the others. Raises `TransportError`."""
@@ -176,7 +190,7 @@ class Network:
         return self._saying("has_priority")
 
     def one_off(self) -> set[str]:
-        """The nodes that run in a command or a shell, among this node and the connected nodes."""
+        """The nodes that run in a command, a shell or a script, among this node and the connected nodes."""
         return self._saying("is_one_off")
 
     def _saying(self, key: str) -> set[str]:
@@ -219,7 +233,7 @@ class Network:
             "role": NODE,
             "address": self._here,
             "has_priority": self._options.has_priority,
-            "is_one_off": self._options.is_one_off,
+            "is_one_off": self._options.is_one_off or self._is_extra,
             "has_lost_folder": self.has_lost_folder,
             "version": VERSION,
         }
@@ -229,6 +243,23 @@ class Network:
         if self.applied is not None:
             self.identity.members, cluster = self.applied()
             self._name(cluster)
+        if not self._options.is_one_off:
+            self._check_extra()
+
+    def _check_extra(self) -> None:
+        """Not decided once: DNS may list a host late, and some servers show only with their first request."""
+        identity, was_extra = self.identity, self._is_extra
+        running = [peer.strength for peer in identity.found.values() if identity.kinship(peer) is Kinship.OWN]
+        self._is_extra = is_extra(
+            is_host=self._began_as_voter or self._options.is_lasting() or self.survey.is_listed(),
+            listed=self.survey.most_listed,
+            needed=max([self._options.bootstrap_expect, *running]),
+        )
+        if self._is_extra != was_extra:
+            self._connections.reconnect()  # the other nodes learn it from a new hello
+        if self._is_extra and time.monotonic() >= self._warn_extra_at:
+            logger.warning(EXTRA)
+            self._warn_extra_at = math.inf
 
     def _name(self, cluster: str) -> None:
         """Takes the cluster's id, unless there is one. Nodes that were let in without an id may have another by now."""
@@ -306,6 +337,8 @@ class Network:
                         warn_at = math.inf
             self._send_all(News(False, sees, promised, voters))
             if decision.step is Step.FOUND:
+                if spare := self.survey.spare():
+                    logger.warning(WITHOUT_SPARES, ", ".join(spare))
                 return first_members(decision.nodes, voters)
             await self._next_news()
         return Members()

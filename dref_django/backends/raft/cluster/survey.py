@@ -47,6 +47,8 @@ class Survey:
         self.has_leader: Callable[[], bool] = lambda: False
         self.own_places: set[str] = set()
         """Addresses at which others reach this node. It may be unable to dial them itself, behind a NAT for example."""
+        self.most_listed = 0
+        """The most addresses that the settings have led to at once. DNS drops a host while it is stopped."""
         self._options = options
         self._tls = options.dial_tls
         self._identity = identity
@@ -60,19 +62,35 @@ class Survey:
     def unanswered(self, heard: Collection[str]) -> dict[str, str]:
         """The addresses that may have a cluster, each with the reason. `heard`: the nodes that have sent their news."""
         found = self._identity.found
-        may_be_empty = (
-            bool(self._listed) or not self._options.is_one_off
-        )  # else the site is stopped, and has the values
+        is_site = self._options.is_lasting() and not self._options.is_one_off
+        may_be_empty = bool(self._listed) or is_site  # else the site is stopped, and has the values
         reasons = {
             at: str(error) for at, error in self._unresolved.items() if not (may_be_empty and _is_unknown(error))
         }
-        for address in self._listed - found.keys() - self.own_places:
+        for address in self._silent():
             if not self._is_vacant(address):
                 reasons[address] = str(self._errors.get(address, "")) or "no answer"
         return reasons | {at: "its node is not connected yet" for at, peer in found.items() if peer.node not in heard}
 
+    def spare(self) -> list[str]:
+        """The addresses that are written in the settings, and have no node."""
+        return sorted(self._silent().intersection(self._options.nodes + self._options.services))
+
+    def is_listed(self) -> bool:
+        """Whether the settings lead to this node."""
+        return not self._listed.isdisjoint(self.own_places | self._found_self())
+
+    def _silent(self) -> frozenset[str]:
+        return self._listed.difference(self._identity.found, self.own_places)
+
+    def _found_self(self) -> set[str]:
+        return {at for at, peer in self._identity.found.items() if self._identity.kinship(peer) is Kinship.SELF}
+
     def _is_vacant(self, address: str) -> bool:
-        """Whether the settings explain why no node answers there."""
+        """Whether the settings explain why no node answers there.
+
+        A stopped host refuses connections as a spare one does. If it returns, `identity.py` decides who serves.
+        """
         options, error = self._options, self._errors.get(address)
         if address in options.nodes + options.services:  # written there, while DNS lists only hosts that exist
             return options.has_spare_nodes and (isinstance(error, ConnectionRefusedError) or _is_unknown(error))
@@ -88,12 +106,13 @@ class Survey:
         asked_at = -math.inf
         while True:
             self._listed, self._unresolved = await look_up_places(self._options)
+            self.most_listed = max(self.most_listed, len(self._listed))
             self._errors = {at: error for at, error in self._errors.items() if at in self._listed}
             places = {*self._listed, *self._told, *identity.preceded_by}
             for address in identity.found.keys() - places:
                 identity.note(address, None)
             connected = identity.connected()
-            own = {at for at, peer in identity.found.items() if identity.kinship(peer) is Kinship.SELF}
+            own = self._found_self()
             known = own | {
                 at
                 for at, peer in identity.found.items()

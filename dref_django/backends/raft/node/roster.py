@@ -39,7 +39,6 @@ class Roster:
         self._driver = driver
         self._network = network
         self._rules = Rules(options.voters, round(AWAY_AFTER / tick), round(REMOVE_AFTER / tick))
-        self._is_one_off = options.is_one_off
         self._loop = asyncio.get_running_loop()
         self._leaving: dict[str, float] = {}  # nodes that are about to stop, and when their request ends
         status = driver.raft.status()
@@ -91,7 +90,8 @@ class Roster:
     async def leave(self) -> None:
         """Gives this node's vote away, if the cluster can do without it. So several nodes may stop at the same time."""
         members = self._driver.raft.status().members
-        if len(members.voters) <= self._rules.floor and not members.learners and not self._is_one_off:
+        is_one_off = self._node_id in self._network.one_off()
+        if len(members.voters) <= self._rules.floor and not members.learners and not is_one_off:
             return
         answers: asyncio.Queue[Answer] = asyncio.Queue()
         with contextlib.suppress(TimeoutError):

@@ -82,6 +82,12 @@ class PeerConnections:
         for channel in self._open.get(node, ()):
             channel.abort()
 
+    def reconnect(self) -> None:
+        """Ends all connections. Whoever has dialled one dials again."""
+        for channels in self._open.values():
+            for channel in channels:
+                channel.abort()
+
     async def adopt(self, channel: Channel) -> None:
         """Serves a connection with a node, whoever opened it, until it ends. Cancel to end it."""
         node = str(channel.peer.get("node", ""))

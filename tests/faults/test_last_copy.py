@@ -29,14 +29,14 @@ WRITERS = {
 }
 WRITE_AND_LOOK = """
 import sqlite3
-from dref_django.backups.file import Reader
+from dref_django.backups.file import BackupReader
 from dref_django.monitoring.health import check
 
 def copies():
     score, views = Article.score.at(1), Article.views.at(1)
     found = {"score": score.get(), "views": views.get(), "spare": Counter(score.name, using="spare").get()}
     with open("refs.dref", "rb") as file:
-        found["file"] = {each.name: each.data for each in Reader(file).entries()}.get(score.name)
+        found["file"] = {each.name: each.data for each in BackupReader(file).entries()}.get(score.name)
     rows = sqlite3.connect("live.db").execute("SELECT * FROM shop_article")
     row = dict(zip([column[0] for column in rows.description], rows.fetchall()[0]))
     found |= {"mirror": row["score_mirror"], "column": row.get("views")}

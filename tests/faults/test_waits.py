@@ -163,7 +163,7 @@ def test_stream_whose_time_ends_while_the_server_is_silent_raises_unavailable(la
         return [item async for item in stream]
 
     monkeypatch.setattr("dref_django.streams.hub.RECENT", 0)
-    with lab.here(proxied=False) as direct, lab.here() as alias:
+    with lab.here(proxied=False) as direct, lab.here(heartbeat=FOR_EVER) as alias:
         streams = drained_streams(direct, alias)
         lab.proxy.blackhole()
         with time_limit(0.05, alias):
@@ -179,7 +179,7 @@ def test_stream_whose_time_ends_while_the_server_is_silent_raises_unavailable(la
 
 def test_quiet_timeouts_share_one_request(redis_lab, monkeypatch):
     monkeypatch.setattr("dref_django.streams.hub.RECENT", FOR_EVER)
-    with redis_lab.here(proxied=False) as direct, redis_lab.here() as alias:
+    with redis_lab.here(proxied=False) as direct, redis_lab.here(heartbeat=FOR_EVER) as alias:
         changes, *others = drained_streams(direct, alias)
         redis_lab.proxy.blackhole()
         assert list(changes) == []

@@ -147,12 +147,17 @@ class _Reader:
 
     def options(self) -> Options:
         port = self._number("PORT", DEFAULT_PORT, 1, 65535)
-        nodes, services = self._addresses("NODES", port), self._addresses("SERVICES", port)
+        nodes = self._addresses("NODES", port)
+        services = self._addresses("SERVICES", port)
         near = not services and all(is_loopback(node) for node in nodes)
         cluster = self._text("CLUSTER", DEFAULT_CLUSTER, MAX_CLUSTER_NAME)
         secrets = self._secrets()
         voters = self._number("VOTERS", DEFAULT_VOTERS, 1, MAX_VOTERS)
-        expect = _founders(len(nodes), voters) if nodes else DEFAULT_EXPECT if services else 1
+        expect = 1
+        if nodes:
+            expect = _founders(len(nodes), voters)
+        elif services:
+            expect = DEFAULT_EXPECT
         expect = self._number("BOOTSTRAP_EXPECT", expect, 1, MAX_FOUNDERS)
         is_derived = bool(nodes) and "BOOTSTRAP_EXPECT" not in self._given
         options = Options(

@@ -215,7 +215,12 @@ class Network:
         lives = {peer.life for peer in strangers.values()}
         strangers |= {address: peer for address, (peer, _) in self._visitors.items() if peer.life not in lives}
         problems = [self.identity.problem(address, peer) for address, peer in sorted(strangers.items())]
-        return [*([" ".join([*problems, STEPS])] if problems else []), *([FOLDER_LOST] if self.has_lost_folder else [])]
+        concerns = []
+        if problems:
+            concerns.append(" ".join([*problems, STEPS]))
+        if self.has_lost_folder:
+            concerns.append(FOLDER_LOST)
+        return concerns
 
     def forget_all_but(self, members: Collection[str]) -> None:
         """Stops dialling nodes that are neither connected nor members."""

@@ -71,6 +71,16 @@ def test_the_lowest_chart_has_a_scale(page, site):
     assert page.evaluate(f"{CHART}.plot.axes[1]._splits.length") > 1
 
 
+def test_the_first_time_has_room_beside_small_numbers(page, site):
+    show(page, site, '{% dref_chart one window="3m" step="1m" %}', one=added(series("test.a"), 1))
+    page.wait_for(f"{CHART}.plot.axes[0]._values?.length")
+    room = f"""(({{ ctx, bbox, axes }}) => {{
+      ctx.font = axes[0].font[0];
+      return bbox.left - ctx.measureText("10:00 AM").width / 2;
+    }})({CHART}.plot)"""
+    assert page.evaluate(room) >= 0
+
+
 def test_a_series_of_another_back_end(page, site, settings):
     settings.DREF_BACKENDS = {"stats": "memory"}
     backends.get_backend("stats").clock = site.clock

@@ -9,7 +9,8 @@ from dref_django.backends import settings as conf
 from dref_django.backends.recipes import Flow, adrive, drive, refuse_running_loop
 from dref_django.core.clock import Duration
 from dref_django.core.deprecation import warn_deprecated
-from dref_django.refs.counter import BufferedCounter, Counter
+from dref_django.refs.counter import BufferedCounter
+from dref_django.refs.internal import incrementing_unbuffered
 from dref_django.streams.callbacks import call_back
 from dref_django.streams.stream import Stream
 
@@ -62,7 +63,7 @@ class HotCounter(BufferedCounter, metaclass=_AnyBufferedCounter):
 
     def _count(self, amount: int) -> Flow[None]:
         if not self._is_buffered:
-            yield from Counter._count(cast("Counter", self), amount)
+            yield from incrementing_unbuffered(self, amount)
             return
         yield from super()._count(amount)
         if not self._has_counted:

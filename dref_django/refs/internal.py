@@ -6,9 +6,10 @@ These are functions, so that they do not show among a ref's methods. Only subcla
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from .base import UNSET, BaseRef
+from .counter import BufferedCounter, Counter
 
 if TYPE_CHECKING:
     from django.utils.functional import Promise
@@ -17,8 +18,6 @@ if TYPE_CHECKING:
     from dref_django.core.codecs import Schema
     from dref_django.core.commands import Data
     from dref_django.streams.hub import Hub
-
-    from .counter import Counter
 
 T = TypeVar("T")
 
@@ -90,3 +89,8 @@ def run_recipe(ref: BaseRef[Any], flow: Flow[T]) -> T:
 def incrementing(counter: Counter, amount: int) -> Flow[int]:
     """The recipe of `increment`."""
     return counter._add(amount)
+
+
+def incrementing_unbuffered(counter: BufferedCounter, amount: int) -> Flow[int]:
+    """The recipe that adds to the stored value at once, as for a plain `Counter`."""
+    return Counter._count(cast("Counter", counter), amount)

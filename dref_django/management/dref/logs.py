@@ -20,6 +20,7 @@ from dref_django.inputs.reader import read_text
 from dref_django.logs import catalog
 from dref_django.logs.bounds import SECOND
 from dref_django.logs.events import Event, position_in
+from dref_django.logs.internal import declaration_of, read_lazily
 from dref_django.logs.log import Log, declared_logs, known_log
 
 from .console import exits
@@ -117,7 +118,7 @@ class LogCommand(BaseCommand):
                 self.stdout.flush()
 
     def _append(self, log: Log[Any], text: str, as_json: bool) -> None:
-        position = log.append(read_text(log.name, log._type, text))
+        position = log.append(read_text(log.name, declaration_of(log).type_, text))
         if as_json:
             write_json(self.stdout, {"position": str(position), "number": position.number})
         else:
@@ -137,9 +138,7 @@ def _events(log: Log[Any], options: dict[str, Any]) -> Generator[Event[Any], Non
         with log.follow(after=after, last=last, timeout=options["timeout"]) as follower:
             yield from follower
         return
-    cursor = log._cursor(after, last)
-    while not cursor.is_at_end:
-        yield from log._run(cursor.fetch())
+    yield from read_lazily(log, after, last)
 
 
 def event_line(style: Style, event: Event[Any]) -> str:

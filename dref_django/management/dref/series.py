@@ -10,6 +10,7 @@ from django.utils import timezone
 from dref_django.exceptions import InvalidValue
 from dref_django.series import catalog
 from dref_django.series.buckets import STATISTICS
+from dref_django.series.internal import read_series
 from dref_django.series.reading import Query
 from dref_django.series.series import declared_series
 from dref_django.series.spans import span, spelt
@@ -48,7 +49,7 @@ class SeriesCommand(BaseCommand):
             window = span("--window", options["window"] or listed.usual_window)
             step = options["step"] and span("--step", options["step"])
             query = Query(window, step, timezone.get_current_timezone(), POINTS)
-            found = listed.series._run(listed.series._read(query))
+            found = read_series(listed.series, query)
         except ValueError as error:
             raise CommandError(str(error), returncode=exits.USAGE) from error
         rows = list(zip(found.times(), *map(found.values, STATISTICS), strict=True))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
@@ -17,6 +17,7 @@ from dref_django.core.names import grouped
 from dref_django.refs.catalog import label
 from dref_django.refs.counter import counter_for
 from dref_django.refs.declared import declared_names, known_ref
+from dref_django.refs.internal import default_of
 
 from .console import exits
 
@@ -58,7 +59,7 @@ class UpgradeCommand(BaseCommand):
             text = f"{label(min(own))!r} is declared as a ref of its own. Nothing was changed; see --stripes."
             raise CommandError(text, returncode=exits.USAGE)
         if default is None:
-            default = cast("int", counter._default)
+            default = default_of(counter)
             stored = drive(backend, stripes.stored([name, *stripes.stripes_of(name, count)]))
             if stored and name not in stored and known_ref(name, using) is None:  # only that entry includes the default
                 raise CommandError(

@@ -22,7 +22,7 @@ from dref_django.backends.recipes import drive, pages
 from dref_django.core.commands import Scan
 from dref_django.core.names import GROUP_SEPARATOR
 from dref_django.exceptions import DRefError
-from dref_django.fields.definitions import declared_fields
+from dref_django.fields.registry import declared_fields
 from dref_django.refs import catalog
 from dref_django.refs.declared import declared_names, known_ref
 from dref_django.refs.internal import value_type_of

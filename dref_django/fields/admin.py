@@ -10,8 +10,9 @@ from django.contrib import admin
 from django.db import models
 from django.http import HttpRequest
 
-from .definitions import DRefField, DRefFlagField, ref_fields
+from .definitions import DRefField, DRefFlagField
 from .querysets import prefetch_refs
+from .registry import ref_fields
 
 if TYPE_CHECKING:
     from django.contrib.admin.views.main import ChangeList

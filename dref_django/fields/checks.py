@@ -16,7 +16,8 @@ from dref_django.backends import settings as conf
 
 from . import names
 from .databases import aliases, ownership
-from .definitions import DRefField, declared_fields
+from .definitions import DRefField
+from .registry import declared_fields
 
 if TYPE_CHECKING:
     from django.contrib.admin import ModelAdmin

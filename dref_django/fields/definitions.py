@@ -9,13 +9,12 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
-from functools import cached_property, lru_cache, partial, partialmethod
+from functools import cached_property, partial, partialmethod
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, cast, overload
 
-from django.apps import apps
 from django.core.exceptions import FieldError, ValidationError
 from django.core.validators import EMPTY_VALUES
-from django.db import connections, models, router
+from django.db import models, router
 from django.db.models.expressions import Col
 
 from dref_django import backends
@@ -25,13 +24,12 @@ from dref_django.core.commands import INT_MAX, INT_MIN, Data
 from dref_django.core.deprecation import OldMember, warn_deprecated
 from dref_django.exceptions import InvalidValue
 from dref_django.refs.base import UNSET, Unset, checked_default
-from dref_django.refs.declared import register_finder
 
-from . import forms, names
+from . import forms, hooks, names
 from .integrations import snapshots
-from .lifecycle import saving
 from .mirror.columns import Columns, MirroredBoolean, MirroredInteger
 from .plain_values import MISFIT, PlainValues
+from .registry import RefFieldMarker
 from .row_refs import FieldRefs, RowCounter, RowFlag, RowRef
 
 T = TypeVar("T")
@@ -43,7 +41,7 @@ COLUMN_OPTIONS: Final = (
 """Options of Django's that need a column. `checks.py` reports them."""
 
 
-class DRefField(models.Field, Generic[T]):
+class DRefField(RefFieldMarker, models.Field, Generic[T]):
     """A shared value of any type on every row; `article.reactions` is its ref::
 
         class Article(models.Model):
@@ -159,7 +157,7 @@ class DRefField(models.Field, Generic[T]):
             if "mirror" in self._given and self.column_class is not None:
                 column = self.column_class(default=self.get_default(), db_index=True, editable=False, serialize=False)
                 self.columns = Columns(self, cls, name, column)
-        saving.connect(cls)
+        hooks.connect(cls)
 
     def deconstruct(self) -> Any:
         """Returns Django's description of the field, with the ref's options added."""
@@ -366,38 +364,6 @@ class DRefFlagField(DRefField[bool]):
     def get_internal_type(self) -> str:
         """Other packages treat the field as a `BooleanField`."""
         return "BooleanField"
-
-
-def ref_fields(model: type[models.Model]) -> list[DRefField[Any]]:
-    """The ref fields of a model, inherited ones included."""
-    return [field for field in model._meta.private_fields if isinstance(field, DRefField)]
-
-
-def ref_field(model: type[models.Model], name: str) -> DRefField[Any]:
-    """Raises FieldError when the model has no such ref field."""
-    known = {field.name: field for field in ref_fields(model)}
-    if name not in known:
-        raise FieldError(f"{model._meta.label} has no ref field {name!r}; there are {', '.join(known) or 'none'}")
-    return known[name]
-
-
-def row_ref(name: str, using: str) -> RowRef[Any] | None:
-    """The ref of a row by its stored name; None when no field has such names."""
-    for field in declared_fields(tuple(apps.get_models())):
-        if field.pattern.may_name(name) and field.ref_using == using:
-            for alias in connections:
-                if (pk := field.pattern.pk(name, alias)) is not None:
-                    return field.ref_class(field, alias, pk)
-    return None
-
-
-@lru_cache(2)
-def declared_fields(of: tuple[type[models.Model], ...]) -> list[DRefField[Any]]:
-    """The ref fields of these models, without those that a model has from its parents."""
-    return [field for model in of for field in ref_fields(model) if field.owner is model]
-
-
-register_finder(row_ref)
 
 
 def _copy(schema: Schema, value: Any) -> Any:

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from django.core.exceptions import ObjectDoesNotExist
 from django.db import models
 from django.db.models.constants import LOOKUP_SEP
 from django.db.models.manager import BaseManager
 
-from . import definitions
+from .registry import ref_field, ref_fields
+
+if TYPE_CHECKING:
+    from .definitions import DRefField
 
 ALL: Final = "*"
 """In place of a field's name: all ref fields of the model."""
@@ -30,8 +33,8 @@ def check(model: type[models.Model], lookup: str) -> None:
     fields_of(model, [name])
 
 
-def fields_of(model: type[models.Model], names: Sequence[str]) -> list[definitions.DRefField[Any]]:
-    return definitions.ref_fields(model) if ALL in names else [definitions.ref_field(model, name) for name in names]
+def fields_of(model: type[models.Model], names: Sequence[str]) -> list[DRefField[Any]]:
+    return ref_fields(model) if ALL in names else [ref_field(model, name) for name in names]
 
 
 def has_relations(lookups: Sequence[str]) -> bool:

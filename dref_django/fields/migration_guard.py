@@ -25,11 +25,12 @@ from django.db.models.expressions import RawSQL
 from dref_django import backends
 from dref_django.backends.identity.comparison import find_loss
 
-from .definitions import DRefField, ref_field
+from .definitions import DRefField
 from .mirror.columns import pages
 from .mirror.comparison import falls_short
 from .names import Label
 from .operations import COPIED, CopyToRefs, Destination, FinishCopyToRefs, column_names, late_changes
+from .registry import ref_field
 from .renames.history import FieldHistory, Rename, all_operations
 
 Plan: TypeAlias = Sequence[tuple[migrations.Migration, bool]]

@@ -31,10 +31,11 @@ from dref_django.refs.catalog import checked
 from . import names
 from .databases.ownership import ADVICE, Ownership
 from .databases.records import RECORDS
-from .definitions import DRefCounterField, DRefField, ref_field
+from .definitions import DRefCounterField, DRefField
 from .lifecycle.saving import Task, apply
 from .mirror.columns import pages
 from .mirror.comparison import falls_short
+from .registry import ref_field
 
 logger = logging.getLogger("dref_django")
 

@@ -17,8 +17,11 @@ from dref_django.backends.recipes import Flow, adrive, drive
 from dref_django.core.commands import Read, Reply
 from dref_django.streams.hub import get_hub
 
-from . import definitions, lookups, row_state
+from . import lookups, row_state
 from .row_state import Edited, Loaded, Staged
+
+if TYPE_CHECKING:
+    from .definitions import DRefField
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar as TypeVarWithDefault
@@ -82,7 +85,7 @@ def _unwrapped(row: Any) -> Any:
     return row.save.__self__ if isinstance(row, LazyObject) else row
 
 
-def _refs_of(field: definitions.DRefField[Any], rows: list[tuple[models.Model, row_state.Key]]) -> _Wanted:
+def _refs_of(field: DRefField[Any], rows: list[tuple[models.Model, row_state.Key]]) -> _Wanted:
     namer = cache(field.pattern.namer)
     return [
         (row, key, field.name, namer(field.database_of(row))(key[0]))

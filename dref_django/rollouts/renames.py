@@ -18,6 +18,8 @@ logger = logging.getLogger("dref_django")
 
 
 def install() -> None:
+    if not apps.is_installed("django.contrib.auth"):
+        return
     group = apps.get_model("auth", "Group")
     for model in apps.get_models():
         if issubclass(model, group):  # a proxy sends its own signals

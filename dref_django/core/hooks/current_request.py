@@ -10,6 +10,7 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from asgiref.sync import SyncToAsync
+from django.core.signals import request_finished, request_started
 
 from dref_django.core.clock import clock
 
@@ -48,6 +49,11 @@ def is_refresh() -> bool:
     """
     request = served()
     return request is not None and bool(request.refresh)
+
+
+def install() -> None:
+    request_started.connect(begin, dispatch_uid="dref_django.requests")
+    request_finished.connect(end, dispatch_uid="dref_django.requests")
 
 
 def begin(*, environ: Mapping[str, Any] | None = None, scope: Mapping[str, Any] | None = None, **_: object) -> None:

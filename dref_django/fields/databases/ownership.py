@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable, Iterator
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from django.apps import apps
 from django.core.management import CommandError
@@ -27,11 +27,15 @@ from dref_django.backends.identity import comparison, store_id
 from dref_django.backends.recipes import pages
 from dref_django.core.commands import Scan
 from dref_django.core.names import is_reserved
-from dref_django.fields import definitions, names
+from dref_django.fields import names
 from dref_django.fields.lifecycle import early_writes
+from dref_django.fields.registry import declared_fields
 
 from . import aliases
 from .records import JsonRecord
+
+if TYPE_CHECKING:
+    from dref_django.fields.definitions import DRefField
 
 GUESTS: Final = 100
 """How many guests are remembered; the oldest are dropped first."""
@@ -53,7 +57,7 @@ def alias_of(backend: Backend) -> str | None:
 class Ownership:
     """Of the namespace and back end in which a field keeps the values of the rows in the database `alias`."""
 
-    def __init__(self, field: definitions.DRefField[Any], alias: str, timeout: float | None = None) -> None:
+    def __init__(self, field: DRefField[Any], alias: str, timeout: float | None = None) -> None:
         self._alias = alias
         self._timeout = timeout
         self._using = field.ref_using
@@ -164,7 +168,7 @@ class Ownership:
         return self._backend.is_process_local or alias_of(self._backend) in aliases.same_database(self._alias)
 
     def _has_values(self) -> bool:
-        fields = definitions.declared_fields(tuple(apps.get_models()))
+        fields = declared_fields(tuple(apps.get_models()))
         prefixes = {field.pattern.prefix(self._alias) for field in fields if field.ref_using == self._using}
         rows = (row for prefix in prefixes for page in pages(self._backend, Scan(prefix)) for row in page)
         return any(not is_reserved(row.name) and not early_writes.is_own(self._backend, row.name) for row in rows)
@@ -174,7 +178,7 @@ def of_all_fields(using: str, timeout: float | None = None) -> list[Ownership]:
     """One for each database and namespace whose rows have refs in the back end `using`."""
     found = (
         Ownership(field, aliases.naming_alias(field.owner, alias), timeout)
-        for field in definitions.declared_fields(tuple(apps.get_models()))
+        for field in declared_fields(tuple(apps.get_models()))
         for alias in connections
         if field.ref_using == using and router.allow_migrate_model(alias, field.owner)
     )
@@ -210,6 +214,6 @@ def has_rows(alias: str, but: type[models.Model] | None = None, new: int = 0) ->
     tables = connections[alias].introspection.table_names()
     return any(
         model._base_manager.using(alias).values("pk")[new if but and issubclass(but, model) else 0 :].exists()
-        for model in {field.owner for field in definitions.declared_fields(tuple(apps.get_models()))}
+        for model in {field.owner for field in declared_fields(tuple(apps.get_models()))}
         if model._meta.db_table in tables
     )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from django.apps import apps
 from django.db import connections, models, router
@@ -12,8 +12,11 @@ from dref_django import backends
 from dref_django.backends.recipes import pages
 from dref_django.core.commands import Delete, Scan, Status
 from dref_django.fields.databases import aliases
-from dref_django.fields.definitions import DRefField, declared_fields
 from dref_django.fields.names import pk_text
+from dref_django.fields.registry import declared_fields
+
+if TYPE_CHECKING:
+    from dref_django.fields.definitions import DRefField
 
 PAGE: Final = 500
 """Refs whose rows are looked up in one query."""

@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, models, transaction
@@ -26,10 +26,13 @@ from dref_django.core.hooks.transaction_end import open_transactions
 from dref_django.exceptions import DRefError, InvalidName
 from dref_django.fields import names
 from dref_django.fields.databases import aliases, ownership
-from dref_django.fields.definitions import DRefField, ref_fields
+from dref_django.fields.registry import ref_fields
 
 from . import early_writes, orphans, saving
 from .saving import Task
+
+if TYPE_CHECKING:
+    from dref_django.fields.definitions import DRefField
 
 logger = logging.getLogger("dref_django")
 

@@ -13,19 +13,19 @@ from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
 from django.db import connections, models, transaction
-from django.db.models import signals
 
 from dref_django import backends
 from dref_django.backends.recipes import new_idempotency_key, refuse_running_loop
 from dref_django.core.commands import KEEP, Add, Data, Delete, Reply, Status, Write, in_batches
 from dref_django.core.hooks import transaction_end
 from dref_django.exceptions import Conflict, DRefError
-from dref_django.fields import definitions, row_state
+from dref_django.fields import row_state
 from dref_django.fields.databases import ownership
 from dref_django.fields.integrations import reversion
 from dref_django.fields.mirror import notes
+from dref_django.fields.registry import ref_field, ref_fields
 from dref_django.fields.row_state import Edited, Loaded, Saved, Staged
-from dref_django.refs import in_templates, unit_of_work
+from dref_django.refs import unit_of_work
 from dref_django.refs.internal import run_recipe
 from dref_django.refs.on_commit import reporting_failure
 from dref_django.streams.hub import Hub, get_hub
@@ -41,45 +41,16 @@ _waiting_names: weakref.WeakValueDictionary[int, set[str]] = weakref.WeakValueDi
 """By thread: names that may have a task waiting. Only the batches keep a set alive, so it ends with the transaction."""
 
 
-def connect(model: type[models.Model]) -> None:
-    """Connects the signals. The `post_delete` receiver also turns off Django's fast delete, which loads no rows."""
-    from dref_django.fields import serializers
-
-    from . import inserts
-
-    inserts.install(model)
-    serializers.install()
-    reversion.install()
-    in_templates.prepare()  # now, since a row makes its ref while a template looks it up
-    signals.post_migrate.connect(early_writes.note_flush, dispatch_uid="dref_django.fields")
-    signals.post_save.connect(_saved, sender=model, dispatch_uid="dref_django.fields")
-    signals.pre_save.connect(_saving, sender=model, dispatch_uid="dref_django.fields")
-    signals.post_delete.connect(_deleted, sender=model, dispatch_uid="dref_django.fields")
-    signals.class_prepared.connect(_prepared, sender=model, dispatch_uid="dref_django.fields")
-
-
-def _prepared(sender: type[models.Model], **_: object) -> None:
-    """`objects` has `with_refs` unless the model has a manager of its own."""
-    from dref_django.fields.querysets import DRefManager
-
-    managers = sender._meta.local_managers
-    if [manager.auto_created for manager in managers] == [True]:
-        managers.clear()
-        manager: Any = DRefManager()
-        manager.auto_created = True
-        sender.add_to_class("objects", manager)
-
-
-def _saving(sender: type[models.Model], instance: models.Model, raw: bool, using: str, **_: object) -> None:
+def before_save(sender: type[models.Model], instance: models.Model, raw: bool, using: str, **_: object) -> None:
     row_state.drop_void(instance)
     if raw and instance.pk is not None:
         reversion.drop_old_values(instance, using)
-        for field in definitions.ref_fields(sender):
+        for field in ref_fields(sender):
             if field.columns is not None:
                 field.columns.keep(instance, using)
 
 
-def _saved(
+def after_save(
     sender: type[models.Model],
     instance: models.Model,
     using: str,
@@ -120,7 +91,7 @@ def write_staged(row: models.Model, using: str) -> None:
         if not isinstance(staged, Saved):
             staged = Saved(*staged)
             row_state.put(row, name, staged)
-        field = definitions.ref_field(type(row), name)
+        field = ref_field(type(row), name)
         ref = field.pattern.name(row.pk, field.database_of(row))
         ttl = None if staged.expect is None else KEEP
         data = field._stored().keeping(field.check_value(staged.value), staged.base)
@@ -128,8 +99,8 @@ def write_staged(row: models.Model, using: str) -> None:
         at_commit(using, Task(field.ref_using, command, row, name, staged))
 
 
-def _deleted(sender: type[models.Model], instance: models.Model, using: str, **_: object) -> None:
-    for field in definitions.ref_fields(sender):
+def after_delete(sender: type[models.Model], instance: models.Model, using: str, **_: object) -> None:
+    for field in ref_fields(sender):
         if field.owner is sender._meta.concrete_model:  # a parent's row sends its own signal if it is deleted
             ref = field.pattern.name(instance.pk, using)
             guard = ownership.Ownership(field, using)

@@ -13,8 +13,9 @@ from dref_django.core.names import GROUP_SEPARATOR, HISTORY_SUFFIX
 from dref_django.exceptions import InvalidName
 from dref_django.fields import names
 from dref_django.fields.databases.ownership import Ownership
-from dref_django.fields.definitions import DRefCounterField, DRefField, declared_fields
+from dref_django.fields.definitions import DRefCounterField, DRefField
 from dref_django.fields.names import Label
+from dref_django.fields.registry import declared_fields
 from dref_django.refs.base import BaseRef
 from dref_django.refs.counter import BufferedCounter, Counter
 from dref_django.refs.declared import declared_names, known_ref

@@ -21,8 +21,8 @@ from dref_django.backends.identity.comparison import find_loss
 from dref_django.backends.recipes import is_in_loop, refuse_running_loop
 from dref_django.core.parsing import is_on
 from dref_django.exceptions import DRefError, InvalidValue
-from dref_django.fields.definitions import ref_fields
 from dref_django.fields.querysets import prefetch_refs
+from dref_django.fields.registry import ref_fields
 from dref_django.fields.row_state import Loaded, note_of
 from dref_django.refs.base import UNSET
 

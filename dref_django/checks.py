@@ -1,0 +1,45 @@
+"""Registers the system checks of all packages. Their modules are imported only when the checks run."""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+from django.core import checks
+
+
+def register() -> None:
+    checks.register(_check_settings, "dref")
+    checks.register(_check_servers, "dref", deploy=True)
+
+
+def _check_settings(**kwargs: Any) -> list[checks.CheckMessage]:
+    if "django.test.runner" in sys.modules:  # it runs the checks before the first test
+        from .testing.rollback import isolate_test_cases
+
+        isolate_test_cases()
+    from .limits.checks import check_limits
+    from .logs.consumers.checks import check_consumers
+    from .monitoring.checks import check_live_settings, check_refs, check_settings
+    from .schedules.checks import check_schedules
+
+    return [
+        *check_settings(**kwargs),
+        *check_refs(**kwargs),
+        *check_schedules(**kwargs),
+        *check_limits(**kwargs),
+        *check_consumers(**kwargs),
+        *check_live_settings(**kwargs),
+    ]
+
+
+def _check_servers(**kwargs: Any) -> list[checks.CheckMessage]:
+    from .compat.checks import check_stripes
+    from .fields.renames.unclaimed import check_unclaimed
+    from .limits.checks import check_support
+    from .monitoring.checks import check_servers
+
+    messages = check_servers(**kwargs)
+    if any(each.is_serious() for each in messages):
+        return messages
+    return messages + check_stripes() + check_unclaimed() + check_support()

@@ -1,0 +1,38 @@
+"""Connects a model that has a ref field to Django: its signals, its inserts, its manager and the serializers."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.db import models
+from django.db.models import signals
+
+from dref_django.refs import in_templates
+
+from . import serializers
+from .integrations import reversion
+from .lifecycle import early_writes, inserts, saving
+from .querysets import DRefManager
+
+
+def connect(model: type[models.Model]) -> None:
+    """Connects the signals. The `post_delete` receiver also turns off Django's fast delete, which loads no rows."""
+    inserts.install(model)
+    serializers.install()
+    reversion.install()
+    in_templates.prepare()  # now, since a row makes its ref while a template looks it up
+    signals.post_migrate.connect(early_writes.note_flush, dispatch_uid="dref_django.fields")
+    signals.post_save.connect(saving.after_save, sender=model, dispatch_uid="dref_django.fields")
+    signals.pre_save.connect(saving.before_save, sender=model, dispatch_uid="dref_django.fields")
+    signals.post_delete.connect(saving.after_delete, sender=model, dispatch_uid="dref_django.fields")
+    signals.class_prepared.connect(_prepared, sender=model, dispatch_uid="dref_django.fields")
+
+
+def _prepared(sender: type[models.Model], **_: object) -> None:
+    """`objects` has `with_refs` unless the model has a manager of its own."""
+    managers = sender._meta.local_managers
+    if [manager.auto_created for manager in managers] == [True]:
+        managers.clear()
+        manager: Any = DRefManager()
+        manager.auto_created = True
+        sender.add_to_class("objects", manager)

@@ -1,0 +1,53 @@
+"""Finds the ref fields of models. It does not import the fields, so that every module here can use it."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, cast
+
+from django.apps import apps
+from django.core.exceptions import FieldError
+from django.db import connections, models
+
+from dref_django.refs.declared import register_finder
+
+if TYPE_CHECKING:
+    from .definitions import DRefField
+    from .row_refs import RowRef
+
+
+class RefFieldMarker:
+    """The base by which a `DRefField` is recognised."""
+
+
+def ref_fields(model: type[models.Model]) -> list[DRefField[Any]]:
+    """The ref fields of a model, inherited ones included."""
+    found = [field for field in model._meta.private_fields if isinstance(field, RefFieldMarker)]
+    return cast("list[DRefField[Any]]", found)
+
+
+def ref_field(model: type[models.Model], name: str) -> DRefField[Any]:
+    """Raises FieldError when the model has no such ref field."""
+    known = {field.name: field for field in ref_fields(model)}
+    if name not in known:
+        raise FieldError(f"{model._meta.label} has no ref field {name!r}; there are {', '.join(known) or 'none'}")
+    return known[name]
+
+
+def row_ref(name: str, using: str) -> RowRef[Any] | None:
+    """The ref of a row by its stored name; None when no field has such names."""
+    for field in declared_fields(tuple(apps.get_models())):
+        if field.pattern.may_name(name) and field.ref_using == using:
+            for alias in connections:
+                if (pk := field.pattern.pk(name, alias)) is not None:
+                    return field.ref_class(field, alias, pk)
+    return None
+
+
+@lru_cache(2)
+def declared_fields(of: tuple[type[models.Model], ...]) -> list[DRefField[Any]]:
+    """The ref fields of these models, without those that a model has from its parents."""
+    return [field for model in of for field in ref_fields(model) if field.owner is model]
+
+
+register_finder(row_ref)

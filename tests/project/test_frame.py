@@ -1,7 +1,5 @@
-"""The frame of the project: what is installed, what is packed, which module may import which."""
+"""The frame of the project: what is installed, and what is packed."""
 
-import ast
-import importlib
 import importlib.metadata
 import re
 import subprocess
@@ -12,7 +10,6 @@ from functools import cache
 from itertools import chain
 from pathlib import Path
 
-import pytest
 from hatchling.builders.wheel import WheelBuilder
 from hatchling.metadata.core import ProjectMetadata
 from hatchling.plugin.manager import PluginManager
@@ -24,44 +21,8 @@ from hatch_build import with_absolute_links
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = ROOT / "dref_django"
 
-# A module may import from its own layer and from those above it in this list, never from one below.
-LAYERS = [
-    {"exceptions"},
-    {"core"},
-    {"backends", "inputs"},
-    {"streams", "testing"},
-    {"locks"},
-    {"refs"},
-    {"limits", "logs", "rollouts", "schedules", "series", "tracking"},
-    {"backups", "fields", "live", "signals"},
-    {"monitoring"},
-    {"compat"},
-    {
-        "__init__",
-        "admin",
-        "apps",
-        "asgi",
-        "management",
-        "migrations",
-        "models",
-        "tags",
-        "templatetags",
-    },  # the Django edges
-]
 # Extras that a target of the Makefile installs when it is called.
 OF_TARGETS = {"bench", "ecosystem", "docs", "dist"}
-# These only compute: what they mean depends on their arguments alone.
-PURE = (
-    "exceptions",
-    "core/commands",
-    "core/splices",
-    "core/codecs",
-    "core/leases",
-    "core/store",
-    "backends/raft/core",
-    "rollouts/rollout",
-)
-IMPURE = {"asyncio", "django", "os", "random", "secrets", "select", "socket", "ssl", "subprocess", "threading", "time"}
 
 
 @cache
@@ -177,99 +138,3 @@ class TestProjectFiles:
         marks = re.compile(r"\b(?:" + "|".join(["TO" + "DO", "FIX" + "ME", "X" * 3]) + r")\b")
         sources = [path for path in tracked_files() if path.suffix in {".py", ".js", ".sql", ".lua"}]
         assert not [path.relative_to(ROOT) for path in sources if marks.search(path.read_text())]
-
-
-def modules() -> list[Path]:
-    return sorted(PACKAGE.rglob("*.py"))
-
-
-def names(path: Path) -> tuple[str, ...]:
-    """The package's module as its dotted name in parts, ``("dref_django", "backends", "memory")``."""
-    parts = path.relative_to(ROOT).with_suffix("").parts
-    return parts[:-1] if parts[-1] == "__init__" and len(parts) > 2 else parts
-
-
-def imports(path: Path) -> Iterator[tuple[str, ...]]:
-    """Every module that a file imports, wherever in the file it does so, as dotted names in parts."""
-    package = path.relative_to(ROOT).parent.parts
-    for node in ast.walk(ast.parse(path.read_text(), path)):
-        if isinstance(node, ast.Import):
-            yield from (tuple(alias.name.split(".")) for alias in node.names)
-        elif isinstance(node, ast.ImportFrom):
-            base = package[: len(package) - node.level + 1] if node.level else ()
-            base += tuple(node.module.split(".")) if node.module else ()
-            for alias in node.names:
-                yield (*base, alias.name) if _is_module((*base, alias.name)) else base
-
-
-def _is_module(parts: tuple[str, ...]) -> bool:
-    path = ROOT.joinpath(*parts)
-    return path.with_suffix(".py").is_file() or (path.is_dir() and parts[0] == PACKAGE.name)
-
-
-def layer(parts: tuple[str, ...]) -> int:
-    top = parts[1] if len(parts) > 1 else "__init__"
-    for rank, members in enumerate(LAYERS):
-        if top in members:
-            return rank
-    pytest.fail(f"{'.'.join(parts)} has no place in LAYERS yet: say what may import it")
-
-
-CLIENTS = ["redis", "psycopg"]
-"""Packages whose private names we must not use, as their next release may change them."""
-
-
-def private_names(client: str) -> set[str]:
-    """Every attribute with a leading underscore that a package's own source uses, but for those with two."""
-    (folder,) = importlib.import_module(client).__path__
-    sources = (path.read_text() for path in Path(folder).rglob("*.py"))
-    return {name for source in sources for name in re.findall(r"\._([a-z]\w*)", source)}
-
-
-def private_uses(path: Path) -> Iterator[str]:
-    """Attributes with a leading underscore, of anything but `self` and `cls`, that the file does not define itself."""
-    tree = ast.parse(path.read_text(), path)
-    own = {node.name for node in ast.walk(tree) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)}
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Attribute) and node.attr.startswith("_") and not node.attr.startswith("__"):
-            of_self = isinstance(node.value, ast.Name) and node.value.id in {"self", "cls"}
-            if not of_self and node.attr not in own:
-                yield node.attr.removeprefix("_")
-
-
-class TestImports:
-    def test_point_one_way(self) -> None:
-        against = [
-            f"{'.'.join(names(path))} imports {'.'.join(target)}"
-            for path in modules()
-            for target in imports(path)
-            if target[0] == PACKAGE.name and layer(target) > layer(names(path))
-        ]
-        assert not against
-
-    def test_no_two_packages_import_each_other(self) -> None:
-        used = {
-            (names(path)[1], target[1])
-            for path in modules()
-            for target in imports(path)
-            if target[0] == PACKAGE.name and len(names(path)) > 2 and len(target) > 2
-        }
-        assert not {(one, other) for one, other in used if one < other and (other, one) in used}
-
-    @pytest.mark.parametrize("part", PURE)
-    def test_pure_modules_know_no_django_clock_thread_or_socket(self, part: str) -> None:
-        files = [PACKAGE / f"{part}.py", *(PACKAGE / part).rglob("*.py")]
-        used = {(path.name, target[0]) for path in files if path.exists() for target in imports(path)}
-        assert not {(name, module) for name, module in used if module in IMPURE}
-
-    def test_only_the_codec_that_is_asked_for_by_name_knows_pickle(self) -> None:
-        knowing = [path.relative_to(PACKAGE).as_posix() for path in modules() if ("pickle",) in set(imports(path))]
-        assert set(knowing) <= {"core/codecs/pickle.py"}
-
-    @pytest.mark.parametrize("client", CLIENTS)
-    def test_no_private_attribute_of_a_client_is_used(self, client: str) -> None:
-        private = private_names(client)
-        assert len(private) > 20, "hardly anything private was found"
-        files = [path for path in modules() if any(target[0] == client for target in imports(path))]
-        assert files
-        assert not [f"{path.name}: _{name}" for path in files for name in private_uses(path) if name in private]

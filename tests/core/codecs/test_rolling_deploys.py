@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from dref_django.core.codecs import Codec
-from tests.core.typed_values.shapes import JSON, MSGPACK, Circle, Node, Options, Price, Square, encoded, schema
+from tests.core.codecs.shapes import JSON, MSGPACK, Circle, Node, Options, Price, Square, encoded, schema
 
 
 @dataclass

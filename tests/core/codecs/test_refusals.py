@@ -13,7 +13,7 @@ import pytest
 
 from dref_django.core.codecs import Codec
 from dref_django.exceptions import InvalidValue, ValueTooLarge
-from tests.core.typed_values.shapes import (
+from tests.core.codecs.shapes import (
     JSON,
     MSGPACK,
     Album,

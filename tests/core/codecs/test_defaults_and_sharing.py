@@ -11,7 +11,7 @@ from uuid import UUID
 import pytest
 
 from dref_django.core.codecs import immutable, type_of_default
-from tests.core.typed_values.shapes import Circle, Colour, Derived, Item, Point, Price, Square, Unknown, schema
+from tests.core.codecs.shapes import Circle, Colour, Derived, Item, Point, Price, Square, Unknown, schema
 
 
 @dataclass(frozen=True)

@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from dref_django.exceptions import InvalidValue
-from tests.core.typed_values.shapes import JSON, Album, Colour, Level, Options, Planet, Point, Rights, encoded, schema
+from tests.core.codecs.shapes import JSON, Album, Colour, Level, Options, Planet, Point, Rights, encoded, schema
 
 BERLIN = ZoneInfo("Europe/Berlin")
 STORED: list[tuple[Any, Any, str]] = [

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from dref_django.core.codecs import get_codec
 from dref_django.exceptions import CounterOverflow
-from tests.core.typed_values.shapes import (
+from tests.core.codecs.shapes import (
     JSON,
     MSGPACK,
     Album,

@@ -60,7 +60,15 @@ class _Handler(ASGIHandler):
         finally:
             current_request.reset(before)
         keep_private(request, response)
+        if settings.DEBUG and _lacks_script(getattr(response, "content", b"")):
+            logger.warning("dref: the page %r has live tags, but no {%% dref_script %%}", request.path)
         return response
+
+
+def _lacks_script(content: bytes) -> bool:
+    """Only a whole page can lack it. A part, as for htmx, uses the script of the page that loads it."""
+    has_live_tags = b"<dref-" in content or b"data-dref-block" in content
+    return has_live_tags and b"</body>" in content and b"data-dref-url" not in content
 
 
 def _websocket_application(own_routes: Iterable[Any] | str) -> Application:

@@ -3,6 +3,8 @@
 import pytest
 from channels.generic.websocket import AsyncWebsocketConsumer
 from channels.testing import HttpCommunicator, WebsocketCommunicator
+from django.http import HttpResponse
+from django.template import Context, Template
 from django.urls import path
 
 from dref_django.asgi import get_asgi_application
@@ -59,3 +61,30 @@ async def test_static_files_are_served_while_debug_is_on(debug, status, settings
     await request.send_input({"type": "http.request"})
     assert (await request.receive_output(TIMEOUT))["status"] == status
     await request.wait(TIMEOUT)
+
+
+def page(request):
+    return HttpResponse(Template("{% load dref %}" + request.headers["Template"]).render(Context()))
+
+
+urlpatterns = [path("page/", page)]
+
+
+@pytest.mark.parametrize(
+    ("template", "debug", "is_logged"),
+    [
+        ("<body>{% dref_status %}</body>", True, True),
+        ("<body>{% dref_status %}</body>", False, False),
+        ("<body>{% dref_script %}{% dref_status %}</body>", True, False),
+        ("<p>a part for htmx: {% dref_status %}</p>", True, False),
+        ("<body>nothing live</body>", True, False),
+    ],
+)
+async def test_live_page_without_the_script_is_logged_while_debug_is_on(template, debug, is_logged, settings, caplog):
+    settings.DEBUG, settings.ROOT_URLCONF = debug, __name__
+    headers = [(b"host", b"testserver"), (b"template", template.encode())]
+    request = HttpCommunicator(get_asgi_application(), "GET", "/page/", headers=headers)
+    await request.send_input({"type": "http.request"})
+    assert (await request.receive_output(TIMEOUT))["status"] == 200
+    await request.wait(TIMEOUT)
+    assert ("'/page/' has live tags, but no {% dref_script %}" in caplog.text) == is_logged

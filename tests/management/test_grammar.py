@@ -46,6 +46,9 @@ def test_listing_takes_a_prefix_and_a_back_end(listing):
         assert {"till.coupons", "desk.mails"} <= set(listed(listing, everything))
     assert listed(listing, "nothing.") == []
     assert "a star matches only at the end" in dref(listing, "*.coupons*").err
+    for pasted in (" till.", "'till.'", "till.\r"):
+        outcome = dref(listing, pasted)
+        assert repr(pasted) in outcome.err
 
 
 @pytest.mark.parametrize("command", [*LISTINGS, "mirror --status", "schedules --pause till.coupons"])

@@ -9,6 +9,7 @@ from typing import Any, Final
 from django.core.management.base import CommandError, CommandParser, OutputWrapper
 
 from dref_django.backends import settings as conf
+from dref_django.core.parsing import bare
 from dref_django.refs.catalog import label
 
 from . import exits
@@ -26,7 +27,9 @@ def add_prefix(parser: CommandParser) -> None:
 def prefix_of(pattern: str, stderr: OutputWrapper) -> str:
     """What the names begin with: the pattern without its star."""
     prefix = pattern.removesuffix("*")
-    if "*" in prefix:
+    if bare(pattern) != pattern:
+        stderr.write(f"Warning: the spaces, quotes or line end of {pattern!r} are part of the name.")
+    elif "*" in prefix:
         stderr.write(f"Warning: a star matches only at the end. The other one in {pattern!r} is part of the name.")
     return prefix
 

@@ -59,11 +59,11 @@ def midway(monkeypatch):
     """Calls a function once, when six entries are saved or restored."""
     actions = []
 
-    def progress(_, what, count):
+    def progress(what, count):
         if actions and what in ("saved", "restored") and count >= 6:
             actions.pop()()
 
-    monkeypatch.setattr(transfer.TransferCommand, "progress", progress)
+    monkeypatch.setattr(transfer, "progress_printer", lambda write: progress)
     return actions.append
 
 

@@ -14,7 +14,7 @@ from dref_django.backends.identity import damage
 from dref_django.backends.recipes import new_idempotency_key, pages
 from dref_django.core.commands import ABSENT, Add, Data, Delete, Read, Row, Scan, Status, Write, in_batches
 from dref_django.core.names import COPIED_SUFFIX, GROUP_SEPARATOR, grouped
-from dref_django.core.reserved import GroupKind, group_of
+from dref_django.core.reserved import FIELDS, GroupKind, group_of
 from dref_django.exceptions import DRefError, InvalidValue
 from dref_django.logs import backup
 from dref_django.logs.pages import LogPage, log_of, open_name
@@ -30,7 +30,7 @@ Progress: TypeAlias = Callable[[str, int], None]
 
 BATCH: Final = 250
 """Changes per request. The server does nothing else meanwhile, or keeps their rows locked."""
-_OWNERS: Final = grouped("owner/", "dref.fields")
+_OWNERS: Final = grouped("owner/", FIELDS)
 """Which database uses this store."""
 RECEIPT_SUFFIX: Final = GROUP_SEPARATOR + MARKERS + COPIED_SUFFIX
 """Ends the names of the entries of `receipts.py`, and makes them reserved."""

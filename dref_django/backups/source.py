@@ -12,6 +12,7 @@ from dref_django.backends.identity import comparison, damage, store_id
 from dref_django.backends.identity.comparison import Loss
 from dref_django.core.commands import Read
 from dref_django.core.names import grouped
+from dref_django.core.reserved import FIELDS
 from dref_django.exceptions import DRefError, Unavailable
 
 from .entries import TransferRefused, portable_rows
@@ -20,7 +21,7 @@ from .unfinished import HINT, MARKER, PROBLEM
 
 logger = logging.getLogger("dref_django")
 
-_FIELD_RECORDS: Final = grouped("", "dref.fields")
+_FIELD_RECORDS: Final = grouped("", FIELDS)
 
 
 class Source:

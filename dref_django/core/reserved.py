@@ -28,13 +28,15 @@ REFS: Final = Group(GroupKind.VALUE, uses_codec=True)
 
 STORE: Final = "dref.store"
 """The group in which a store describes itself."""
+FIELDS: Final = "dref.fields"
+"""The group of the records about model fields."""
 
 GROUPS: Final = {
     "dref.backup": Group(GroupKind.LOCAL),
     "dref.doctor": Group(GroupKind.LOCAL),
     "dref.echoes": Group(GroupKind.LOCAL),
     "dref.election": Group(GroupKind.LOCAL),
-    "dref.fields": Group(GroupKind.RECORD),
+    FIELDS: Group(GroupKind.RECORD),
     "dref.health": Group(GroupKind.LOCAL),
     "dref.limit": Group(GroupKind.LOCAL),  # Redis does not list these, so no back end takes them along
     "dref.log": Group(GroupKind.VALUE, uses_codec=True),

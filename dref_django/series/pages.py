@@ -113,6 +113,5 @@ def replacement(name: str, read: Reply, value: Any, ttl: int) -> Write:
     except OverflowError:
         data = CODEC.encode(value)
     splice = make_splice(read.data, data) if isinstance(read.data, bytes) else None
-    return Write(
-        name, splice or data, read.expected_version, max(ttl * 1_000_000, read.left or 1), new_idempotency_key()
-    )
+    left = max(ttl * 1_000_000, read.left or 1)
+    return Write(name, splice or data, read.expected_version, left, new_idempotency_key())

@@ -11,8 +11,8 @@ from dref_django.refs import refresh_writes
 from tests.management.conftest import dref
 
 NAMING = re.compile(
-    r"""(?:(?:GROUP|STORE): Final = |grouped\([^()\n]*, )"(dref\.[a-z.]+)"|"(dref\.[a-z.]+)" \+ GROUP_SEPARATOR"""
-    r"""|PREFIX: Final = "(dref\.[a-z.]+):"|RESERVED \+ "([a-z.]+)"""
+    r"""(?:(?:GROUP|STORE|FIELDS): Final = |grouped\([^()\n]*, )"(dref\.[a-z.]+)"|"""
+    r'"(dref\.[a-z.]+)" \+ GROUP_SEPARATOR|PREFIX: Final = "(dref\.[a-z.]+):"|RESERVED \+ "([a-z.]+)'
 )
 
 

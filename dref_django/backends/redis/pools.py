@@ -15,7 +15,7 @@ import math
 import threading
 import time
 from collections.abc import AsyncGenerator, Callable
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, NoReturn, TypeVar
 from weakref import WeakSet
 
 from dref_django.backends.retry import NotSent, ReplyLost
@@ -74,6 +74,14 @@ class RedisPool(Generic[C]):
         if connection.retired:  # checked after the append, because `close` sets the flag before it reads `_idle`
             self._close_idle()
 
+    def _fail(self, connection: C, error: BaseException, count: int) -> NoReturn:
+        """Closes the connection after an incomplete exchange, and raises what the error means for the caller."""
+        self._close(connection)
+        if isinstance(error, errors.CONNECTION_ERRORS):
+            self._on_break()
+            raise errors.after_sending(error, self._server.where, count) from error
+        raise error
+
     def _exhausted(self) -> NotSent:
         return NotSent(f"all {self._limit} connections are busy (MAX_CONNECTIONS)")
 
@@ -129,11 +137,7 @@ class ThreadPool(RedisPool[ThreadConnection]):
         try:
             replies = connection.exchange(payload, count, deadline)
         except BaseException as error:
-            self._close(connection)
-            if isinstance(error, errors.CONNECTION_ERRORS):
-                self._on_break()
-                raise errors.after_sending(error, self._server.where, count) from error
-            raise
+            self._fail(connection, error, count)
         self._give_back(connection, replies)
         if self._waiting:
             with self._mutex:
@@ -230,11 +234,7 @@ class LoopPool(RedisPool[LoopConnection]):
             async with asyncio.timeout(deadline - time.monotonic()):
                 replies = await connection.exchange(payload, count) if count else []
         except BaseException as error:
-            self._close(connection)
-            if isinstance(error, errors.CONNECTION_ERRORS):
-                self._on_break()
-                raise errors.after_sending(error, self._server.where, count) from error
-            raise
+            self._fail(connection, error, count)
         else:
             self._give_back(connection, replies)
         finally:

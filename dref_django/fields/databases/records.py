@@ -9,10 +9,11 @@ from typing import Any, Final
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core.commands import Read, Reply, Status, Write
-from dref_django.core.names import GROUP_SEPARATOR, RESERVED
+from dref_django.core.names import GROUP_SEPARATOR
+from dref_django.core.reserved import FIELDS
 from dref_django.exceptions import Conflict
 
-RECORDS: Final = RESERVED + "fields" + GROUP_SEPARATOR
+RECORDS: Final = FIELDS + GROUP_SEPARATOR
 TRIES: Final = 100
 
 

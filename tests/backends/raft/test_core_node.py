@@ -280,13 +280,17 @@ class TestRequests:
 
 
 class TestSnapshots:
-    def test_log_up_to_it_goes_but_for_what_is_kept(self) -> None:
-        raft = leader(ALONE)
+    @pytest.mark.parametrize(("behind_at", "gets"), [(3, AppendEntries), (2, SnapshotChunk)])
+    def test_log_up_to_it_goes_but_for_what_is_kept(self, behind_at: int, gets: type[Message]) -> None:
+        raft = leader()
         raft.propose([b"x", b"y", b"z"])
         work(raft)
-        snapshot = raft.compact(5, b"xyz", keep=2)
-        assert snapshot == Snapshot(5, 2, ALONE, b"xyz")
-        assert (raft.status().first_index, raft.status().last_index) == (4, 5)
+        has(raft, 5)
+        work(raft)
+        assert raft.compact(5, b"xyz", keep=2) == Snapshot(5, 2, THREE, b"xyz")
+        assert raft.status().last_index == 5
+        has(raft, behind_at, "c")
+        assert {type(message) for message in sent(work(raft)) if message.to == "c"} - {Heartbeat} == {gets}
         assert raft.compact(4, b"xy") is None
 
     def test_only_what_is_applied_can_be_in_it(self) -> None:

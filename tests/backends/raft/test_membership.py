@@ -16,7 +16,7 @@ def peer(*, silent=0, caught_up=True):
 def leader(voters, learners="", pending=False, **peers):
     members = Members(frozenset(voters), frozenset(learners))
     everybody = {node: peers.get(node, peer()) for node in voters + learners if node != "a"}
-    return Status("a", Role.LEADER, 1, "a", 1, 1, 1, 1, 0, members, pending, None, everybody)
+    return Status("a", Role.LEADER, 1, "a", 1, 1, 1, 0, members, pending, None, everybody)
 
 
 def situation(status, reachable, *, preferred="", leaving="", one_off="", voters=5):

@@ -242,7 +242,6 @@ class Raft:
             leader=role.leader,
             commit=log.commit,
             applied=self._applied,
-            first_index=log.base + 1,
             last_index=log.last_index,
             snapshot_index=replica.snapshot.index if replica.snapshot else 0,
             members=replica.members,

@@ -96,8 +96,6 @@ class Status(NamedTuple):
     leader: str | None
     commit: int
     applied: int
-    first_index: int
-    """The oldest entry still in the log (one beyond the snapshot, or older entries kept for slow followers)."""
     last_index: int
     snapshot_index: int
     members: Members

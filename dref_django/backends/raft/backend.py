@@ -30,7 +30,7 @@ from .client.caller import Caller, PendingBatch, ReplyTooLarge, Stopped
 from .cluster import diagnosis
 from .encoding import MAX_BATCH, MAX_TEXT, decode_replies
 from .feeds import RaftFeed
-from .options import Role, read_options
+from .options import ConfiguredRole, read_options
 
 if TYPE_CHECKING:
     from django.core.checks import CheckMessage
@@ -59,7 +59,7 @@ class RaftBackend(Backend):
         return found
 
     def would_create_store(self) -> bool:
-        return self.options.role is not Role.CLIENT and not any(self.options.data_dir.glob("*"))
+        return self.options.role is not ConfiguredRole.CLIENT and not any(self.options.data_dir.glob("*"))
 
     def send(self, commands: Sequence[Command], now: int | None, timeout: float) -> list[Reply]:
         caller, call = self._submit(commands, now, timeout)

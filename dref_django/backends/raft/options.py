@@ -48,7 +48,7 @@ ENVIRONMENT: Final = {
 TLS_KEYS: Final = ("CERTIFICATE", "KEY", "CA")
 
 
-class Role(Enum):
+class ConfiguredRole(Enum):
     AUTO = "auto"
     """Keeps the log, and becomes a voter if there are fewer than VOTERS."""
     VOTER = "voter"
@@ -75,7 +75,7 @@ class Tls:
 
 
 @dataclass(frozen=True, slots=True)
-class Options:
+class RaftOptions:
     data_dir: Path
     cluster: str
     secrets: Secrets
@@ -89,7 +89,7 @@ class Options:
     """"host:port" at which others reach this node; "": detect it (see `discovery.own_address`)."""
     bootstrap_expect: int
     voters: int
-    role: Role
+    role: ConfiguredRole
     tls: Tls | None
     has_default_dir: bool = False
     """Whether the data lies beside the code because no DATA_DIR is given."""
@@ -118,17 +118,17 @@ class Options:
     @property
     def has_priority(self) -> bool:
         """Whether this node is preferred as a voter."""
-        return self.role is Role.VOTER
+        return self.role is ConfiguredRole.VOTER
 
     @property
     def place(self) -> tuple[object, ...]:
         """A key that is equal for options that share a node (or, with the role `client`, a connection)."""
-        if self.role is Role.CLIENT:
+        if self.role is ConfiguredRole.CLIENT:
             return (self.cluster, self.nodes, self.services)
         return (self.data_dir,)
 
 
-def read_options(params: Params, environment: Mapping[str, str] | None = None) -> Options:
+def read_options(params: Params, environment: Mapping[str, str] | None = None) -> RaftOptions:
     """Raises ImproperlyConfigured with a sentence that says what to change."""
     where = f"{params.setting}['OPTIONS']"
     if unknown := sorted(set(params.options) - set(KNOWN)):
@@ -145,7 +145,7 @@ class _Reader:
                 self._given[name] = text
                 self._names[name] = f"the environment's {variable}"
 
-    def options(self) -> Options:
+    def options(self) -> RaftOptions:
         port = self._number("PORT", DEFAULT_PORT, 1, 65535)
         nodes = self._addresses("NODES", port)
         services = self._addresses("SERVICES", port)
@@ -160,7 +160,7 @@ class _Reader:
             expect = DEFAULT_EXPECT
         expect = self._number("BOOTSTRAP_EXPECT", expect, 1, MAX_FOUNDERS)
         is_derived = bool(nodes) and "BOOTSTRAP_EXPECT" not in self._given
-        options = Options(
+        options = RaftOptions(
             data_dir=self._data_dir(),
             cluster=cluster,
             secrets=Secrets(secrets, cluster),
@@ -173,7 +173,7 @@ class _Reader:
             voters=voters,
             role=self._role(),
             tls=self._tls(),
-            has_default_dir="DATA_DIR" not in self._given and self._role() is not Role.CLIENT,
+            has_default_dir="DATA_DIR" not in self._given and self._role() is not ConfiguredRole.CLIENT,
             has_spare_nodes=expect < len(nodes + services) and not is_derived,
         )
         if not secrets and not (near and is_loopback(options.bind)):
@@ -182,7 +182,7 @@ class _Reader:
                 "is missing, and so is SECRET_KEY: nodes that are reached over a network need a secret that all of "
                 "them know",
             )
-        if options.role is Role.CLIENT and options.is_alone:
+        if options.role is ConfiguredRole.CLIENT and options.is_alone:
             raise self._wrong("ROLE", "is 'client', which needs NODES or SERVICES to find the cluster")
         return options
 
@@ -222,7 +222,7 @@ class _Reader:
     def _data_dir(self) -> Path:
         base = getattr(settings, "BASE_DIR", None)
         value = self._given.get("DATA_DIR", DEFAULT_DIRECTORY if base else None)
-        if value is None and self._role() is Role.CLIENT:
+        if value is None and self._role() is ConfiguredRole.CLIENT:
             return Path()  # a client stores no data
         if value is None:
             raise self._wrong("DATA_DIR", "is missing (and there is no BASE_DIR to put the data beside)")
@@ -235,10 +235,10 @@ class _Reader:
             return earlier
         return directory
 
-    def _role(self) -> Role:
-        value = self._given.get("ROLE", Role.AUTO.value)
+    def _role(self) -> ConfiguredRole:
+        value = self._given.get("ROLE", ConfiguredRole.AUTO.value)
         try:
-            return Role(bare(value).lower() if isinstance(value, str) else value)
+            return ConfiguredRole(bare(value).lower() if isinstance(value, str) else value)
         except ValueError:
             raise self._wrong("ROLE", f"must be 'auto', 'voter' or 'client', not {value!r}") from None
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dref_django.backends.raft.cluster.identity import Identity
+from dref_django.backends.raft.cluster.identity import NodeIdentity
 from dref_django.backends.raft.cluster.membership import Situation
 from tests.support.effort import IN_CI, repeats
 
@@ -74,7 +74,7 @@ def test_empty_hosts_found_a_second_cluster_if_they_ignore_silent_addresses(monk
 
 
 def test_empty_hosts_displace_a_cluster_if_only_size_counts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Identity, "_is_empty", lambda identity: False)
+    monkeypatch.setattr(NodeIdentity, "_is_empty", lambda identity: False)
     with pytest.raises(Violation, match="with the values"):
         [Newcomers(seed).run() for seed in range(20)]
 

@@ -14,7 +14,7 @@ from django.core.exceptions import ImproperlyConfigured
 from dref_django.backends.base import Params
 from dref_django.backends.raft.cluster import discovery
 from dref_django.backends.raft.cluster.discovery import find_places, own_address
-from dref_django.backends.raft.options import Options, Role, is_loopback, read_options
+from dref_django.backends.raft.options import ConfiguredRole, RaftOptions, is_loopback, read_options
 from dref_django.backends.raft.transport import resolver
 from dref_django.backends.raft.transport.handshake import Secrets
 from dref_django.backends.raft.transport.resolver import join_address, resolve, split_address
@@ -30,7 +30,7 @@ TLS = {
 SECRET = "sixteen letters or more"
 
 
-def read(environment: dict[str, str] | None = None, **given: Any) -> Options:
+def read(environment: dict[str, str] | None = None, **given: Any) -> RaftOptions:
     return read_options(Params(options={"DATA_DIR": "/data", **given}), environment or {})
 
 
@@ -39,7 +39,7 @@ class TestOptions:
         options = read()
         assert options.is_alone
         assert (options.nodes, options.services) == ((), ())
-        assert (options.bootstrap_expect, options.role, options.bind) == (1, Role.AUTO, "127.0.0.1")
+        assert (options.bootstrap_expect, options.role, options.bind) == (1, ConfiguredRole.AUTO, "127.0.0.1")
 
     def test_static_nodes(self) -> None:
         options = read(NODES=["one.example", "two.example:9000", "[2001:db8::3]", "one.example"])
@@ -150,7 +150,7 @@ class TestOptions:
             read({"DREF_PORT": "http"})
 
     def test_client_needs_no_directory(self) -> None:
-        assert read_options(Params(options={"NODES": ["a"], "ROLE": "client"}), {}).role is Role.CLIENT
+        assert read_options(Params(options={"NODES": ["a"], "ROLE": "client"}), {}).role is ConfiguredRole.CLIENT
 
     def test_missing_directory_is_named(self, settings: Any) -> None:
         with pytest.raises(ImproperlyConfigured, match=r"\['DATA_DIR'\] is missing"):

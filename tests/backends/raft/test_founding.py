@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from dref_django.backends.raft.cluster.founding import FoundingDecision, News, Step, decide, first_members
+from dref_django.backends.raft.cluster.founding import FoundingDecision, FoundingStep, News, decide, first_members
 from dref_django.backends.raft.core.messages import Members
 
 ABC = frozenset("abc")
@@ -15,30 +15,33 @@ NOBODY: frozenset[str] = frozenset()
 
 class TestFounding:
     def test_lone_node_founds_alone_when_nobody_else_is_expected(self) -> None:
-        assert decide("a", 1, 5, NOBODY, {}) == FoundingDecision(Step.PROMISE, frozenset("a"))
-        assert decide("a", 1, 5, frozenset("a"), {}) == FoundingDecision(Step.FOUND, frozenset("a"))
+        assert decide("a", 1, 5, NOBODY, {}) == FoundingDecision(FoundingStep.PROMISE, frozenset("a"))
+        assert decide("a", 1, 5, frozenset("a"), {}) == FoundingDecision(FoundingStep.FOUND, frozenset("a"))
 
     def test_too_few_nodes_wait_and_say_for_how_many(self) -> None:
         decision = decide("a", 3, 5, NOBODY, {"b": News(False, frozenset("ab"))})
-        assert (decision.step, decision.why) == (Step.WAIT, "for 1 more of the 3 nodes needed to form the cluster")
+        assert (decision.step, decision.why) == (
+            FoundingStep.WAIT,
+            "for 1 more of the 3 nodes needed to form the cluster",
+        )
 
     def test_nodes_that_do_not_see_each_other_promise_nothing(self) -> None:
         others = {"b": News(False, ABC), "c": News(False, frozenset("ac"))}
-        assert decide("a", 3, 5, NOBODY, others).step is Step.WAIT
+        assert decide("a", 3, 5, NOBODY, others).step is FoundingStep.WAIT
 
     def test_cluster_is_founded_once_all_founders_have_promised_the_same(self) -> None:
         promised = News(False, ABC, ABC, 5)
-        assert decide("a", 3, 5, ABC, {"b": promised, "c": News(False, ABC, NOBODY, 5)}).step is Step.WAIT
-        assert decide("a", 3, 5, ABC, {"b": promised, "c": promised}) == FoundingDecision(Step.FOUND, ABC)
+        assert decide("a", 3, 5, ABC, {"b": promised, "c": News(False, ABC, NOBODY, 5)}).step is FoundingStep.WAIT
+        assert decide("a", 3, 5, ABC, {"b": promised, "c": promised}) == FoundingDecision(FoundingStep.FOUND, ABC)
 
     def test_node_that_meets_a_state_joins_whatever_it_promised(self) -> None:
         others = {"b": News(True), "c": News(False, ABC, ABC, 5)}
-        assert decide("a", 3, 5, NOBODY, others).step is Step.JOIN
-        assert decide("a", 3, 5, ABC, others).step is Step.JOIN
+        assert decide("a", 3, 5, NOBODY, others).step is FoundingStep.JOIN
+        assert decide("a", 3, 5, ABC, others).step is FoundingStep.JOIN
 
     def test_promise_of_others_is_taken_up_rather_than_another_one_made(self) -> None:
         others = {"b": News(False, ABC, ABC, 5), "c": News(False, ABC), "0": News(False, ABC)}
-        assert decide("a", 3, 5, NOBODY, others) == FoundingDecision(Step.PROMISE, ABC)
+        assert decide("a", 3, 5, NOBODY, others) == FoundingDecision(FoundingStep.PROMISE, ABC)
 
     def test_of_more_founders_than_may_vote_the_first_do_and_the_others_learn(self) -> None:
         assert first_members(frozenset("edcba"), 3) == Members(ABC, frozenset("de"))
@@ -48,31 +51,31 @@ class TestFounding:
         others = {"b": News(False, ABC, ABC, 1), "c": News(False, ABC, ABC, 2)}
         decision = decide("a", 3, 2, ABC, others)
         assert (decision.step, decision.why) == (
-            Step.WAIT,
+            FoundingStep.WAIT,
             "because VOTERS is 1 at b and 2 here: use one value on all nodes",
         )
         others["b"] = News(False, ABC, ABC, 2)
-        assert decide("a", 3, 2, ABC, others).step is Step.FOUND
+        assert decide("a", 3, 2, ABC, others).step is FoundingStep.FOUND
 
     def test_voters_that_are_more_than_founders_need_not_agree(self) -> None:
         others = {node: News(False, ABC, ABC, 3) for node in "bc"}
-        assert decide("a", 3, 5, ABC, others).step is Step.FOUND
+        assert decide("a", 3, 5, ABC, others).step is FoundingStep.FOUND
 
     def test_surplus_node_waits_for_the_others(self) -> None:
         others = {node: News(False, frozenset("abcd")) for node in "abc"}
-        assert decide("d", 3, 5, NOBODY, others).step is Step.WAIT
+        assert decide("d", 3, 5, NOBODY, others).step is FoundingStep.WAIT
 
     @pytest.mark.parametrize("promised", [NOBODY, ABC])
     def test_nobody_promises_or_founds_while_an_address_has_not_answered(self, promised: frozenset[str]) -> None:
         others = {node: News(False, ABC, ABC, 5) for node in "bc"}
         decision = decide("a", 3, 5, promised, others, {"old:1": "timed out"})
-        assert decision.step is Step.WAIT
+        assert decision.step is FoundingStep.WAIT
         assert "for an answer from old:1 (timed out)" in decision.why
-        assert decide("a", 3, 5, promised, {"b": News(True)}, {"old:1": "timed out"}).step is Step.JOIN
+        assert decide("a", 3, 5, promised, {"b": News(True)}, {"old:1": "timed out"}).step is FoundingStep.JOIN
 
     def test_torn_promises_are_told(self) -> None:
         decision = decide("a", 2, 5, frozenset("ab"), {"b": News(False, ABC, frozenset("bc"), 5)})
-        assert decision.step is Step.WAIT
+        assert decision.step is FoundingStep.WAIT
         assert "delete its DATA_DIR" in decision.why
 
     @pytest.mark.parametrize("seed", range(200))
@@ -91,10 +94,10 @@ class TestFounding:
             if me in founded:
                 continue
             decision = decide(me, 3, 5, promised[me], heard[me])
-            if decision.step is Step.PROMISE:
+            if decision.step is FoundingStep.PROMISE:
                 assert not promised[me]
                 promised[me] = decision.nodes
-            elif decision.step is Step.FOUND:
+            elif decision.step is FoundingStep.FOUND:
                 founded[me] = decision.nodes
         for one in founded.values():
             for other_set in founded.values():

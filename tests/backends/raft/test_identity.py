@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import pytest
 
-from dref_django.backends.raft.cluster.identity import Identity, Kinship, Peer
+from dref_django.backends.raft.cluster.identity import Kinship, NodeIdentity, Peer
 from dref_django.backends.raft.core.messages import Members
 
 
-def node(name: str, cluster: str, voters: str, since: int = 0, life: str = "first") -> Identity:
+def node(name: str, cluster: str, voters: str, since: int = 0, life: str = "first") -> NodeIdentity:
     """Node ids are single letters."""
-    identity = Identity(name, life, cluster, Members(frozenset(voters)))
+    identity = NodeIdentity(name, life, cluster, Members(frozenset(voters)))
     identity.since = since
     return identity
 
 
-def meet(*nodes: Identity) -> None:
+def meet(*nodes: NodeIdentity) -> None:
     """Each probes all, in two rounds."""
     for _ in range(2):
         for one in nodes:
@@ -23,7 +23,7 @@ def meet(*nodes: Identity) -> None:
                 one.note(str(address), other.describe())
 
 
-def stopping(*nodes: Identity) -> list[bool]:
+def stopping(*nodes: NodeIdentity) -> list[bool]:
     meet(*nodes)
     return [bool(each.why_stop()) for each in nodes]
 
@@ -70,7 +70,7 @@ def test_a_new_node_joins_the_larger_cluster():
     assert new.cluster == "A"
 
 
-def empty(name: str, cluster: str, voters: str, since: int = 0) -> Identity:
+def empty(name: str, cluster: str, voters: str, since: int = 0) -> NodeIdentity:
     identity = node(name, cluster, voters, since)
     identity.has_values = lambda: False
     return identity

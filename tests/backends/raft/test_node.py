@@ -18,12 +18,12 @@ from dref_django.backends.raft.cluster.recovery import recover
 from dref_django.backends.raft.feeds import Subscriber
 from dref_django.backends.raft.node.host import Host
 from dref_django.backends.raft.node.host_lock import HostLock
-from dref_django.backends.raft.options import Options, read_options
+from dref_django.backends.raft.options import RaftOptions, read_options
 from tests.support.patience import PATIENCE
 
 
 @pytest.fixture
-def options(tmp_path: Path) -> Options:
+def options(tmp_path: Path) -> RaftOptions:
     return read_options(Params(options={"DATA_DIR": str(tmp_path)}), {})
 
 
@@ -31,7 +31,7 @@ def ignore(*_: object) -> None: ...
 
 
 @asynccontextmanager
-async def running(options: Options) -> AsyncIterator[tuple[Host, asyncio.Queue[str]]]:
+async def running(options: RaftOptions) -> AsyncIterator[tuple[Host, asyncio.Queue[str]]]:
     """A node, and the epochs that a subscriber receives who is there from its start."""
     epochs: asyncio.Queue[str] = asyncio.Queue()
     lock = HostLock.take(options.data_dir)
@@ -46,7 +46,7 @@ async def running(options: Options) -> AsyncIterator[tuple[Host, asyncio.Queue[s
             await asyncio.gather(task, return_exceptions=True)
 
 
-async def test_subscriber_gets_a_new_epoch_after_a_recovery(options: Options) -> None:
+async def test_subscriber_gets_a_new_epoch_after_a_recovery(options: RaftOptions) -> None:
     async with running(options) as (_, epochs):
         before = await epochs.get()
     recover(options)
@@ -56,7 +56,7 @@ async def test_subscriber_gets_a_new_epoch_after_a_recovery(options: Options) ->
 
 
 @pytest.mark.parametrize(("has_state", "answers"), [(False, 1), (True, 0)])
-async def test_only_a_new_node_gets_an_answer_to_its_news(options: Options, has_state: bool, answers: int) -> None:
+async def test_only_a_new_node_gets_an_answer_to_its_news(options: RaftOptions, has_state: bool, answers: int) -> None:
     """Two members that answered each other would never stop."""
     async with running(options) as (host, _):
         with patch.object(Network, "send") as send:

@@ -28,7 +28,7 @@ from dref_django.backends.raft.node import claim
 from dref_django.backends.raft.node.host import Host
 from dref_django.backends.raft.node.host_lock import HostLock, socket_path
 from dref_django.backends.raft.node.state_machine import CannotApply
-from dref_django.backends.raft.options import Options, Role
+from dref_django.backends.raft.options import ConfiguredRole, RaftOptions
 from dref_django.core.concurrency.backoff import Backoff
 from dref_django.core.concurrency.supervisor import Supervisor
 from dref_django.core.concurrency.threads import native_selector, start_native_thread
@@ -60,7 +60,7 @@ LONG_LIVED_COMMANDS: Final = frozenset((
 class Attachment:
     """Started by `acquire`. Methods run on the attachment's own loop, except those "from any thread"."""
 
-    def __init__(self, options: Options) -> None:
+    def __init__(self, options: RaftOptions) -> None:
         self.options = replace(options, is_one_off=is_short_lived(), is_lasting=lambda: self.is_lasting)
         self.is_lasting = options.has_priority or _is_long_lived_command()
         """Also set when the process begins to serve."""
@@ -103,7 +103,7 @@ class Attachment:
 
     def take_over(self) -> None:
         """From now on this process takes the node over from any host, except from one that has called this too."""
-        if self.options.role is not Role.CLIENT:
+        if self.options.role is not ConfiguredRole.CLIENT:
             self.post(self._is_dedicated.set)
 
     def stop(self) -> None:
@@ -185,7 +185,7 @@ class Attachment:
     def _may_host(self) -> bool:
         if self._is_dedicated.is_set():
             return not self._outdated
-        if self.options.role is Role.CLIENT or time.monotonic() < self._may_host_at:
+        if self.options.role is ConfiguredRole.CLIENT or time.monotonic() < self._may_host_at:
             return False
         return not claim.is_made(self.options.data_dir)
 
@@ -238,7 +238,9 @@ class Attachment:
 
     async def _serve_with(self, service: Host | HostConnection) -> None:
         self._service, self.trouble = service, ""
-        if self.options.role is not Role.CLIENT and service.node_id != self._last_node:  # DATA_DIR has other data
+        if (
+            self.options.role is not ConfiguredRole.CLIENT and service.node_id != self._last_node
+        ):  # DATA_DIR has other data
             self.caller.forget_session()
         self._last_node = service.node_id
         self._note_session(self.caller.session)
@@ -293,7 +295,7 @@ _of_the_parent: list[object] = []
 """Objects that a forked child inherited and must neither close nor garbage-collect: database, sockets, lock."""
 
 
-def acquire(options: Options) -> Attachment:
+def acquire(options: RaftOptions) -> Attachment:
     """Returns this process's attachment for these options. Each call needs a matching `release`."""
     with _mutex:
         found = _attachments.get(options.place)

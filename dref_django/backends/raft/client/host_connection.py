@@ -19,7 +19,7 @@ from dref_django.backends.raft.cluster.network import CLIENT
 from dref_django.backends.raft.encoding import WireError, decode_events
 from dref_django.backends.raft.feeds import Subscriber
 from dref_django.backends.raft.node.host_lock import socket_path, why_waiting
-from dref_django.backends.raft.options import Options, Role
+from dref_django.backends.raft.options import ConfiguredRole, RaftOptions
 from dref_django.backends.raft.requests import Answer, Answered, Ask, Question, ignore, pack_question
 from dref_django.backends.raft.transport import Channel, TransportError, dial
 from dref_django.core.concurrency.jitter import rng
@@ -60,11 +60,11 @@ class HostConnection:
         self._subscribers: dict[int, Subscriber] = {}
 
     @classmethod
-    async def open(cls, options: Options, last: str = "") -> Self:
+    async def open(cls, options: RaftOptions, last: str = "") -> Self:
         """Connects to the process that hosts this machine's node. With the role `client`, connects to any node, and
         tries the address `last` only after all others. Raises `NoHost`."""
         hello, secrets = {"role": CLIENT}, options.secrets
-        if options.role is not Role.CLIENT:
+        if options.role is not ConfiguredRole.CLIENT:
             try:
                 return cls(await dial(socket_path(options.data_dir), secrets, hello))
             except (OSError, TransportError) as error:

@@ -7,7 +7,7 @@ import logging
 from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.raft.backend import RaftBackend
-from dref_django.backends.raft.options import Role
+from dref_django.backends.raft.options import ConfiguredRole
 
 logger = logging.getLogger("dref_django")
 
@@ -21,7 +21,7 @@ def join(alias: str) -> None:
         if (
             isinstance(backend, RaftBackend)
             and not backend.options.is_alone
-            and backend.options.role is not Role.CLIENT
+            and backend.options.role is not ConfiguredRole.CLIENT
         ):
             backend.attach().is_lasting = True
     except Exception:

@@ -12,7 +12,7 @@ from django.core.checks import CheckMessage, Error, Info, Warning  # noqa: A004
 from dref_django.backends.raft.cluster.identity import STEPS
 from dref_django.backends.raft.core.membership import quorum
 from dref_django.backends.raft.node.roster import AWAY_AFTER
-from dref_django.backends.raft.options import Role
+from dref_django.backends.raft.options import ConfiguredRole
 from dref_django.backends.raft.requests import Answer, Ask, Question
 from dref_django.exceptions import DRefError, Unavailable
 
@@ -194,7 +194,7 @@ def verify(backend: RaftBackend, timeout: float) -> None:
 
     It can relay requests earlier. But a deploy that saw it ready then would stop a voter that is still needed.
     """
-    if backend.options.role is Role.CLIENT:
+    if backend.options.role is ConfiguredRole.CLIENT:
         return
     status = inspection.status_through(backend.attach(), timeout)
     if status is not None and status.get("joining"):

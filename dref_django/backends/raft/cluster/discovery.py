@@ -7,7 +7,7 @@ import socket
 from collections.abc import Iterable
 from typing import Final
 
-from dref_django.backends.raft.options import Options
+from dref_django.backends.raft.options import RaftOptions
 from dref_django.backends.raft.transport.resolver import join_address, resolve, split_address
 
 logger = logging.getLogger("dref_django")
@@ -16,14 +16,14 @@ MAX_ADDRESSES: Final = 1000
 """Maximum addresses used per service."""
 
 
-async def find_places(options: Options) -> frozenset[str]:
+async def find_places(options: RaftOptions) -> frozenset[str]:
     """Returns possible node addresses, as "host:port": NODES unchanged (a name is resolved at each dial), and all
     current addresses of SERVICES. This node's own address may be among them."""
     places, _ = await look_up_places(options)
     return places
 
 
-async def look_up_places(options: Options) -> tuple[frozenset[str], dict[str, OSError]]:
+async def look_up_places(options: RaftOptions) -> tuple[frozenset[str], dict[str, OSError]]:
     """As `find_places`, and the error of each service that could not be looked up."""
     found, errors = set(options.nodes), dict[str, OSError]()
     for service in options.services:
@@ -36,7 +36,7 @@ async def look_up_places(options: Options) -> tuple[frozenset[str], dict[str, OS
     return frozenset(found), errors
 
 
-def own_address(options: Options, port: int, places: Iterable[str] = ()) -> str:
+def own_address(options: RaftOptions, port: int, places: Iterable[str] = ()) -> str:
     """Where others reach this node, "host:port": ADVERTISE, or BIND, or the source address of its route to `places`.
 
     `port` is the listening port. Only IP addresses in `places` are used; host names are skipped.

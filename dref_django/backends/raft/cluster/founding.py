@@ -48,7 +48,7 @@ class News(NamedTuple):
             raise ValueError(f"invalid node announcement: {error}") from error
 
 
-class Step(Enum):
+class FoundingStep(Enum):
     WAIT = "wait"
     PROMISE = "promise"
     """Promise to found the cluster with `FoundingDecision.nodes`. Save the promise before announcing it."""
@@ -59,7 +59,7 @@ class Step(Enum):
 
 
 class FoundingDecision(NamedTuple):
-    step: Step
+    step: FoundingStep
     nodes: frozenset[str] = NOBODY
     why: str = ""
     """The reason for waiting, for logs and errors."""
@@ -83,18 +83,18 @@ def decide(
     `unanswered`: the addresses from which there is no news, each with the reason.
     """
     if any(news.has_state for news in others.values()):
-        return FoundingDecision(Step.JOIN)
+        return FoundingDecision(FoundingStep.JOIN)
     decision = _among_empty_nodes(me, expect, voters, promised, others)
     if not unanswered:
         return decision
     places = ", ".join(f"{address} ({reason})" for address, reason in sorted(unanswered.items())[:MAX_NAMED])
-    if decision.step is Step.WAIT:
+    if decision.step is FoundingStep.WAIT:
         return decision._replace(why=f"{decision.why}, and for an answer from {places}")
     why = (
         f"for an answer from {places}, which may have the cluster's values. Start the node there, or let this host "
         "reach it. If there is none, take the address out of NODES or SERVICES"
     )
-    return FoundingDecision(Step.WAIT, decision.nodes, why)
+    return FoundingDecision(FoundingStep.WAIT, decision.nodes, why)
 
 
 def _among_empty_nodes(
@@ -105,20 +105,20 @@ def _among_empty_nodes(
     for news in others.values():
         if me in news.promised and news.promised <= {me, *others}:
             return FoundingDecision(
-                Step.PROMISE, news.promised
+                FoundingStep.PROMISE, news.promised
             )  # adopt the peer's set: this node's own choice may differ
     nodes = frozenset((me, *others))
     if len(nodes) < expect:
         return FoundingDecision(
-            Step.WAIT, nodes, f"for {expect - len(nodes)} more of the {expect} nodes needed to form the cluster"
+            FoundingStep.WAIT, nodes, f"for {expect - len(nodes)} more of the {expect} nodes needed to form the cluster"
         )
     if len(nodes) > expect:
         nodes = frozenset(sorted(nodes)[:expect])
         if me not in nodes:
-            return FoundingDecision(Step.WAIT, nodes, "for the cluster to be formed by other nodes")
+            return FoundingDecision(FoundingStep.WAIT, nodes, "for the cluster to be formed by other nodes")
     if all(others[node].sees >= nodes for node in nodes - {me}):
-        return FoundingDecision(Step.PROMISE, nodes)
-    return FoundingDecision(Step.WAIT, nodes, "for the nodes of the new cluster to see each other")
+        return FoundingDecision(FoundingStep.PROMISE, nodes)
+    return FoundingDecision(FoundingStep.WAIT, nodes, "for the nodes of the new cluster to see each other")
 
 
 def _with_promise(me: str, voters: int, promised: frozenset[str], others: Mapping[str, News]) -> FoundingDecision:
@@ -126,15 +126,15 @@ def _with_promise(me: str, voters: int, promised: frozenset[str], others: Mappin
     for node in sorted(promised - {me}):
         if node in others and first_members(promised, others[node].voters) != members:
             why = f"because VOTERS is {others[node].voters} at {node} and {voters} here: use one value on all nodes"
-            return FoundingDecision(Step.WAIT, promised, why)
+            return FoundingDecision(FoundingStep.WAIT, promised, why)
     missing = sorted(node for node in promised - {me} if node not in others or others[node].promised != promised)
     if not missing:
-        return FoundingDecision(Step.FOUND, promised)
+        return FoundingDecision(FoundingStep.FOUND, promised)
     torn = [node for node in missing if node in others and others[node].promised]
     if torn:
         why = (
             f"because {', '.join(torn)} is forming a cluster with other nodes: "
             "stop either that node or this one, delete its DATA_DIR and start it again"
         )
-        return FoundingDecision(Step.WAIT, promised, why)
-    return FoundingDecision(Step.WAIT, promised, f"for {', '.join(missing)} to agree to form the cluster")
+        return FoundingDecision(FoundingStep.WAIT, promised, why)
+    return FoundingDecision(FoundingStep.WAIT, promised, f"for {', '.join(missing)} to agree to form the cluster")

@@ -74,7 +74,7 @@ class Kinship(Enum):
 STRANGERS: Final = (Kinship.FOREIGN, Kinship.TWIN)
 
 
-class Identity:
+class NodeIdentity:
     """Who this node is, and whom it has found at its addresses."""
 
     def __init__(self, node: str, life: str, cluster: str = "", members: Members | None = None) -> None:

@@ -16,7 +16,7 @@ from dref_django.backends.raft.core.membership import MembershipHistory
 from dref_django.backends.raft.disk.storage import Storage, StorageError
 from dref_django.backends.raft.node.host import DATABASE
 from dref_django.backends.raft.node.host_lock import HostLock
-from dref_django.backends.raft.options import Options, Role
+from dref_django.backends.raft.options import ConfiguredRole, RaftOptions
 from dref_django.backends.raft.requests import Answer, Ask, Question, pack_question
 from dref_django.backends.raft.transport import TransportError, dial
 from dref_django.core.concurrency.futures import Future
@@ -39,9 +39,9 @@ RETRY: Final = 0.05
 """Seconds between two attempts to ask."""
 
 
-def lacks_node(options: Options) -> bool:
+def lacks_node(options: RaftOptions) -> bool:
     """Whether the first use of the back end would create a node here, and perhaps found a cluster."""
-    if options.role is Role.CLIENT:
+    if options.role is ConfiguredRole.CLIENT:
         return False
     try:
         return not (options.data_dir / DATABASE).exists()
@@ -49,7 +49,7 @@ def lacks_node(options: Options) -> bool:
         return False
 
 
-def no_node(options: Options) -> str:
+def no_node(options: RaftOptions) -> str:
     return f"there is no node in {options.data_dir} yet; the site creates it when it first needs it"
 
 
@@ -64,14 +64,14 @@ def visiting(backend: RaftBackend) -> Iterator[RaftBackend]:
     elif backend.options.is_alone:
         raise Unavailable(no_node(backend.options))
     else:
-        options = {**backend.params.options, "ROLE": Role.CLIENT.value}
+        options = {**backend.params.options, "ROLE": ConfiguredRole.CLIENT.value}
         with closing(type(backend)(replace(backend.params, options=options))) as client:
             yield client
 
 
 def all_statuses(backend: RaftBackend, timeout: float) -> dict[str, NodeStatus]:
     """By node id: of this host's node, the nodes in the settings, and the nodes that any of them knows."""
-    found = {} if backend.options.role is Role.CLIENT else _local(backend, timeout)
+    found = {} if backend.options.role is ConfiguredRole.CLIENT else _local(backend, timeout)
     if not backend.options.is_alone:
         found |= statuses_at(backend, (), timeout, with_settings=True)
         unheard = [address for node, address in known_addresses(found).items() if node not in found]
@@ -107,7 +107,7 @@ def statuses_at(
     return {status["node"]: status for status in answers.result() if status is not None}
 
 
-async def _ask_node(options: Options, address: str, timeout: float) -> NodeStatus | None:
+async def _ask_node(options: RaftOptions, address: str, timeout: float) -> NodeStatus | None:
     try:
         async with asyncio.timeout(timeout):
             channel = await dial(address, options.secrets, {"role": CLIENT}, tls=options.dial_tls)
@@ -144,7 +144,7 @@ def _local(backend: RaftBackend, timeout: float) -> dict[str, NodeStatus]:
     return {}
 
 
-def _read_folder(options: Options) -> NodeStatus | None:
+def _read_folder(options: RaftOptions) -> NodeStatus | None:
     """None if the folder is in use or cannot be read. The attachment's `trouble` then says why."""
     try:
         if lacks_node(options) or (lock := HostLock.take(options.data_dir)) is None:

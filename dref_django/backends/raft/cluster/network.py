@@ -20,7 +20,7 @@ import msgpack
 from dref_django.backends.raft.core.messages import Members
 from dref_django.backends.raft.disk.disk_thread import Disk
 from dref_django.backends.raft.disk.storage import Storage
-from dref_django.backends.raft.options import Options
+from dref_django.backends.raft.options import RaftOptions
 from dref_django.backends.raft.transport import Acceptor, Back, Channel, Hello, PeerConnections, TransportError, dial
 from dref_django.backends.raft.transport.resolver import join_address
 from dref_django.core.concurrency.supervisor import Supervisor
@@ -28,8 +28,8 @@ from dref_django.core.store import VERSION
 from dref_django.exceptions import DRefError
 
 from .discovery import find_places, own_address
-from .founding import NOBODY, News, Step, decide, first_members
-from .identity import STEPS, STRANGERS, Identity, Kinship, Peer
+from .founding import NOBODY, FoundingStep, News, decide, first_members
+from .identity import STEPS, STRANGERS, Kinship, NodeIdentity, Peer
 from .membership import is_extra
 from .survey import PROBE, Survey, answer_probe
 
@@ -78,10 +78,10 @@ class Network:
     Call `open`, `look_around`, and `begin` once the identity allows it. Until then only probes are answered.
     """
 
-    def __init__(self, options: Options, node_id: str, identity: Identity | None = None) -> None:
+    def __init__(self, options: RaftOptions, node_id: str, identity: NodeIdentity | None = None) -> None:
         """Without an `identity`, the node has no data."""
         self.node_id = node_id
-        self.identity = identity or Identity(node_id, secrets.token_hex(8))
+        self.identity = identity or NodeIdentity(node_id, secrets.token_hex(8))
         self.receive: Callable[[str, bytes, Back], None] = self._receive_news
         self.serve: Callable[[Channel], Awaitable[None]] | None = None
         """Serves a client. While it is None (the node has not started), clients are disconnected."""
@@ -329,19 +329,19 @@ class Network:
             unanswered = self.survey.unanswered(sees)
             decision = decide(self.node_id, expect, voters, promised, others, unanswered)
             match decision.step:
-                case Step.JOIN:
+                case FoundingStep.JOIN:
                     return Members()
-                case Step.PROMISE:
+                case FoundingStep.PROMISE:
                     await disk.run(storage.note, FOUNDERS, msgpack.packb(sorted(decision.nodes)))
                     promised = decision.nodes
                     continue
-                case Step.WAIT:
+                case FoundingStep.WAIT:
                     report(f"waiting {decision.why}")
                     if unanswered and len(sees) >= expect and loop.time() >= warn_at:
                         logger.warning("dref: the Raft node in %s is waiting %s.", self._options.data_dir, decision.why)
                         warn_at = math.inf
             self._send_all(News(False, sees, promised, voters))
-            if decision.step is Step.FOUND:
+            if decision.step is FoundingStep.FOUND:
                 if spare := self.survey.spare():
                     logger.warning(WITHOUT_SPARES, ", ".join(spare))
                 return first_members(decision.nodes, voters)

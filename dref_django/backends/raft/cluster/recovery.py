@@ -9,7 +9,7 @@ from dref_django.backends.raft.disk.storage import Storage
 from dref_django.backends.raft.node.host import DATABASE
 from dref_django.backends.raft.node.host_lock import HostLock
 from dref_django.backends.raft.node.state_machine import Kind, plain_entry
-from dref_django.backends.raft.options import Options
+from dref_django.backends.raft.options import RaftOptions
 from dref_django.exceptions import DRefError
 
 
@@ -17,7 +17,7 @@ class NotRecovered(DRefError):
     """This node cannot be made a cluster of one; the message says why. Nothing was changed."""
 
 
-def recover(options: Options) -> str:
+def recover(options: RaftOptions) -> str:
     """Makes this machine's node the only member, with its whole log, under a new cluster id.
 
     The node must not run. Returns a sentence about what was done; raises `NotRecovered`, `StorageError`.

@@ -16,12 +16,12 @@ from typing import Final
 
 import msgpack
 
-from dref_django.backends.raft.options import Options
+from dref_django.backends.raft.options import RaftOptions
 from dref_django.backends.raft.transport import Channel, Hello, TransportError, dial
 from dref_django.core.concurrency.backoff import Backoff
 
 from .discovery import MAX_ADDRESSES, look_up_places
-from .identity import Identity, Kinship, Peer
+from .identity import Kinship, NodeIdentity, Peer
 
 logger = logging.getLogger("dref_django")
 
@@ -40,7 +40,11 @@ class Survey:
     """Runs on the network's loop. `answered(address, peer)` is called for each answer that `identity` has noted."""
 
     def __init__(
-        self, options: Options, identity: Identity, hello: Callable[[], Hello], answered: Callable[[str, Peer], None]
+        self,
+        options: RaftOptions,
+        identity: NodeIdentity,
+        hello: Callable[[], Hello],
+        answered: Callable[[str, Peer], None],
     ) -> None:
         self.has_probed = asyncio.Event()
         """Set once every address has been probed."""

@@ -14,13 +14,13 @@ from typing import Final
 
 import msgpack
 
-from dref_django.backends.raft.cluster.identity import Identity, Peer
+from dref_django.backends.raft.cluster.identity import NodeIdentity, Peer
 from dref_django.backends.raft.cluster.network import ROUND, Network
 from dref_django.backends.raft.core.messages import EntryKind, LogEntry, Members
 from dref_django.backends.raft.disk.disk_thread import Disk
 from dref_django.backends.raft.disk.storage import Storage
 from dref_django.backends.raft.encoding import decode_commands
-from dref_django.backends.raft.options import Options
+from dref_django.backends.raft.options import RaftOptions
 from dref_django.backends.raft.requests import BatchRequest
 from dref_django.core.concurrency.supervisor import Supervisor
 from dref_django.exceptions import DRefError
@@ -50,7 +50,7 @@ SHORT_ARRAY: Final = range(0x90, 0xA0)
 class Admission:
     """Reads the disk, so make it on the disk's thread. `machine`: the state in the storage's snapshot."""
 
-    def __init__(self, options: Options, storage: Storage, disk: Disk, machine: StateMachine) -> None:
+    def __init__(self, options: RaftOptions, storage: Storage, disk: Disk, machine: StateMachine) -> None:
         self._storage = storage
         self._disk = disk
         self._places = sorted([*options.nodes, *options.services])
@@ -59,7 +59,7 @@ class Admission:
         cluster, members = _read_log(storage, machine.cluster_id)
         if storage.last_index and noted and (not cluster or storage.node_id not in members):
             cluster = noted  # a new node's log may end before a recovery that gave the cluster this id
-        self.identity = Identity(storage.node_id, secrets.token_hex(8), cluster, members)
+        self.identity = NodeIdentity(storage.node_id, secrets.token_hex(8), cluster, members)
         self._had_values = machine.has_values or any(map(_stores_value, storage.entries()))
         self.identity.has_values = lambda: self._had_values
         if (noted, places) == (cluster, self._places):  # a recovery, or other addresses, end the matter

@@ -20,7 +20,7 @@ from dref_django.backends.raft.core.ready import Config
 from dref_django.backends.raft.disk.disk_thread import Disk
 from dref_django.backends.raft.disk.storage import Storage
 from dref_django.backends.raft.feeds import Subscriber
-from dref_django.backends.raft.options import Options
+from dref_django.backends.raft.options import RaftOptions
 from dref_django.backends.raft.requests import Answer, Answered, Ask, Question, Responder
 from dref_django.backends.raft.transport import Acceptor, Channel
 from dref_django.backends.raft.transport.peer_process import PeerProcess
@@ -47,7 +47,9 @@ LOCK_CHECK = 0.5
 class Host:
     """Serves the other processes of the machine, and its own process too. Runs on the attachment's loop."""
 
-    def __init__(self, options: Options, lock: HostLock, node: Node, network: Network, admission: Admission) -> None:
+    def __init__(
+        self, options: RaftOptions, lock: HostLock, node: Node, network: Network, admission: Admission
+    ) -> None:
         self._socket = socket_path(options.data_dir)
         self.node_id = node.node_id
         self._is_alone = options.is_alone
@@ -61,7 +63,7 @@ class Host:
 
     @classmethod
     @asynccontextmanager
-    async def open(cls, options: Options, lock: HostLock, report: Callable[[str], None]) -> AsyncIterator[Host]:
+    async def open(cls, options: RaftOptions, lock: HostLock, report: Callable[[str], None]) -> AsyncIterator[Host]:
         """Enters once the node belongs to a cluster; `report` gets the reason for waiting. Releases the lock on exit.
 
         A node with foreign or copied data waits here until an operator acts. Raises `StorageError`, `TransportError`,

@@ -20,7 +20,7 @@ from dref_django.backends.raft.core.errors import RaftError
 from dref_django.backends.raft.core.messages import AddLearner, Change, Message, Promote, Remove
 from dref_django.backends.raft.core.ready import Role
 from dref_django.backends.raft.encoding import decode_message, encode_message
-from dref_django.backends.raft.options import Options
+from dref_django.backends.raft.options import RaftOptions
 from dref_django.backends.raft.requests import Answer, Answered, Ask, BatchRequest, Question, unpack_question
 from dref_django.backends.raft.transport import Back
 
@@ -57,7 +57,7 @@ CHANGES: Final[dict[str, type[Change]]] = {"add": AddLearner, "promote": Promote
 class Node:
     """Answers the processes of this machine."""
 
-    def __init__(self, driver: Driver, network: Network, options: Options, *, founded: bool) -> None:
+    def __init__(self, driver: Driver, network: Network, options: RaftOptions, *, founded: bool) -> None:
         self.driver = driver
         self.node_id = driver.raft.status().node_id
         self._network = network

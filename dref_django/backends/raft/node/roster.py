@@ -13,7 +13,7 @@ import msgpack
 from dref_django.backends.raft.cluster.membership import Rules, Situation
 from dref_django.backends.raft.cluster.network import Network
 from dref_django.backends.raft.core.ready import Role
-from dref_django.backends.raft.options import Options
+from dref_django.backends.raft.options import RaftOptions
 from dref_django.backends.raft.requests import Answer, Answered, Ask, Question
 
 from .driver import Driver
@@ -33,7 +33,7 @@ LEAVE_RETRY: Final = 0.02
 class Roster:
     """Runs on the node's loop. `tick` is the number of seconds between two ticks of the core."""
 
-    def __init__(self, driver: Driver, network: Network, options: Options, tick: float) -> None:
+    def __init__(self, driver: Driver, network: Network, options: RaftOptions, tick: float) -> None:
         self.ask: Callable[[Question, Answered], None] = lambda question, answered: answered(Answer.REFUSED, b"")
         """Asks the leader, whichever node that is."""
         self._driver = driver

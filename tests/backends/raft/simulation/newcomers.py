@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from random import Random
 
-from dref_django.backends.raft.cluster.founding import NOBODY, News, Step, decide
+from dref_django.backends.raft.cluster.founding import NOBODY, FoundingStep, News, decide
 from dref_django.backends.raft.cluster.identity import STEPS as STEPS_OUT
-from dref_django.backends.raft.cluster.identity import Identity
+from dref_django.backends.raft.cluster.identity import NodeIdentity
 from dref_django.backends.raft.core.messages import Members
 
 from .checkers import Violation
@@ -31,7 +31,7 @@ class Host:
         self.name = name
         self.promised = NOBODY
         self.news: dict[str, News] = {}
-        self.identity = Identity(name, "life", cluster, Members(voters))
+        self.identity = NodeIdentity(name, "life", cluster, Members(voters))
         self.identity.has_values = lambda: cluster == FIRST
 
     def restart(self) -> None:
@@ -110,12 +110,12 @@ class Newcomers:
     def _found(self, host: Host, unanswered: dict[str, str]) -> None:
         identity = host.identity
         decision = decide(host.name, self._expect, 5, host.promised, host.news, unanswered)
-        if decision.step is Step.PROMISE:
+        if decision.step is FoundingStep.PROMISE:
             host.promised = decision.nodes
-        elif decision.step is Step.FOUND:
+        elif decision.step is FoundingStep.FOUND:
             self._check(self._is_apart and self._absence != "silent", "a second cluster was founded")
             identity.cluster, identity.members = "+".join(sorted(decision.nodes)), Members(decision.nodes)
             identity.has_values = lambda: self._is_written
             self._has_founded = True
-        elif decision.step is Step.JOIN:
+        elif decision.step is FoundingStep.JOIN:
             identity.cluster = next(identity.found[name].cluster for name, news in host.news.items() if news.has_state)

@@ -32,7 +32,7 @@ _NOTHING: Final[Mapping[str, Any]] = {}
 _assignments: Final[ContextVar[Mapping[str, FilterExpression]]] = ContextVar("dref_assignments", default=_NOTHING)
 """Those of the innermost `{% with %}` or `{% include ... with %}`."""
 _origins: Final[ContextVar[Mapping[str, Called]]] = ContextVar("dref_origins", default=_NOTHING)
-"""The refs whose values that tag and those around it have assigned, by the name of the variable."""
+"""Maps each variable of that tag, and of the tags around it, to the ref that its value came from."""
 
 _get_called: Final = last_called.get
 _get_origins: Final = _origins.get

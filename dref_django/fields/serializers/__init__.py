@@ -2,6 +2,8 @@
 
 Django's serializers write only fields that have columns. Loading needs no extra code: Django's deserializers pass every
 field to the constructor, and those values are written when the row is saved.
+
+Begin with `WithRefs` below. Each other file mixes it into one of Django's formats.
 """
 
 from __future__ import annotations

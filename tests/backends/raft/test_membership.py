@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from dref_django.backends.raft.cluster.membership import MAX_AWAY, Rules, Situation
+from dref_django.backends.raft.cluster.membership import MAX_AWAY, MembershipRules, Situation
 from dref_django.backends.raft.core.messages import AddLearner, Demote, Members, Promote, Remove
-from dref_django.backends.raft.core.ready import PeerStatus, Role, Status
+from dref_django.backends.raft.core.ready import PeerStatus, RaftStatus, Role
 
 AWAY, LOST = 20, 100
 
@@ -16,11 +16,13 @@ def peer(*, silent=0, caught_up=True):
 def leader(voters, learners="", pending=False, **peers):
     members = Members(frozenset(voters), frozenset(learners))
     everybody = {node: peers.get(node, peer()) for node in voters + learners if node != "a"}
-    return Status("a", Role.LEADER, 1, "a", 1, 1, 1, 0, members, pending, None, everybody)
+    return RaftStatus("a", Role.LEADER, 1, "a", 1, 1, 1, 0, members, pending, None, everybody)
 
 
 def situation(status, reachable, *, preferred="", leaving="", one_off="", voters=5):
-    return Situation(status, Rules(voters, AWAY, LOST), set(reachable), set(preferred), set(leaving), set(one_off))
+    return Situation(
+        status, MembershipRules(voters, AWAY, LOST), set(reachable), set(preferred), set(leaving), set(one_off)
+    )
 
 
 def change(status, reachable, **more):

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 from dref_django.backends.raft.core.membership import quorum
 from dref_django.backends.raft.core.messages import AddLearner, Change, Demote, Promote, Remove
-from dref_django.backends.raft.core.ready import Role, Status
+from dref_django.backends.raft.core.ready import RaftStatus, Role
 
 FLOOR: Final = 3
 """No fewer voters are left: a learner is promoted before the third loses its vote. Two voters would be stuck for good
@@ -27,7 +27,7 @@ MAX_AWAY: Final = 10
 """Maximum learners that are away. Each new leader counts their silence anew, so frequent deploys would pile them up."""
 
 
-class Rules(NamedTuple):
+class MembershipRules(NamedTuple):
     voters: int
     """How many should vote."""
     away_ticks: int
@@ -59,8 +59,8 @@ class Situation:
 
     def __init__(
         self,
-        status: Status,
-        rules: Rules,
+        status: RaftStatus,
+        rules: MembershipRules,
         reachable: Collection[str],
         preferred: Collection[str] = (),
         leaving: Collection[str] = (),

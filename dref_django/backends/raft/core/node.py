@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from .errors import NotLeader
 from .leader import LeaderRole
 from .messages import Change, EntryKind, HardState, LogEntry, Members, Message, Snapshot
-from .ready import Config, Dice, Ready, Role, Status
+from .ready import Config, Dice, RaftStatus, Ready, Role
 from .replica import Replica
 
 MAX_COMMITTED = 4096
@@ -232,10 +232,10 @@ class Raft:
 
     # Status
 
-    def status(self) -> Status:
+    def status(self) -> RaftStatus:
         replica, log, role = self._replica, self._replica.log, self._replica.role
         leader = role if isinstance(role, LeaderRole) else None
-        return Status(
+        return RaftStatus(
             node_id=replica.node_id,
             role=role.name,
             term=replica.term,

@@ -89,7 +89,7 @@ class PeerStatus(NamedTuple):
     """Whether the peer has enough of the log to be promoted."""
 
 
-class Status(NamedTuple):
+class RaftStatus(NamedTuple):
     node_id: str
     role: Role
     term: int

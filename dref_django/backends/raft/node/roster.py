@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import msgpack
 
-from dref_django.backends.raft.cluster.membership import Rules, Situation
+from dref_django.backends.raft.cluster.membership import MembershipRules, Situation
 from dref_django.backends.raft.cluster.network import Network
 from dref_django.backends.raft.core.ready import Role
 from dref_django.backends.raft.options import RaftOptions
@@ -38,7 +38,7 @@ class Roster:
         """Asks the leader, whichever node that is."""
         self._driver = driver
         self._network = network
-        self._rules = Rules(options.voters, round(AWAY_AFTER / tick), round(REMOVE_AFTER / tick))
+        self._rules = MembershipRules(options.voters, round(AWAY_AFTER / tick), round(REMOVE_AFTER / tick))
         self._loop = asyncio.get_running_loop()
         self._leaving: dict[str, float] = {}  # nodes that are about to stop, and when their request ends
         status = driver.raft.status()

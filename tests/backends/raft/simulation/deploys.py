@@ -12,11 +12,11 @@ from contextlib import suppress
 from dataclasses import replace
 from random import Random
 
-from dref_django.backends.raft.cluster.membership import Rules, Situation, is_extra
+from dref_django.backends.raft.cluster.membership import MembershipRules, Situation, is_extra
 from dref_django.backends.raft.core.errors import RaftError
 from dref_django.backends.raft.core.membership import quorum
 from dref_django.backends.raft.core.messages import Demote
-from dref_django.backends.raft.core.ready import Role, Status
+from dref_django.backends.raft.core.ready import RaftStatus, Role
 
 from .checkers import Violation
 from .disk import Disk
@@ -45,7 +45,7 @@ class Deploy(World):
         random = Random(seed)
         self.plan = PLANS[seed % len(PLANS)]
         self.has_faults = self.plan != "all at once" and random.random() < 0.5
-        self.rules = Rules(voters=random.choice((3, 5, 5)), away_ticks=5, lost_ticks=60)
+        self.rules = MembershipRules(voters=random.choice((3, 5, 5)), away_ticks=5, lost_ticks=60)
         drawn = Scenario.draw(random)
         faults = tuple(kind for kind in drawn.faults if kind != "change members") or ("crash",)
         scenario = replace(drawn, nodes=nodes, clients=2, think=15.0, faults=faults, fault_every=80.0)
@@ -80,7 +80,7 @@ class Deploy(World):
 
     # What the nodes do
 
-    def _leaders(self) -> list[tuple[Host, Status]]:
+    def _leaders(self) -> list[tuple[Host, RaftStatus]]:
         """The latest one first."""
         running = [(host, host.raft.status()) for host in self.hosts.values() if host.raft]
         leaders = [each for each in running if each[1].role is Role.LEADER and each[0].paused_until <= self.now]
@@ -95,7 +95,7 @@ class Deploy(World):
             and not {(leader, name), (name, leader)} <= self.blocked
         }
 
-    def _situation(self, status: Status) -> Situation:
+    def _situation(self, status: RaftStatus) -> Situation:
         leader = status.node_id
         leaving = self._leaving.get(leader, ())
         return Situation(status, self.rules, self._reachable(leader), leaving=leaving, one_off=self._one_off)

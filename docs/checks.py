@@ -24,7 +24,7 @@ INTRODUCTION = """\
 [`dref doctor`](commandline.md#doctor) runs both. Each message names the cause or says what to do.
 """
 SECTIONS = {
-    "Settings and views": ("monitoring/checks", "monitoring/ofrep_checks", "monitoring/route_checks"),
+    "Settings and views": (),
     "Redis": ("backends/redis/",),
     "PostgreSQL": ("backends/postgres/",),
     "The embedded cluster": ("backends/raft/",),
@@ -35,7 +35,7 @@ SECTIONS = {
     "Upgrades": ("compat/",),
     "Only in `dref doctor`": ("management/", "monitoring/probes", "backends/identity/"),
 }
-"""The headings of the page, and how the paths of their modules begin."""
+"""The headings of the page, and how the paths of their modules begin. The first heading has all other modules."""
 
 
 def explanations(source: str) -> Iterator[tuple[list[str], str]]:
@@ -54,12 +54,19 @@ def link(path: re.Match[str]) -> str:
     return f"[{title}](../{path[1]})"
 
 
+def section_of(path: str) -> str:
+    for heading, beginnings in SECTIONS.items():
+        if path.startswith(beginnings):
+            return heading
+    return next(iter(SECTIONS))
+
+
 def page() -> str:
     sources = {path.relative_to(PACKAGE).as_posix(): path.read_text() for path in PACKAGE.rglob("*.py")}
     lines = [INTRODUCTION]
     listed: list[str] = []
-    for heading, beginnings in SECTIONS.items():
-        rows = [row for path, source in sources.items() if path.startswith(beginnings) for row in explanations(source)]
+    for heading in SECTIONS:
+        rows = [row for path, source in sources.items() if section_of(path) == heading for row in explanations(source)]
         lines += [f"## {heading}", "", "| id | means |", "|---|---|"]
         for ids, text in sorted(rows, key=lambda row: row[0][0][-3:]):
             names = ", ".join(f"`{each}`" for each in ids)
@@ -69,7 +76,7 @@ def page() -> str:
         lines.append("")
     reported = {each for source in sources.values() for each in CHECK_ID.findall(source)}
     if wrong := sorted(each for each in reported if listed.count(each) != 1):
-        raise ValueError(f"Each of {wrong} needs exactly one comment '{MARK}...', in a module that SECTIONS covers.")
+        raise ValueError(f"Each of {wrong} needs exactly one comment '{MARK}...'.")
     return "\n".join(lines)
 
 

@@ -51,9 +51,12 @@ def test_callbacks(run):
 
 
 def test_streams(run):
-    codes = examples("watching.md")
+    callback, stream = examples("watching.md")
     for _ in range(TIMES):
-        assert run(*codes)["change"].value == "Sale!"
+        names = run(callback)
+        assert names["printed"].get(timeout=PATIENCE) == "Sale!"  # a stream begins with what its process has heard
+        exec(stream, names)  # noqa: S102
+        assert names["change"].value == "Sale!"
 
 
 def test_locks(run):

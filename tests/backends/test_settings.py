@@ -12,6 +12,7 @@ from dref_django import Counter, backends
 from dref_django.backends import Backend, Params
 from dref_django.backends import settings as conf
 from dref_django.backends.memory import MemoryBackend
+from dref_django.backends.settings import imported
 from dref_django.core.process import lifecycle
 
 MEMORY = conf.SHORT_NAMES["memory"]
@@ -167,3 +168,9 @@ class TestFollowing:
         assert mine in discarded
         assert closed == [mine]
         backends.install("default", before)
+
+
+def test_dotted_path_in_a_setting_is_imported_or_refused_by_the_settings_name() -> None:
+    assert imported("DREF_HOOK", ' "builtins.print"\n') is imported("DREF_HOOK", print) is print
+    with pytest.raises(ImproperlyConfigured, match=r"^DREF_HOOK: 'builtins\.prnt' cannot be imported"):
+        imported("DREF_HOOK", "builtins.prnt")

@@ -65,12 +65,17 @@ class CacheEntry:
     readers: list[Reader] = field(default_factory=list)
     peeked: bool = False
     waiting: list[asyncio.Future[None]] = field(default_factory=list)
-    """Done when the value is known, or the entry is forgotten."""
+    """Done when the entry has moved, or is forgotten."""
     early: dict[int, Notice] = field(default_factory=dict)
     """Notifications that arrived before their predecessor, keyed by base version."""
     announced: int = 0
     """A version that was announced without its data, and is being read."""
     timer: asyncio.TimerHandle | None = None
+
+    async def settled(self) -> None:
+        waiting = asyncio.get_running_loop().create_future()
+        self.waiting.append(waiting)
+        await waiting
 
     def settle_waiting(self) -> None:
         """Wakes everybody who waits for the value."""

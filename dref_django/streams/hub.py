@@ -23,6 +23,7 @@ from dref_django.backends.base import Backend
 from dref_django.backends.identity import store_id
 from dref_django.core import event_loop
 from dref_django.core.commands import Notice, Read, Wake
+from dref_django.core.concurrency.backoff import RETRY
 from dref_django.core.concurrency.futures import Future
 from dref_django.core.concurrency.supervisor import Supervisor
 from dref_django.core.concurrency.waker import Waker
@@ -118,6 +119,14 @@ class Hub:
             return event_loop.submit(self._send_prefix_snapshot(reader, prefix))
         loop.call_soon_threadsafe(self._join_name, reader, name)
         return event_loop.submit(self._ready(name))
+
+    def catch_up(self, name: str) -> Future[None] | None:
+        """Done when a snapshot is as new as what this process has read or written. Returns None if it is already."""
+        entry = self.entries.get(name)
+        near = None if entry is None else entry.near
+        if entry is None or near is None or near.version <= entry.version:
+            return None
+        return event_loop.submit(self._catch_up(entry, near.version))
 
     def subscribed(self, prefix: str) -> Future[None]:
         """After `add`: done when the feed is subscribed to the prefix, so that reading its snapshot begins."""
@@ -256,9 +265,18 @@ class Hub:
             return
         await self._subscriptions.confirmed(Topic(name))
         while not entry.known and self.entries.get(name) is entry:
-            waiting = asyncio.get_running_loop().create_future()
-            entry.waiting.append(waiting)
-            await waiting
+            await entry.settled()
+
+    async def _catch_up(self, entry: CacheEntry, version: int) -> None:
+        """Prefers the notification: a read would skip changes that other readers want."""
+        delay = min(RETRY, self.backend.params.timeout / 2)
+        lost = Recheck(gap=True, audit=True)
+        reading = asyncio.get_running_loop().call_later(delay, self._resync.recheck, entry.name, lost)
+        try:
+            while entry.near is not None and entry.version < min(version, entry.near.version):
+                await entry.settled()
+        finally:
+            reading.cancel()
 
     async def _probe(self, name: str) -> None:
         known = self.entries[name].version if name in self.entries else None  # so that the value is not sent again

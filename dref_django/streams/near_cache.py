@@ -214,6 +214,7 @@ class NearCache:
         with self._near_mutex:
             if entry.near is not None and entry.near.version > entry.version and only in (None, entry.near):
                 entry.near = entry.near._replace(version=entry.version)
+        entry.settle_waiting()
 
     def forget(self, entry: CacheEntry) -> None:
         """Removes an entry, also for refs that still hold it."""

@@ -120,9 +120,14 @@ class Watcher(ABC, Generic[T]):
         """Subscribes, and waits for the snapshot."""
         if self._hub is not None or self._closed:
             return
-        self._hub = hub = get_hub(self._find_backend())
-        self._pid = current_pid()
+        hub = get_hub(self._find_backend())
         what = repr(self._prefix + "*" if self._name is None else self._name)
+        if self._name is not None and (catching_up := hub.catch_up(self._name)):
+            yield Await(catching_up, f"{what} cannot be watched: reading its value")
+        if self._hub is not None or self._closed:  # by another thread, meanwhile
+            return
+        self._hub = hub
+        self._pid = current_pid()
         opened = hub.add(self._buffer, name=self._name, prefix=self._prefix)
         try:
             if self._name is None:

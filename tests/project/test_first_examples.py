@@ -51,12 +51,9 @@ def test_callbacks(run):
 
 
 def test_streams(run):
-    callback, stream = examples("watching.md")
+    codes = examples("watching.md")
     for _ in range(TIMES):
-        names = run(callback)
-        assert names["printed"].get(timeout=PATIENCE) == "Sale!"  # a stream begins with what its process has heard
-        exec(stream, names)  # noqa: S102
-        assert names["change"].value == "Sale!"
+        assert run(*codes)["change"].value == "Sale!"
 
 
 def test_locks(run):

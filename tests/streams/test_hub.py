@@ -558,3 +558,25 @@ class TestComingAndGoing:
         assert told(streams[7], 1) == [(7, True)]
         wait_until(lambda: Counter("n7").status == "READY", "READY", PATIENCE)
         assert not any(map(has_news, (streams[0], streams[8], streams[149])))
+
+
+@pytest.mark.parametrize("every", [False, True])
+def test_new_stream_begins_with_an_own_write_whose_notification_has_not_come(line, every):
+    ref = DRef("banner", "")
+    with changes(ref):
+        line.hold()
+        ref.set("Sale!")
+        with ref.changes(every=every, timeout=PATIENCE) as stream:
+            assert next(stream).value == "Sale!"
+
+
+def test_new_stream_does_not_wait_for_an_own_write_that_the_store_has_lost(line):
+    counter = Counter("n")
+    counter.set(1)
+    version = counter.version()
+    with changes(counter):
+        line.hold()
+        counter.set(2)
+        line.set_back("n", 1, version)
+        with counter.changes(timeout=PATIENCE) as stream:
+            assert next(stream).value == 1

@@ -37,7 +37,7 @@ def issue(name: str, alias: str, holder: str) -> str:
 
 
 def _signer(name: str, alias: str, holder: str) -> signing.TimestampSigner:
-    return signing.TimestampSigner(salt=json.dumps([__name__, name, alias, holder]))
+    return signing.TimestampSigner(salt=json.dumps(["dref_django.live.rights", name, alias, holder]))
 
 
 class HeldRights:

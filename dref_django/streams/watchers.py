@@ -118,16 +118,13 @@ class Watcher(ABC, Generic[T]):
 
     def _open(self) -> Flow[None]:
         """Subscribes, and waits for the snapshot."""
+        if self._hub is None and not self._closed:
+            yield from self._catch_up()
         if self._hub is not None or self._closed:
             return
-        hub = get_hub(self._find_backend())
-        what = repr(self._prefix + "*" if self._name is None else self._name)
-        if self._name is not None and (catching_up := hub.catch_up(self._name)):
-            yield Await(catching_up, f"{what} cannot be watched: reading its value")
-        if self._hub is not None or self._closed:  # by another thread, meanwhile
-            return
-        self._hub = hub
+        self._hub = hub = get_hub(self._find_backend())
         self._pid = current_pid()
+        what = repr(self._prefix + "*" if self._name is None else self._name)
         opened = hub.add(self._buffer, name=self._name, prefix=self._prefix)
         try:
             if self._name is None:
@@ -141,6 +138,11 @@ class Watcher(ABC, Generic[T]):
             hub.remove(self._buffer)
             self._hub = None
             raise
+
+    def _catch_up(self) -> Flow[None]:
+        """The snapshot must not be older than this process's own write. A prefix is read anew anyway."""
+        if self._name is not None and (catching_up := get_hub(self._find_backend()).catch_up(self._name)):
+            yield Await(catching_up, f"{self._name!r} cannot be watched: reading its value")
 
     def close(self) -> None:
         """Ends the subscription and the iteration. Safe to call twice, from any thread."""

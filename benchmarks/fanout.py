@@ -71,9 +71,9 @@ class Contender:
         return (self.cost()[1] - before) / self.size
 
     async def _client(self) -> LeanClient:
-        from dref_django.live.access import rights
+        from dref_django.live.access import signed_rights
 
-        client = await connect(self._port, [CLOCK], {CLOCK: rights.issue(CLOCK, "redis", rights.ANYBODY)})
+        client = await connect(self._port, [CLOCK], {CLOCK: signed_rights.issue(CLOCK, "redis", signed_rights.ANYBODY)})
         await until(client, lambda: CLOCK in client.texts, PATIENCE)
         return client
 

@@ -16,7 +16,7 @@ from dref_django.schedules import records
 from dref_django.schedules.clock import BackendClock
 from dref_django.schedules.declared import Schedule, find_schedule
 from dref_django.schedules.overrides import Times, last_change, read_times, upcoming, zone_of
-from dref_django.schedules.sessions import older_schedulers
+from dref_django.schedules.scheduler_lease import older_schedulers
 from dref_django.schedules.states import changed_times
 from dref_django.schedules.timetable import Timetable
 

@@ -36,7 +36,7 @@ from dref_django.streams.hub import FeedStatus, get_hub
 
 from . import probes
 from .health import State, check_all, ping
-from .logs import consumer_metrics, is_event
+from .log_metrics import consumer_metrics, is_event
 from .workers import MultiprocessMetrics
 
 LATENCIES: Final = (0.0001, 0.0003, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0)

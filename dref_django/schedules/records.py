@@ -17,9 +17,9 @@ from .cron_line import read_line
 from .declared import Schedule, find_schedule, schedules
 from .overrides import Times, read_times, times_of, with_times, zone_of
 from .rules import Outcome, Run, RunRequest, ScheduleState, is_late, stuck_run, wake_at
-from .sessions import SESSION as SESSION
-from .sessions import older_schedulers
-from .sessions import schedulers as schedulers
+from .scheduler_lease import SESSION as SESSION
+from .scheduler_lease import older_schedulers
+from .scheduler_lease import schedulers as schedulers
 from .states import changed_times, copies_of, newest, state_of
 from .timetable import Every
 from .wakeups import announce

@@ -31,7 +31,7 @@ from .declared import Schedule, schedule_declared, schedules
 from .due_queue import DueQueue
 from .rules import Claimant, ScheduleState, Transition, claim, give_back, replaced_at, wake_at
 from .running import Change, ScheduleRunner
-from .sessions import FreeLeases, SchedulerLease, new_session_name, older_schedulers
+from .scheduler_lease import FreeLeases, SchedulerLease, new_session_name, older_schedulers
 from .states import KnownState, KnownTimes, adopt_all, mend, read, write
 from .tasks import database_of
 from .timetable import EPOCH

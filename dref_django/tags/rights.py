@@ -14,7 +14,7 @@ from django.templatetags.cache import CacheNode
 
 from dref_django.core.hooks.current_request import is_refresh
 from dref_django.live import policy
-from dref_django.live.access import rights
+from dref_django.live.access import signed_rights
 from dref_django.live.rendering.parts import Part
 from dref_django.rollouts.caches import current_request, mark_personal
 from dref_django.rollouts.facts import wait_for_thread
@@ -43,10 +43,10 @@ def granted(part: Part, alias: str, view: str | None = None) -> dict[str, str]:
     if request is None or not policy.is_as_rendered() or _is_in_cached_fragment():
         return {}
     holder = _holder_of(request)
-    if holder != rights.ANYBODY:
+    if holder != signed_rights.ANYBODY:
         mark_personal(request)
     keep_messages(request)
-    found = {"name": part.name, "data-right": rights.issue(part.name, alias, holder)}
+    found = {"name": part.name, "data-right": signed_rights.issue(part.name, alias, holder)}
     # Not for HTML that was rendered without the request: it may be sent to others, and a path may be a secret.
     if view is None and own_request is not None and request.method == "GET":
         view = request.get_full_path()
@@ -61,7 +61,7 @@ def keep_messages(request: Any) -> None:
 
 def _holder_of(request: Any) -> str:
     def load() -> str:
-        return rights.holder_of(getattr(request, "user", None), getattr(request, "session", None))
+        return signed_rights.holder_of(getattr(request, "user", None), getattr(request, "session", None))
 
     try:
         return load()

@@ -1,28 +1,16 @@
-"""The two columns of a mirrored field, `score_mirror` (indexed) and `score_version`, and the UPDATE that writes them.
+"""The two columns of a mirrored field, `score_mirror` (indexed) and `score_version`. Only `writer.py` writes them.
 
-    Article.objects.filter(score__gt=100).order_by("-score")         # by score_mirror
-
-Only the flusher writes them. One UPDATE covers many rows and changes a row only if its version is older, so that a late
-or second flusher never replaces a newer value by an older one. On PostgreSQL it joins the rows with a list of values;
-elsewhere it is a CASE, which every database that Django supports understands.
-
-The UPDATE skips rows that others have locked. If it waited for one row while it held others, it could deadlock with a
-transaction of the site.
+`Article.objects.filter(score__gt=100).order_by("-score")` goes by `score_mirror`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from collections.abc import Collection, Iterator
+from typing import TYPE_CHECKING, Any, Final
 
-from django.core.exceptions import ImproperlyConfigured
-from django.db import connections, models, transaction
-
-from dref_django.core.commands import Data
+from django.db import models
 
 if TYPE_CHECKING:
-    from django.db.backends.base.base import BaseDatabaseWrapper
-
     from dref_django.fields.definitions import DRefField
 
     _BigInteger = models.BigIntegerField[int, int]
@@ -31,10 +19,6 @@ else:
     _BigInteger = models.BigIntegerField
     _Boolean = models.BooleanField
 
-ROWS: Final = 1000
-"""Rows of one UPDATE on PostgreSQL."""
-CASES: Final = 200
-"""Rows of one UPDATE elsewhere, which takes up to four parameters per row; SQLite may allow 999."""
 PAGE: Final = 1000
 """Rows that are compared at a time."""
 
@@ -57,23 +41,6 @@ class MirroredBoolean(_Kept, _Boolean):
     def deconstruct(self) -> Any:
         name, _, args, kwargs = super().deconstruct()
         return name, "django.db.models.BooleanField", args, kwargs
-
-
-class Target(NamedTuple):
-    """The new content of one row's mirrored columns."""
-
-    pk: Any
-    data: Data | None
-    """None: the default."""
-    version: int
-    replaces: int | None = None
-    """The one version that this may replace although it is not newer (`--missing reset`). None: any older one."""
-
-
-class UnwrittenRows(NamedTuple):
-    absent: set[Any]
-    """The keys of rows that do not exist."""
-    locked: list[Target]
 
 
 def pages(rows: models.QuerySet[Any], *fields: str) -> Iterator[list[tuple[Any, ...]]]:
@@ -119,140 +86,3 @@ class Columns:
     def read(self, using: str, keys: Collection[Any]) -> list[tuple[Any, Any, int]]:
         """The rows with these keys, as in `pages`."""
         return list(self.model._base_manager.using(using).filter(pk__in=keys).order_by().values_list("pk", *self.names))
-
-    def update(self, using: str, targets: Sequence[Target]) -> UnwrittenRows:
-        """Writes the targets that are due, without waiting for a locked row."""
-        left = UnwrittenRows(set(), [])
-        size = ROWS if connections[using].vendor == "postgresql" else CASES
-        for start in range(0, len(targets), size):
-            batch = targets[start : start + size]
-            if self._write(using, batch) == len(batch):
-                continue
-            stored = {row[0]: row[1:] for row in self.read(using, [target.pk for target in batch])}
-            for target in batch:
-                if target.pk not in stored:
-                    left.absent.add(target.pk)
-                elif self._is_due(target, *stored[target.pk]):
-                    left.locked.append(target)
-        return left
-
-    def _is_due(self, target: Target, value: Any, version: int) -> bool:
-        if target.replaces is None:
-            return version < target.version
-        return version == target.replaces and (value, version) != (self.field.decode(target.data), target.version)
-
-    def _rows(self, using: str, targets: Sequence[Target]) -> models.QuerySet[Any]:
-        return self.model._base_manager.using(using).filter(pk__in=[target.pk for target in targets]).order_by()
-
-    def _write(self, using: str, targets: Sequence[Target]) -> int:
-        """Returns the number of rows that were written."""
-        connection = connections[using]
-        if connection.vendor == "postgresql":  # one statement, so a flusher that freezes holds no lock
-            return self._execute(using, targets)
-        if not connection.features.has_select_for_update:  # SQLite has no row locks
-            return self._write_cases(using, targets)
-        if not connection.features.has_select_for_update_skip_locked:  # it may wait, but holds no other row then
-            return sum(self._write_cases(using, [target]) for target in targets)
-        with transaction.atomic(using):
-            free = set(self._rows(using, targets).select_for_update(skip_locked=True).values_list("pk", flat=True))
-            return self._write_cases(using, [target for target in targets if target.pk in free])
-
-    def _write_cases(self, using: str, targets: Sequence[Target]) -> int:
-        value, version = self.names
-        newer = [target for target in targets if target.replaces is None]
-        written = self._execute(using, newer) if newer else 0
-        for target in targets:
-            if target.replaces is not None:
-                row = self._rows(using, [target]).filter(**{version: target.replaces})
-                written += row.update(**{value: self.field.decode(target.data), version: target.version})
-        return written
-
-    def _execute(self, using: str, targets: Sequence[Target]) -> int:
-        sql, parameters = self.statement(connections[using], targets)
-        with connections[using].cursor() as cursor:
-            cursor.execute(sql, parameters or None)  # with None, drivers need not scan for placeholders
-            return int(cursor.rowcount)
-
-    def statement(self, connection: BaseDatabaseWrapper, targets: Sequence[Target]) -> tuple[str, list[Any]]:
-        """The UPDATE and its parameters."""
-        quote = connection.ops.quote_name
-        key: Any = self.model._meta.pk
-        if key.column is None:
-            raise ImproperlyConfigured(f"{self.model._meta.label}: a row with a composite key cannot be mirrored")
-        names = _Names(
-            *map(quote, (self.model._meta.db_table, key.column, self.value.column, str(self.version.column)))
-        )
-        rows = [
-            _Row(
-                key.get_db_prep_value(target.pk, connection),
-                self.value.get_db_prep_save(self.field.decode(target.data), connection),
-                target.version,
-                target.replaces,
-            )
-            for target in targets
-        ]
-        if connection.vendor == "postgresql":
-            return _join(names, rows, key.rel_db_type(connection))
-        return _cases(names, rows)
-
-
-class _Names(NamedTuple):
-    """Quoted SQL identifiers."""
-
-    table: str
-    pk: str
-    value: str
-    version: str
-
-
-class _Row(NamedTuple):
-    pk: Any
-    value: Any
-    version: int
-    replaces: int | None
-
-
-def _join(names: _Names, rows: Sequence[_Row], key_type: str) -> tuple[str, list[Any]]:
-    """Builds the UPDATE for PostgreSQL, which would evaluate every WHEN of a CASE for every row."""
-    parameters: list[Any] = []
-    listed = ", ".join(
-        f"({_literal(pk, parameters, key_type)}, {_literal(value, parameters)}, {version}, "
-        f"{'NULL' if replaces is None else replaces})"
-        for pk, value, version, replaces in rows
-    )
-    table, pk, value, version = names
-    sql = (
-        f"WITH dref_free AS (SELECT u.* FROM (VALUES {listed}) AS u (pk, value, version, replaces) "  # noqa: S608
-        f"JOIN {table} AS t ON t.{pk} = u.pk WHERE COALESCE(t.{version} = u.replaces::bigint, t.{version} < u.version) "
-        "FOR NO KEY UPDATE OF t SKIP LOCKED) "
-        f"UPDATE {table} AS t SET {value} = u.value, {version} = u.version FROM dref_free AS u WHERE t.{pk} = u.pk"
-    )
-    return sql, parameters
-
-
-def _cases(names: _Names, rows: Sequence[_Row]) -> tuple[str, list[Any]]:
-    """Builds an UPDATE that works on every database."""
-    table, pk, value, version = names
-    parameters: list[Any] = []
-
-    def case(column: int, otherwise: str) -> str:
-        whens = (f"WHEN {_literal(row.pk, parameters)} THEN {_literal(row[column], parameters)}" for row in rows)
-        return f"CASE {pk} {' '.join(whens)} ELSE {otherwise} END"
-
-    by_value, by_version = case(1, value), case(2, version)
-    listed = ", ".join(_literal(row.pk, parameters) for row in rows)
-    sql = (
-        f"UPDATE {table} SET {value} = {by_value}, {version} = {by_version} "  # noqa: S608
-        f"WHERE {pk} IN ({listed}) AND {version} < {case(2, version)}"
-    )
-    return sql, parameters
-
-
-def _literal(value: Any, parameters: list[Any], cast: str = "") -> str:
-    """Inlines integers (nearly all values) and booleans: a thousand parameters cost drivers as much as all else."""
-    if type(value) is int:
-        return str(value)
-    if type(value) is bool:
-        return str(value).upper()
-    parameters.append(value)
-    return f"CAST(%s AS {cast})" if cast else "%s"

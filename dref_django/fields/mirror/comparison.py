@@ -18,7 +18,8 @@ from dref_django.core.commands import Read, Reply, Write
 from dref_django.exceptions import InvalidName, InvalidValue
 
 from . import notes
-from .columns import Columns, Target
+from .columns import Columns
+from .writer import Target
 
 
 class MirrorSource(NamedTuple):

@@ -38,9 +38,10 @@ from dref_django.streams.hub import get_hub
 
 from . import notes
 from .changes import ChangedNames
-from .columns import PAGE, Columns, Target
+from .columns import PAGE, Columns
 from .comparison import Comparison, Differences, MirrorSource
 from .report import Reporter, Table, read_reports, record_finding
+from .writer import ColumnWriter, Target
 
 logger = logging.getLogger("dref_django")
 
@@ -358,7 +359,7 @@ class Flusher:
         return self._update(comparison, found.targets)
 
     def _update(self, comparison: Comparison, targets: list[Target]) -> list[Target]:
-        left = comparison.source.columns.update(comparison.database, targets)
+        left = ColumnWriter(comparison.source.columns).update(comparison.database, targets)
         if written := len(targets) - len(left.absent) - len(left.locked):
             self.flushed += written
             progress = self._reporter.progress[comparison.source.table]

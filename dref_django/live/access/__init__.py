@@ -1,1 +1,1 @@
-"""Who a page's visitor is, and what proves their rights: `live/policy.py` asks here. Begin with `rights.py`."""
+"""Who a page's visitor is, and what they may watch. Begin with `rights_check.py`, which asks `live/policy.py`."""

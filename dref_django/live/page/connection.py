@@ -1,4 +1,4 @@
-"""One connected page: answers its requests and decides what it may watch, change and join.
+"""One connected page: answers its requests to watch, change and join.
 
 This module implements the protocol; the transports are in `consumers.py` and `sse.py`.
 """
@@ -9,25 +9,24 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import Awaitable, Callable, Collection, Container, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Coroutine, Iterable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, Final
 
 from dref_django.exceptions import DRefError
 from dref_django.live import policy as policies
 from dref_django.live.access import denials, tickets
-from dref_django.live.access.rights import HeldRights
+from dref_django.live.access.rights_check import watchable
+from dref_django.live.access.signed_rights import HeldRights
 from dref_django.live.access.sync_calls import in_thread
 from dref_django.live.delivery.outbox import Outbox, Send, TooManyReplies
 from dref_django.live.page_counts import tallies
-from dref_django.live.policy import COMPARE_AND_SET, FOLLOW, INCREMENT, PRESENCE, SET, WATCH, EitherPolicy, Rendered
+from dref_django.live.policy import COMPARE_AND_SET, INCREMENT, SET, WATCH, EitherPolicy
 from dref_django.live.protocol import wire
-from dref_django.live.rendering.parts import Part
 from dref_django.live.settings import Limits
-from dref_django.live.sources.changed import changed_log_of, changed_of
-from dref_django.live.sources.charts import series_of
-from dref_django.live.sources.flags import VisitorFlags, flag_of
-from dref_django.live.sources.rooms import Rooms, room_of
+from dref_django.live.sources.changed import changed_log_of
+from dref_django.live.sources.flags import VisitorFlags
+from dref_django.live.sources.rooms import Rooms
 from dref_django.refs.history import acting
 from dref_django.refs.ref import DRef
 
@@ -230,7 +229,7 @@ class PageConnection:
         if text := self._exceeded(len(keys), len(prefixes)):
             return self._refuse("too-many", text, text, keys, prefixes, request.id)
 
-        may = await self._watchable(self._user, keys)
+        may = await watchable(self._policy, self._held, self._user, keys)
         may_prefixes = await policies.allowed(self._policy.allows_prefix, self._user, prefixes, WATCH)
         allowed_tickets = {key: shown[key] for key in keys if key in may and key in shown}
         refs, unusable = await self._redeem(allowed_tickets)
@@ -267,35 +266,6 @@ class PageConnection:
         if self.subscriptions + self.rooms + names + prefixes > most:
             return f"a page may watch at most {most} names and prefixes (MAX_SUBSCRIPTIONS)"
         return ""
-
-    async def _watchable(self, user: Any, keys: Collection[str]) -> set[str]:
-        """Returns the keys that the user may watch: refs, their changes, flag results, series and members of rooms."""
-        rendered = self._held.valid(user, keys)
-        # In two rounds: a right for one part of a ref must not answer for the whole.
-        by_right = await self._allowed(user, rendered, Rendered)
-        by_name = await self._allowed(user, {*keys} - rendered, str)
-        return by_right | by_name
-
-    async def _allowed(self, user: Any, keys: Iterable[str], kind: type[str]) -> set[str]:
-        """Asks the policy about what the keys are derived from, with names of that `kind`."""
-        rooms, logs, refs = {}, {}, {}
-        for key in keys:
-            name = Part.named(wire.split_key(key)[0]).whole
-            if (room := room_of(name)) is not None:
-                rooms[key] = room
-            elif (log := changed_log_of(name)) is not None:
-                logs[key] = log
-            else:
-                refs[key] = flag_of(name) or changed_of(name) or series_of(name) or name
-
-        async def ask(question: Callable[..., Any], names: dict[str, str], action: str) -> set[str]:
-            may = await policies.allowed(question, user, set(map(kind, names.values())), action)
-            return {key for key, name in names.items() if name in may}
-
-        allowed = await ask(self._policy.allows, rooms, PRESENCE)
-        allowed |= await ask(self._policy.allows, refs, WATCH)
-        allowed |= await ask(self._policy.allows_log, logs, FOLLOW)
-        return allowed
 
     async def _join(self, rooms: Sequence[str], request_id: wire.RequestId = None) -> None:
         wanted = [room for room in rooms if room not in self._rooms]
@@ -355,7 +325,7 @@ class PageConnection:
             is_another = getattr(user, "pk", None) != getattr(self._user, "pk", None)
             self._user = user
             keys, prefixes = set(watches.keys), set(watches.prefixes)
-            lost = keys - await self._watchable(user, keys)
+            lost = keys - await watchable(self._policy, self._held, user, keys)
             lost_prefixes = prefixes - await policies.allowed(self._policy.allows_prefix, user, prefixes, WATCH)
             watches.drop(lost & watches.keys, lost_prefixes & watches.prefixes)
             self._forbid(sorted(lost), sorted(lost_prefixes))

@@ -1,4 +1,4 @@
-"""What one page watches, and where each value comes from. `connection.py` decides what it may watch."""
+"""What one page watches, and where each value comes from."""
 
 from __future__ import annotations
 

@@ -36,11 +36,11 @@ from django.conf import settings
 settings.DREF_SAME_DATABASE = {"rows": "rows"}  # as in the test, the refs are named after this alias
 given = json.loads(os.environ["DREF_TEST_ROWS"])
 connections.settings["rows"] = connections.settings[given["like"]] | {"NAME": given["name"]}
-from dref_django.fields.mirror.columns import Columns
+from dref_django.fields.mirror.writer import ColumnWriter
 from dref_django.fields.mirror.flusher import Flusher
 from tests.fields.shop.models import Article, Author
 
-def freeze_when_about_to_write(value, update=Columns.update):
+def freeze_when_about_to_write(value, update=ColumnWriter.update):
     def frozen(self, using, targets):
         if all(target.data != value for target in targets):
             return update(self, using, targets)
@@ -49,7 +49,7 @@ def freeze_when_about_to_write(value, update=Columns.update):
         left = update(self, using, targets)
         say("wrote")
         return left
-    Columns.update = frozen
+    ColumnWriter.update = frozen
 
 with connections["rows"].schema_editor() as editor:
     editor.create_model(Author)

@@ -13,8 +13,8 @@ from dref_django.backends.identity import comparison, guard, store_id
 from dref_django.core.commands import Write
 from dref_django.core.concurrency.supervisor import failures
 from dref_django.fields.mirror import changes
-from dref_django.fields.mirror.columns import Columns, Target
 from dref_django.fields.mirror.flusher import Flusher, reported_trouble
+from dref_django.fields.mirror.writer import ColumnWriter, Target
 from dref_django.fields.names import Pattern
 from dref_django.locks.handle import LockHandle
 from dref_django.monitoring import health
@@ -135,7 +135,7 @@ class TestFollowing:
 
         with flushing():
             with monkeypatch.context() as patch:
-                patch.setattr(Columns, "update", fail)
+                patch.setattr(ColumnWriter, "update", fail)
                 rows[0].score.increment()
                 wait_until(lambda: "TimeoutError" in str(failures("default")), "the failure", PATIENCE)
                 wait_until(lambda: "TimeoutError" in str(reported_trouble(backend)), "the report", PATIENCE)
@@ -186,7 +186,7 @@ class TestLockedRows:
 
         def update():
             connections["pg"].vendor = vendor  # of this thread only
-            results.append(Article.score.field.columns.update("pg", targets))
+            results.append(ColumnWriter(Article.score.field.columns).update("pg", targets))
 
         with transaction.atomic("pg"):
             rows[1].save()

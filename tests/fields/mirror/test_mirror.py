@@ -12,8 +12,8 @@ from django.db.models import Avg, F, Max, Sum
 
 from dref_django.backends import Backend
 from dref_django.fields import DRefCounterField, DRefField, DRefQuerySet
-from dref_django.fields.mirror.columns import Target
 from dref_django.fields.mirror.flusher import Flusher
+from dref_django.fields.mirror.writer import Target
 from tests.fields.shop.models import Article, Author, Pinned, Review
 from tests.management.conftest import dref
 from tests.support.children import Child

@@ -14,8 +14,8 @@ from prometheus_client import CollectorRegistry
 from dref_django import backends
 from dref_django.backends import Backend
 from dref_django.fields import DRefQuerySet
-from dref_django.fields.mirror.columns import Columns
 from dref_django.fields.mirror.flusher import Flusher
+from dref_django.fields.mirror.writer import ColumnWriter
 from dref_django.monitoring import metrics
 from dref_django.testing import isolate
 from tests.fields.shop.models import Article
@@ -126,7 +126,7 @@ class TestSomebodyFlushes:
             raise DatabaseError("the disk is full")
 
         with monkeypatch.context() as patch:
-            patch.setattr(Columns, "update", refuse)
+            patch.setattr(ColumnWriter, "update", refuse)
             article.score.increment()
             wait_until(lambda: (lag() or 0) > 1, "the lag to grow", PATIENCE)
             wait_until(lambda: "the disk is full" in caplog.text, "the failure to be logged", PATIENCE)

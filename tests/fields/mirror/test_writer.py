@@ -13,7 +13,8 @@ from django.db.backends.mysql.operations import DatabaseOperations
 from django.test.utils import isolate_apps
 
 from dref_django.fields import DRefCounterField, DRefFlagField
-from dref_django.fields.mirror.columns import Columns, Target
+from dref_django.fields.mirror.columns import Columns
+from dref_django.fields.mirror.writer import ColumnWriter, Target
 
 pytestmark = pytest.mark.usefixtures("memory")
 TRUE = b"\xc3"
@@ -57,7 +58,7 @@ def table() -> Iterator[sqlite3.Connection]:
 
 def run(database: sqlite3.Connection, columns: Columns, *targets: Target) -> list[tuple[Any, ...]]:
     """The rows, after MySQL's statement has run."""
-    sql, parameters = columns.statement(mysql(), targets)
+    sql, parameters = ColumnWriter(columns).statement(mysql(), targets)
     database.execute(sql.replace("%s", "?"), parameters)
     value, version = columns.names
     rows = [dict(row) for row in database.execute("SELECT * FROM shop_tag ORDER BY slug")]
@@ -80,7 +81,9 @@ class TestMysql:
         assert run(table, columns, Target("b", TRUE, 6)) == [("a", 0, 5), ("b", 1, 6), ("it's", 0, 5)]
 
     def test_says_it_in_one_statement(self, mirrored: Any) -> None:
-        sql, parameters = mirrored.score.field.columns.statement(mysql(), [Target("a", 7, 6), Target("b", 8, 9)])
+        sql, parameters = ColumnWriter(mirrored.score.field.columns).statement(
+            mysql(), [Target("a", 7, 6), Target("b", 8, 9)]
+        )
         assert sql == (
             "UPDATE `shop_tag` SET "
             "`score_mirror` = CASE `slug` WHEN %s THEN 7 WHEN %s THEN 8 ELSE `score_mirror` END, "

@@ -1,4 +1,4 @@
-"""Signs and checks the rights that template tags give under the policy `AsRendered`.
+"""Signs and verifies the rights that template tags give under the policy `AsRendered`.
 
 A right is a time and a signature. The signature covers one watched name, its back end, and the holder: the user and
 session for whom the page was rendered. None of these is in the right itself, so a page reveals no session key.

@@ -51,6 +51,13 @@ def test_listing_takes_a_prefix_and_a_back_end(listing):
         assert repr(pasted) in outcome.err
 
 
+@pytest.mark.parametrize("listing", LISTINGS)
+def test_listing_says_when_its_prefix_finds_nothing(listing):
+    outcome = dref(listing, "tlil.")
+    assert (outcome.code, outcome.err) == (exits.OK, "No name begins with 'tlil.'.\n")
+    assert "No name" not in dref(listing, "till.").err
+
+
 @pytest.mark.parametrize("command", [*LISTINGS, "mirror --status", "schedules --pause till.coupons"])
 def test_unknown_back_end_is_refused(command):
     outcome = dref(*command.split(), "--using", "fsat")

@@ -17,7 +17,7 @@ from dref_django.logs.log import Log
 
 from .console import exits
 from .console.arguments import add_json, add_using, add_yes, confirm, user_name
-from .console.lookup import add_prefix, prefix_of, refuse_prefix, why_unknown
+from .console.lookup import add_prefix, note_if_none, prefix_of, refuse_prefix, why_unknown
 from .console.printing import duration, write_json, write_table
 from .console.terminal import one_line
 from .consume import declared_labels
@@ -117,8 +117,9 @@ class ConsumersCommand(BaseCommand):
                 write_json(self.stdout, _record(state))
         elif found:
             write_table(self.stdout, HEADS, map(_row, found))
-        else:
+        elif not prefix:
             self.stdout.write("There are no consumers.")
+        note_if_none(found or damaged, prefix, self.stderr)
         for problem in [*damaged, *(problem for state in found for problem in state.problems)]:
             self.stderr.write(one_line(f"{problem[0].upper()}{problem[1:].rstrip('.')}."))
         if damaged or any(state.problems for state in found if state.declared):

@@ -14,7 +14,7 @@ from dref_django.limits.limit import Limit, resetting
 
 from .console import exits
 from .console.arguments import add_json, add_using
-from .console.lookup import is_prefix, prefix_of, why_unknown
+from .console.lookup import is_prefix, note_if_none, prefix_of, why_unknown
 from .console.printing import duration, write_json, write_table
 
 
@@ -56,6 +56,7 @@ class LimitsCommand(BaseCommand):
             raise CommandError(_doubt(name, using), returncode=exits.NO)
 
     def _list(self, found: list[Limit], prefix: str, as_json: bool) -> None:
+        note_if_none(found, prefix, self.stderr)
         if as_json:
             for each in found:
                 write_json(self.stdout, {"name": each.name, "rates": each.rates, "unavailable": each.unavailable})
@@ -63,8 +64,8 @@ class LimitsCommand(BaseCommand):
         width = max((len(each.name) for each in found), default=0)  # a table would cut the names that must be typed
         for each in found:
             self.stdout.write(f"{each.name:{width}}  {', '.join(each.rates)}  (unavailable: {each.unavailable})")
-        if not found:
-            self.stdout.write(f"No limit begins with {prefix!r}." if prefix else "No limits are declared.")
+        if not found and not prefix:
+            self.stdout.write("No limits are declared.")
 
     def _show(self, found: list[Limit], key: str, as_json: bool) -> None:
         usages = [usage for each in found for usage in each.usage(key)]

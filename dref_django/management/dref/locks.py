@@ -17,7 +17,7 @@ from dref_django.refs.catalog import label
 
 from .console import exits
 from .console.arguments import add_json, add_using, user_name
-from .console.lookup import add_prefix, prefix_of
+from .console.lookup import add_prefix, note_if_none, prefix_of
 from .console.printing import duration, lock_record, write_json, write_table
 from .console.terminal import one_line
 
@@ -44,12 +44,15 @@ class LocksCommand(BaseCommand):
             found = (info for info in found if info.name.startswith(prefix))
         else:
             found = inspection.locks(prefix, kind=options["kind"], using=options["using"])
-        if options["json"]:
-            for info in found:
-                write_json(self.stdout, lock_record(info))
-            return
-        while page := list(islice(found, inspection.PAGE)):
-            write_table(self.stdout, HEADS, map(_row, page))
+        page = list(islice(found, inspection.PAGE))
+        note_if_none(page, prefix, self.stderr)
+        while page:
+            if options["json"]:
+                for info in page:
+                    write_json(self.stdout, lock_record(info))
+            else:
+                write_table(self.stdout, HEADS, map(_row, page))
+            page = list(islice(found, inspection.PAGE))
 
 
 def _row(info: inspection.LockInfo) -> tuple[Any, ...]:

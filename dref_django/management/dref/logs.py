@@ -25,7 +25,7 @@ from dref_django.logs.log import Log, declared_logs, known_log
 
 from .console import exits
 from .console.arguments import add_json, add_using, add_yes, confirm, duration_from
-from .console.lookup import add_prefix, prefix_of, why_unknown
+from .console.lookup import add_prefix, note_if_none, prefix_of, why_unknown
 from .console.printing import to_json_or_repr, value_record, write_json, write_table
 from .console.terminal import Printable, one_line
 
@@ -43,7 +43,8 @@ class LogsCommand(BaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         rows: list[tuple[Any, ...]] = []
-        for name in catalog.names(prefix_of(options["prefix"], self.stderr), options["using"]):
+        prefix = prefix_of(options["prefix"], self.stderr)
+        for name in catalog.names(prefix, options["using"]):
             record: dict[str, Any] = {"name": name}
             try:
                 info = catalog.log_for(name, options["using"]).info()
@@ -58,6 +59,7 @@ class LogsCommand(BaseCommand):
                 rows.append((name, info.count, info.last.number, _utc(info.changed), info.bytes, str(info.bounds)))
             if options["json"]:
                 write_json(self.stdout, record)
+        note_if_none(rows, prefix, self.stderr)
         if not options["json"]:
             write_table(self.stdout, ("NAME", "EVENTS", "LAST", "CHANGED (UTC)", "BYTES", "KEEPS"), rows)
 

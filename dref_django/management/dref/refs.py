@@ -32,7 +32,7 @@ from .console.arguments import (
     ref_name,
     user_name,
 )
-from .console.lookup import add_prefix, is_prefix, prefix_of, why_unknown
+from .console.lookup import add_prefix, is_prefix, note_if_none, prefix_of, why_unknown
 from .console.printing import (
     duration,
     name_record,
@@ -61,13 +61,17 @@ class ListCommand(BaseCommand):
 
     def handle(self, *args: Any, **options: Any) -> None:
         heads = ["NAME", "CHANGED (UTC)", "SIZE", "TTL", *(["VALUE"] if options["values"] else [])]
-        refs = islice(_refs(prefix_of(options["prefix"], self.stderr), options), options["limit"])
-        while page := list(islice(refs, PAGE)):
+        prefix = prefix_of(options["prefix"], self.stderr)
+        refs = islice(_refs(prefix, options), options["limit"])
+        page = list(islice(refs, PAGE))
+        note_if_none(page, prefix, self.stderr)
+        while page:
             if options["json"]:
                 for ref in page:
                     write_json(self.stdout, ref_record(ref))
             else:
                 write_table(self.stdout, heads, [_row(ref, options["values"]) for ref in page])
+            page = list(islice(refs, PAGE))
 
 
 def _refs(prefix: str, options: dict[str, Any]) -> Iterator[catalog.StoredRef]:

@@ -24,7 +24,7 @@ from dref_django.schedules.timetable import Cron
 
 from .console import exits
 from .console.arguments import add_json, duration_from, user_name
-from .console.lookup import add_prefix, prefix_of, refuse_prefix, why_unknown
+from .console.lookup import add_prefix, note_if_none, prefix_of, refuse_prefix, why_unknown
 from .console.printing import duration, write_json, write_table
 from .console.signals import run_until_ended
 from .console.terminal import show_log
@@ -108,8 +108,9 @@ class SchedulesCommand(BaseCommand):
                 write_json(self.stdout, _record(status))
         elif found:
             write_table(self.stdout, HEADS, map(_row, found))
-        else:
-            self.stdout.write(f"No schedule begins with {prefix!r}." if prefix else "There are no schedules.")
+        elif not prefix:
+            self.stdout.write("There are no schedules.")
+        note_if_none(found, prefix, self.stderr)
         used = sorted({status.schedule.using for status in found})
         for status in found:
             if status.times is not None:

@@ -17,7 +17,7 @@ from dref_django.series.spans import span, spelt
 
 from .console import exits
 from .console.arguments import add_json, add_using
-from .console.lookup import is_prefix, prefix_of, why_unknown
+from .console.lookup import is_prefix, note_if_none, prefix_of, why_unknown
 from .console.printing import write_json, write_table
 
 POINTS: Final = 48
@@ -73,5 +73,6 @@ class SeriesCommand(BaseCommand):
             rows.append((name, keeps, size))
             if as_json:
                 write_json(self.stdout, record)
+        note_if_none(rows, prefix, self.stderr)
         if not as_json:
             write_table(self.stdout, ("NAME", "KEEPS", "BYTES"), rows)

@@ -34,6 +34,12 @@ def prefix_of(pattern: str, stderr: OutputWrapper) -> str:
     return prefix
 
 
+def note_if_none(found: object, prefix: str, stderr: OutputWrapper) -> None:
+    """An empty listing may come from a mistyped prefix."""
+    if prefix and not found:
+        stderr.write(f"No name begins with {prefix!r}.")
+
+
 def is_prefix(text: str) -> bool:
     """For an argument that may be a name or a prefix. Ask only if nothing has exactly that name."""
     return not text or text.endswith(("*", ".", ":", "/", "-", "_"))

@@ -71,6 +71,8 @@ class Wakeups:
             self._seen = None
             self.counter.set_if_absent(1)
             read_entries([self._count])
+            if self._count.value == 0 and self._count.data is None:  # lost again at once: the next call sets it
+                return None
         before, self._seen = self._seen, (self._count.value or 0, self._count.version)
         if before is None:
             return None

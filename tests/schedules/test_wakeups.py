@@ -123,3 +123,13 @@ def test_checks_are_due_in_the_order_of_their_latest_times():
         assert queue.due(now, 3) == sorted((each for each in expected if expected[each] <= now), key=expected.get)[:3]
         assert queue.first() == min(expected.values())
         assert len(queue._heap) <= 2 * len(expected)
+
+
+def test_counter_that_is_lost_just_after_it_was_set_is_set_again(any_backend, monkeypatch):
+    """A counter that stayed at 0 would show no later loss."""
+    wakeups = Wakeups("default")
+    with monkeypatch.context() as patch:
+        patch.setattr(type(wakeups.counter), "set_if_absent", lambda counter, value: (counter.set(1), counter.delete()))
+        assert wakeups.take() is None
+    assert taken(wakeups) is None
+    assert wakeups.counter.get() == 1

@@ -13,7 +13,7 @@ from tests.support.own_logs import own_logs  # noqa: F401
 from tests.support.patience import FOR_EVER
 
 LISTINGS = ["list", "logs", "series", "limits", "schedules", "consumers", "locks"]
-ALIASES = {"till.coupons": "default", "till.refunds": "default", "desk.mails": "default", "till.hits": "fast"}
+ALIASES = {"canteen.coupons": "default", "canteen.refunds": "default", "desk.mails": "default", "canteen.hits": "fast"}
 
 
 @pytest.fixture(autouse=True)
@@ -39,36 +39,36 @@ def listed(*arguments):
 
 @pytest.mark.parametrize("listing", LISTINGS)
 def test_listing_takes_a_prefix_and_a_back_end(listing):
-    for prefix in ("till.", "till.*", "till*"):
-        assert listed(listing, prefix, "--using", "default") == ["till.coupons", "till.refunds"]
-    assert listed(listing, "till.", "--using", "fast") == ["till.hits"]
+    for prefix in ("canteen.", "canteen.*", "canteen*"):
+        assert listed(listing, prefix, "--using", "default") == ["canteen.coupons", "canteen.refunds"]
+    assert listed(listing, "canteen.", "--using", "fast") == ["canteen.hits"]
     for everything in ("", "*"):
-        assert {"till.coupons", "desk.mails"} <= set(listed(listing, everything))
+        assert {"canteen.coupons", "desk.mails"} <= set(listed(listing, everything))
     assert listed(listing, "nothing.") == []
     assert "a star matches only at the end" in dref(listing, "*.coupons*").err
-    for pasted in (" till.", "'till.'", "till.\r"):
+    for pasted in (" canteen.", "'canteen.'", "canteen.\r"):
         outcome = dref(listing, pasted)
         assert repr(pasted) in outcome.err
 
 
 @pytest.mark.parametrize("listing", LISTINGS)
 def test_listing_says_when_its_prefix_finds_nothing(listing):
-    outcome = dref(listing, "tlil.")
-    assert (outcome.code, outcome.err) == (exits.OK, "No name begins with 'tlil.'.\n")
-    assert "No name" not in dref(listing, "till.").err
+    outcome = dref(listing, "catneen.")
+    assert (outcome.code, outcome.err) == (exits.OK, "No name begins with 'catneen.'.\n")
+    assert "No name" not in dref(listing, "canteen.").err
 
 
-@pytest.mark.parametrize("command", [*LISTINGS, "mirror --status", "schedules --pause till.coupons"])
+@pytest.mark.parametrize("command", [*LISTINGS, "mirror --status", "schedules --pause canteen.coupons"])
 def test_unknown_back_end_is_refused(command):
     outcome = dref(*command.split(), "--using", "fsat")
     assert (outcome.code, "'fsat'" in outcome.err) == (exits.USAGE, True)
 
 
 def test_schedules_are_those_of_all_back_ends_by_default():
-    assert listed("schedules", "till.") == ["till.coupons", "till.hits", "till.refunds"]
+    assert listed("schedules", "canteen.") == ["canteen.coupons", "canteen.hits", "canteen.refunds"]
 
 
-@pytest.mark.parametrize("typed", ["till.cupons", "TILL.COUPONS", "till.coupons ", "coupons", "till.c"])
+@pytest.mark.parametrize("typed", ["canteen.cupons", "CANTEEN.COUPONS", "canteen.coupons ", "coupons", "canteen.c"])
 @pytest.mark.parametrize(
     ("command", "code"),
     [
@@ -87,18 +87,18 @@ def test_schedules_are_those_of_all_back_ends_by_default():
 )
 def test_mistyped_name_gets_a_suggestion(command, code, typed):
     outcome = dref(*(word.replace("NAME", typed) for word in command.split()))
-    assert (outcome.code, "Do you mean 'till.coupons'" in outcome.err) == (code, True), outcome.err
+    assert (outcome.code, "Do you mean 'canteen.coupons'" in outcome.err) == (code, True), outcome.err
 
 
 @pytest.mark.parametrize("command", ["consume", "consumers --skip"])
 def test_mistyped_consumer_gets_a_suggestion(command):
-    outcome = dref(*command.split(), "till.coupons:biling")
-    assert (outcome.code, "Do you mean 'till.coupons:billing'" in outcome.err) == (exits.USAGE, True)
+    outcome = dref(*command.split(), "canteen.coupons:biling")
+    assert (outcome.code, "Do you mean 'canteen.coupons:billing'" in outcome.err) == (exits.USAGE, True)
 
 
 @pytest.mark.parametrize("command", ["get", "log", "series", "limits", "schedules --using default --pause"])
 def test_name_of_another_back_end_says_which(command):
-    assert "is on another back end: add --using fast." in dref(*command.split(), "till.hits").err
+    assert "is on another back end: add --using fast." in dref(*command.split(), "canteen.hits").err
 
 
 def test_name_that_looks_like_a_prefix_is_still_shown():
@@ -107,7 +107,9 @@ def test_name_that_looks_like_a_prefix_is_still_shown():
     assert listed("limits", kept[1].name) == ["kiosk."]
 
 
-@pytest.mark.parametrize("command", ["consumers billing --skip till.coupons", "schedules billing --pause till.coupons"])
+@pytest.mark.parametrize(
+    "command", ["consumers billing --skip canteen.coupons", "schedules billing --pause canteen.coupons"]
+)
 def test_prefix_beside_an_action_is_refused(command):
     outcome = dref(*command.split())
     assert (outcome.code, outcome.err.startswith("Unexpected argument 'billing'")) == (exits.USAGE, True)

@@ -149,15 +149,16 @@ class TestAway:
 
     def test_a_long_outage_takes_bounded_memory_and_loses_nothing(self, impatient):
         revenue = series(keep={"1m": "1h", "1h": "2d"})
-        tracemalloc.start()
+        tracemalloc.start(8)
         try:
             for _ in range(24 * 600):
                 revenue.add()
                 impatient.clock.advance(6)
-            size = tracemalloc.get_traced_memory()[0]
+            snapshot = tracemalloc.take_snapshot()
         finally:
             tracemalloc.stop()
-        assert size < 500_000
+        of_this_loop = tracemalloc.Filter(True, __file__, all_frames=True)  # not what other tests' threads allocate
+        assert 10_000 < sum(trace.size for trace in snapshot.filter_traces([of_this_loop]).traces) < 500_000
         assert [point.value for point in added(revenue).points("25h")] == [600] * 24 + [0]
         assert [point.value for point in revenue.points("1h")] == [10] * 59 + [0]
 

@@ -13,7 +13,7 @@ from django.db.models import Avg, F, Max, Sum
 from dref_django.backends import Backend
 from dref_django.fields import DRefCounterField, DRefField, DRefQuerySet
 from dref_django.fields.mirror.flusher import Flusher
-from dref_django.fields.mirror.writer import Target
+from dref_django.fields.mirror.writer import ColumnWriter, Target
 from tests.fields.shop.models import Article, Author, Pinned, Review
 from tests.management.conftest import dref
 from tests.support.children import Child
@@ -109,11 +109,10 @@ class TestFlusher:
     def test_older_value_never_goes_over_a_newer_one(self, three: Articles) -> None:
         article = three.get(title="a")
         version = article.score.version()
-        found = Article.score.field.columns
-        assert found is not None
-        found.update(three.db, [Target(article.pk, 1, version - 1), Target(-1, 8, version)])
+        writer = ColumnWriter(Article.score.field.columns)
+        writer.update(three.db, [Target(article.pk, 1, version - 1), Target(-1, 8, version)])
         assert columns(three)[0] == 5
-        found.update(three.db, [Target(article.pk, 8, version + 1)])
+        writer.update(three.db, [Target(article.pk, 8, version + 1)])
         assert columns(three)[0] == 8
 
     def test_deleted_ref_shows_as_the_default(self, three: Articles, flusher: Flusher) -> None:

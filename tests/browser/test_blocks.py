@@ -7,7 +7,6 @@ import threading
 from contextlib import ExitStack
 
 import pytest
-from django.conf import settings
 from django.contrib import messages
 from django.db import transaction
 from django.http import HttpResponse, HttpResponseRedirect
@@ -23,7 +22,7 @@ from tests.tracking.conftest import own_tracking  # noqa: F401 -- a fixture
 from tests.tracking.orders.models import Order
 
 pytestmark = [
-    pytest.mark.django_db(transaction=True, available_apps=[*settings.INSTALLED_APPS]),
+    pytest.mark.django_db(transaction=True),
     pytest.mark.filterwarnings("ignore:StreamingHttpResponse must consume"),  # of Django's static files
 ]
 

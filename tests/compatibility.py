@@ -19,6 +19,7 @@ TESTS = [
     "tests/backends/redis",
     "tests/backends/postgres",
     "tests/backends/raft/test_host.py::TestSeveralProcesses",
+    "tests/core/concurrency/test_mutex.py",
     "tests/fields",
     "tests/tracking",
     "tests/templatetags",

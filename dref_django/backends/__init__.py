@@ -8,13 +8,13 @@ of an earlier generation bind again.
 from __future__ import annotations
 
 import logging
-import threading
 from typing import TYPE_CHECKING
 
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 from django.utils.module_loading import import_string
 
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.deprecation import old_names
 from dref_django.core.parsing import bare
 from dref_django.core.process import hypercorn_exit, lifecycle, rq_exit, runserver_exit, uvicorn_exit
@@ -30,7 +30,7 @@ logger = logging.getLogger("dref_django")
 
 generation = 0
 
-_mutex = threading.RLock()
+_mutex = new_mutex(reentrant=True)
 _backends: dict[str, Backend] = {}
 
 
@@ -106,7 +106,7 @@ def _settings_changed(*, setting: str, **_: object) -> None:
 
 def _after_fork() -> None:
     global generation, _mutex
-    _mutex = threading.RLock()
+    _mutex = new_mutex(reentrant=True)
     generation += 1
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-import threading
 import time
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
@@ -12,6 +11,7 @@ from functools import partial
 
 from dref_django.core.clock import microseconds
 from dref_django.core.commands import Command, Reply, Wake
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.store import Event, Store
 
 from .base import Backend, Params, Sink, hand_over
@@ -28,7 +28,7 @@ class MemoryBackend(Backend):
         self._start_anew()
 
     def _start_anew(self) -> None:
-        self._mutex = threading.Lock()
+        self._mutex = new_mutex()
         self._store = Store()
         self._interrupted = False
         self._feeds: list[MemoryFeed] = []

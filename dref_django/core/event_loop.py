@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any, TypeVar, TypeVarTuple
 
 from .concurrency.futures import Future
+from .concurrency.mutex import new_mutex
 from .concurrency.threads import in_native_thread, native_selector, patching_gevent, start_native_thread
 from .process import lifecycle
 
@@ -25,7 +26,7 @@ Ts = TypeVarTuple("Ts")
 STOP_TIMEOUT = 2.0
 """Seconds that tasks have to end when the interpreter exits."""
 
-_mutex = threading.Lock()
+_mutex = new_mutex()
 _loop: asyncio.AbstractEventLoop | None = None
 _ended = threading.Event()
 
@@ -116,7 +117,7 @@ def _forget() -> None:
     global _loop, _mutex
     if _loop is not None:
         _loops_of_parents.append(_loop)
-    _mutex = threading.Lock()
+    _mutex = new_mutex()
     _loop = None
 
 

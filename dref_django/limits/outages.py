@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import threading
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -19,6 +18,7 @@ from dref_django.core.clock import clock
 from dref_django.core.commands import Read
 from dref_django.core.concurrency.backoff import Backoff
 from dref_django.core.concurrency.futures import Future
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.concurrency.supervisor import LOG_EVERY, STABLE
 from dref_django.core.process.lifecycle import PerBackend, Stage
 from dref_django.exceptions import DRefError, Unavailable
@@ -46,7 +46,7 @@ class LastFailure(NamedTuple):
 class Outages:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._mutex = threading.Lock()
+        self._mutex = new_mutex()
         self._away: dict[object, _Away] = {}
         """By shard: the other nodes of a Redis Cluster go on counting."""
         self._logged_at = -math.inf

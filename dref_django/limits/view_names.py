@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import inspect
 import logging
-import threading
 from collections import Counter
 from collections.abc import Callable, Hashable
 from functools import partial
@@ -22,6 +21,7 @@ from weakref import WeakKeyDictionary
 from django.http import HttpRequest
 
 from dref_django.backends.named import LONGEST_NAME
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.process import lifecycle
 
 logger = logging.getLogger("dref_django")
@@ -34,7 +34,7 @@ _numbers_of_classes: Final[WeakKeyDictionary[type, Numbers]] = WeakKeyDictionary
 _imports: Final[dict[object, tuple[object, Counter[str]]]] = {}
 """For each module, the spec of its last import, and how often that import has asked for each name."""
 _warned: Final[set[str]] = set()
-_mutex = threading.Lock()
+_mutex = new_mutex()
 
 
 def default_name(view: Callable[..., Any], by: str | Callable[..., Any], options: Hashable, caller: FrameType) -> str:
@@ -130,7 +130,7 @@ def _path(view: Any) -> str:
 
 def _after_fork() -> None:
     global _mutex
-    _mutex = threading.Lock()
+    _mutex = new_mutex()
 
 
 lifecycle.register(lifecycle.Stage.PROCESS, after_fork=_after_fork)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import logging
 import secrets
-import threading
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -24,6 +23,7 @@ from dref_django.core.clock import Duration
 from dref_django.core.codecs import get_codec
 from dref_django.core.codecs.errors import TOO_DEEP
 from dref_django.core.commands import Data, Read, Reply, Write, check_name
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.concurrency.user_functions import checked_callback
 from dref_django.core.process.lifecycle import current_pid
 from dref_django.exceptions import DRefError, InvalidValue, LockLost
@@ -96,7 +96,7 @@ class Election:
         self._random = secrets.token_hex(4)
         self._term: Callable[[], LockHandle | None] = lambda: None  # a weak reference to the latest term
         self._campaigned: LockHandle | None = None  # a strong reference keeps the term renewed until `resign()`
-        self._mutex = threading.Lock()
+        self._mutex = new_mutex()
         self._campaign = Candidacy(self)
 
     def __repr__(self) -> str:

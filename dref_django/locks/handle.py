@@ -11,6 +11,7 @@ from typing import Any
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Flow
 from dref_django.core.commands import Release, Reply
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.concurrency.waker import Waker
 from dref_django.core.hooks.call_chain import Block
 from dref_django.core.process.lifecycle import current_pid
@@ -70,7 +71,7 @@ class LockHandle:
         self._releases = 0
         self._listeners: list[Callable[[], None]] = []
         self._event: LostEvent | None = None
-        self._mutex = threading.RLock()  # reentrant: a finalizer may release the handle at any point
+        self._mutex = new_mutex(reentrant=True)  # reentrant: a finalizer may release the handle at any point
         self._clock = backend.clock.monotonic
         self._renewer = renewer_of(backend)
         self._pid = current_pid()

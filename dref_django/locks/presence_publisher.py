@@ -15,7 +15,6 @@ import asyncio
 import concurrent.futures
 import json
 import logging
-import threading
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from itertools import chain, count
@@ -27,6 +26,7 @@ from dref_django.core import event_loop
 from dref_django.core.commands import Acquire, Command, Delete, Inspect, Reply, Row, Scan, Status, Write, in_batches
 from dref_django.core.concurrency.backoff import RETRY
 from dref_django.core.concurrency.futures import Future
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.names import GROUP_SEPARATOR, grouped
 from dref_django.core.process import lifecycle
 from dref_django.core.splices import make_splice
@@ -87,7 +87,7 @@ class PresencePublisher:
     def __init__(self, backend: Backend, ttl: float) -> None:
         self._backend = backend
         self._ttl = ttl
-        self._mutex = threading.Lock()
+        self._mutex = new_mutex()
         self._members: dict[str, _LocalMembers] = {}
         """By the name of the list, or of a further part of it: the name, the separator and a number."""
         self._parts: dict[str, list[str]] = {}

@@ -16,6 +16,7 @@ from dref_django.backends.base import Backend
 from dref_django.core.clock import clock
 from dref_django.core.commands import Release, Renew, Reply, Status
 from dref_django.core.concurrency.backoff import Backoff
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.concurrency.supervisor import Supervisor
 from dref_django.core.concurrency.threads import job_queue
 from dref_django.core.deprecation import compat
@@ -76,7 +77,7 @@ class LeaseRenewer:
         """Any item wakes the thread."""
         self._wakes_at = math.inf
         self._called_for = 0.0  # the last requested wake-up time: many short locks in a row wake the thread once
-        self._renewing = threading.RLock()  # reentrant: a callback for a lost lock may move a test's clock
+        self._renewing = new_mutex(reentrant=True)  # reentrant: a callback for a lost lock may move a test's clock
         self._lost_at = -math.inf
         """When the back end last reported that all leases have ended, or may have."""
         self._running = threading.Lock()  # held by the thread for as long as it lives

@@ -12,7 +12,6 @@ sees values that did not exist at the same time, and a conflict shows at the nex
 from __future__ import annotations
 
 import logging
-import threading
 import weakref
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -30,6 +29,7 @@ from dref_django.core.commands import (
     Status,
     Write,
 )
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.hooks import call_chain
 from dref_django.core.hooks.current_request import is_refresh
 from dref_django.exceptions import Conflict, DRefError
@@ -61,7 +61,7 @@ class UnitOfWork:
         self._open_blocks = 0  # inner ones
         self._journals: dict[str, UndoJournal] = {}
         self._misled: dict[Savepoint, str] = {}  # blocks that used a change that was then undone, and its name
-        self._mutex = threading.Lock()
+        self._mutex = new_mutex()
         self._overlapped = False
         """Two reads ran at the same time, so neither has checked the other."""
         self._seen_blocks = weakref.WeakSet(call_chain.blocks())

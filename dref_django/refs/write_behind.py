@@ -22,6 +22,7 @@ from typing import ClassVar, Generic, Protocol, TypeVar
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core.commands import INT_MAX, INT_MIN, Add, Status
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.concurrency.supervisor import Supervisor
 from dref_django.core.concurrency.threads import start_thread
 from dref_django.core.process import lifecycle
@@ -63,14 +64,14 @@ class WriteBehind(ABC, Generic[P]):
 
     def forget(self) -> None:
         """Resets all state. Called in a forked child, because the parent writes what is pending."""
-        self._mutex = threading.Lock()
+        self._mutex = new_mutex()
         self._changed = threading.Condition(
             self._mutex
         )  # `with` takes the mutex itself: see `core/concurrency/futures.py`
         self._wakes_at = math.inf  # only an earlier name wakes the thread, which then looks at all of them
         self._pending: dict[tuple[Backend, str], P] = {}
         self._thread: threading.Thread | None = None
-        self._writing = threading.Lock()
+        self._writing = new_mutex()
         self._supervisor = Supervisor(f"writing buffered {self.what}")
 
     def _keep(self, key: tuple[Backend, str], pending: P) -> None:

@@ -9,7 +9,6 @@ Needs `openfeature-sdk` (`pip install dref-django[openfeature]`).
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Any, Final, cast
@@ -22,6 +21,7 @@ from openfeature.provider import AbstractProvider, Metadata
 
 from dref_django import backends
 from dref_django.backends import settings as conf
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.names import is_reserved
 from dref_django.exceptions import DRefError
 from dref_django.refs.declared import known_ref
@@ -60,7 +60,7 @@ class DRefProvider(AbstractProvider):
         self._is_stale = False
         self._subscriptions: dict[str, list[Subscription[Any]]] = {}
         """The subscriptions that emit change events, by the name of each evaluated flag."""
-        self._mutex = threading.Lock()
+        self._mutex = new_mutex()
 
     def get_metadata(self) -> Metadata:
         return Metadata("dref_django")

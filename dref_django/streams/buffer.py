@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import threading
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable
 from typing import Final
+
+from dref_django.core.concurrency.mutex import new_mutex
 
 from .change import RawChange
 
@@ -22,7 +23,7 @@ class Buffer:
         self.ended = False
         self._limit = limit
         self._notify = notify
-        self._mutex = threading.Lock()
+        self._mutex = new_mutex()
         self._queue: deque[RawChange] = deque()
         self._newest: OrderedDict[str, RawChange] = OrderedDict()  # a dict gets slower at removing its first item
         self._queued: Counter[str] = Counter()

@@ -12,7 +12,6 @@ from __future__ import annotations
 import logging
 import math
 import sys
-import threading
 import traceback
 from collections.abc import Callable, Iterable
 from concurrent.futures import CancelledError
@@ -30,6 +29,7 @@ from dref_django.backends.recipes import is_in_loop, server_time
 from dref_django.core.clock import clock
 from dref_django.core.concurrency.futures import Future
 from dref_django.core.concurrency.job_thread import JobThread
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.concurrency.user_functions import check_callback_result, checked_callback
 from dref_django.core.deprecation import warn_deprecated
 from dref_django.core.process import lifecycle
@@ -182,7 +182,7 @@ def run_job(job: Callable[[], Any]) -> None:
         close_old_connections()
 
 
-_mutex = threading.RLock()
+_mutex = new_mutex(reentrant=True)
 _registered: set[Subscription[Any]] = set()
 _unbound = False
 _active = False  # this process has begun to listen
@@ -287,7 +287,7 @@ def _discard(backend: Backend) -> None:
 def _after_fork() -> None:
     """In the child: callbacks are registered again at first use."""
     global _mutex, _unbound, _active
-    _mutex = threading.RLock()
+    _mutex = new_mutex(reentrant=True)
     _unbound, _active = bool(_registered), False
     _dispatcher.forget()
 

@@ -8,12 +8,12 @@ older version only if a read after a fail-over, or at a heartbeat, returns one.
 from __future__ import annotations
 
 import asyncio
-import threading
 from collections.abc import Callable, Iterator
 from typing import Final
 
 from dref_django.core.clock import Clock
 from dref_django.core.commands import Data, Notice, Patch, Splice
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.names import prefixes_of
 from dref_django.core.sorted_names import NameMap
 from dref_django.core.splices import apply_splice
@@ -42,7 +42,7 @@ class NearCache:
         self._clock = clock
         self._ordered = ordered
         self._recheck = recheck
-        self._near_mutex = threading.Lock()
+        self._near_mutex = new_mutex()
 
     def has_prefix(self, name: str) -> bool:
         return bool(prefixes_of(name, self.prefixes))

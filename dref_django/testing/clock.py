@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import threading
 import time
 import weakref
 from collections.abc import Callable
 
 from dref_django.core.clock import Clock, Duration, any_seconds
+from dref_django.core.concurrency.mutex import new_mutex
 
 
 class ManualClock(Clock):
@@ -25,7 +25,7 @@ class ManualClock(Clock):
     """
 
     def __init__(self) -> None:
-        self._mutex = threading.Lock()
+        self._mutex = new_mutex()
         self._began = time.time_ns() // 1000
         self._passed = 0
         self._callbacks: list[weakref.WeakMethod[Callable[[], None]]] = []

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import collections
 import logging
-import threading
 from collections.abc import Sequence
 from typing import Final
 
@@ -17,6 +16,7 @@ from dref_django import backends
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import drive, new_idempotency_key
 from dref_django.core.commands import Add, Command, Reply, Status
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.concurrency.supervisor import Supervisor
 from dref_django.core.concurrency.threads import start_thread
 from dref_django.core.concurrency.waker import Waker
@@ -57,7 +57,7 @@ class Announcer:
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._mutex = threading.Lock()
+        self._mutex = new_mutex()
         self._owed: collections.Counter[str] = collections.Counter()
         """By name, the commits that are not announced yet. There are no more names than tracked models."""
         self._is_retrying = False

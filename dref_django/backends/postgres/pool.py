@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import os
 import select
-import threading
 import time
 import weakref
 from collections import deque
@@ -27,6 +26,7 @@ from dref_django.backends.recipes import is_in_loop
 from dref_django.backends.retry import NotSent
 from dref_django.core import event_loop
 from dref_django.core.concurrency.jitter import rng
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.concurrency.waker import Waker
 
 from .address import Address
@@ -120,7 +120,7 @@ class PostgresPool:
         self._start_anew()
 
     def _start_anew(self) -> None:
-        self._mutex = threading.Lock()
+        self._mutex = new_mutex()
         self._idle: list[Place] = []
         """Last in, first out, so that surplus connections stay idle and can be closed."""
         self._places: weakref.WeakSet[Place] = weakref.WeakSet()

@@ -9,7 +9,6 @@ with one `DATA_DIR` share its node.
 from __future__ import annotations
 
 import concurrent.futures
-import threading
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
@@ -19,6 +18,7 @@ from dref_django.backends.base import Backend, Params, Sink
 from dref_django.backends.contents import Contents
 from dref_django.backends.retry import NotSent
 from dref_django.core.commands import Acquire, Command, Reply
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.process import lifecycle
 from dref_django.core.process.posix import require_posix
 from dref_django.exceptions import Unavailable, ValueTooLarge
@@ -46,7 +46,7 @@ class RaftBackend(Backend):
         self._start_anew()
 
     def _start_anew(self) -> None:
-        self._mutex = threading.Lock()
+        self._mutex = new_mutex()
         self._attachment: attachment.Attachment | None = None
 
     def attach(self) -> attachment.Attachment:

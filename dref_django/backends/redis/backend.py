@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import threading
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
@@ -21,6 +20,7 @@ from dref_django.backends.base import Backend, Params, Sink
 from dref_django.backends.retry import NotSent, ReplyLost
 from dref_django.core.commands import CHANGES, Command, Reply, Scan, ScanLeases, named
 from dref_django.core.concurrency.drivers import arun, run
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.concurrency.threads import in_native_thread
 from dref_django.exceptions import DRefError
 
@@ -79,7 +79,7 @@ class RedisBackend(Backend):
         self._start_anew()
 
     def _start_anew(self) -> None:
-        self._mutex = threading.Lock()
+        self._mutex = new_mutex()
         self.operations = Operations(self.keys, self.options, Topology(self.server, self.params.timeout))
         self._nodes = self.operations.nodes
         self._pools: dict[Address, ThreadPool] = {}

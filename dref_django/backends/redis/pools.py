@@ -20,6 +20,7 @@ from weakref import WeakSet
 
 from dref_django.backends.retry import NotSent, ReplyLost
 from dref_django.core import event_loop
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.process import lifecycle
 
 from . import errors
@@ -46,7 +47,7 @@ class RedisPool(Generic[C]):
         self._address = address
         self._limit = limit
         self._idle: list[C] = []  # the most recently used is last
-        self._mutex = threading.Lock()
+        self._mutex = new_mutex()
         self._open: WeakSet[C] = WeakSet()  # changed under the mutex only
         self._freed = threading.Condition(self._mutex)
         self._sweeping = False

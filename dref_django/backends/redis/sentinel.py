@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import threading
 import time
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias
@@ -26,6 +25,7 @@ from dref_django.backends.retry import NotSent
 from dref_django.core import event_loop
 from dref_django.core.concurrency.backoff import Backoff
 from dref_django.core.concurrency.futures import Future
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.concurrency.threads import is_uwsgi_master
 from dref_django.core.process import lifecycle
 from dref_django.exceptions import DRefError
@@ -52,7 +52,7 @@ class Primary:
         self._server = server
         self._params = params
         self._on_move = on_move
-        self._mutex = threading.Lock()
+        self._mutex = new_mutex()
         self._sentinels = list(server.sentinels)  # the one that answered last is the first
         self._following: list[Future[None]] = []
         self.address: Address = None

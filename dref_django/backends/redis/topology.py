@@ -7,7 +7,6 @@ leaks connections when its constructor fails. https://redis.io/docs/latest/comma
 from __future__ import annotations
 
 import contextlib
-import threading
 import time
 from collections.abc import Iterable
 from typing import Any, TypeAlias
@@ -17,6 +16,7 @@ from redis.exceptions import RedisError, ResponseError
 
 from dref_django.backends.retry import NotSent
 from dref_django.core.concurrency.jitter import rng
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.exceptions import DRefError
 
 from . import errors
@@ -39,7 +39,7 @@ class Topology:
     def __init__(self, server: Server, timeout: float) -> None:
         self._server = server
         self.node_timeout = timeout * NODE_SHARE
-        self._lock = threading.Lock()
+        self._lock = new_mutex()
         self._loads = 0
         self._primaries: list[Node] = []
         self._owners: dict[int, Node] = {}  # replaced, never changed

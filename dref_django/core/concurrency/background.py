@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
@@ -11,6 +10,7 @@ from django.core.signals import request_started
 from dref_django.core.clock import clock
 from dref_django.core.process.lifecycle import Stage, current_pid, register
 
+from .mutex import new_mutex
 from .threads import start_thread
 from .waker import Waker
 
@@ -30,7 +30,7 @@ class BackgroundServices:
         self._running: dict[str, tuple[BackgroundService, Waker | None]] = {}
         self._stopping: list[Waker] = []
         self._stop_timeout = 0.0
-        self._mutex = threading.Lock()
+        self._mutex = new_mutex()
         register(Stage.FIELDS, after_fork=self._forget)
 
     def start(self, make: Callable[[], Mapping[str, BackgroundService]], stop_timeout: float = 0.0) -> None:
@@ -76,7 +76,7 @@ class BackgroundServices:
         return [ended for _, ended in running if ended is not None]
 
     def _forget(self) -> None:
-        self._mutex, self._running, self._stopping = threading.Lock(), {}, []
+        self._mutex, self._running, self._stopping = new_mutex(), {}, []
 
 
 def _launch(service: BackgroundService, name: str) -> Waker | None:

@@ -10,6 +10,7 @@ import _thread
 import concurrent.futures
 from typing import Any, TypeVar
 
+from .mutex import NEEDS_GUARD, guarded_enter
 from .waker import Waker
 
 T = TypeVar("T")
@@ -17,6 +18,9 @@ T = TypeVar("T")
 
 class _Condition(_thread.RLock):  # type: ignore[misc]  # only the stubs call it final
     """As `threading.Condition`, but `with` locks and unlocks it in one instruction each. Notified once."""
+
+    if NEEDS_GUARD:
+        __enter__: Any = guarded_enter
 
     def __init__(self) -> None:
         self._waker = Waker()

@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
+from .mutex import new_mutex
 from .threads import job_queue, start_thread
 
 logger = logging.getLogger("dref_django")
@@ -25,7 +26,7 @@ class JobThread(Generic[T]):
 
     def forget(self) -> None:
         """Starts over in a forked child: the queued jobs belong to the parent."""
-        self._mutex = threading.Lock()
+        self._mutex = new_mutex()
         self._queue = job_queue()
         self._thread: threading.Thread | None = None
 

@@ -7,7 +7,6 @@ dropped in any other way, as with the connection of a thread that has ended, is 
 
 from __future__ import annotations
 
-import threading
 import weakref
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -15,6 +14,8 @@ from typing import Any, Final
 
 from django.db import Error, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
+
+from dref_django.core.concurrency.mutex import new_mutex
 
 _WRAPPED: Final = (
     "commit",
@@ -236,7 +237,7 @@ class _Countdown:
     def __init__(self, count: int, callback: Callable[[bool], None]) -> None:
         self._left = count
         self._callback = callback
-        self._mutex = threading.RLock()  # the garbage collector may finalize one hook while another one runs
+        self._mutex = new_mutex(reentrant=True)  # the garbage collector may finalize one hook while another one runs
 
     def ended(self, may_block: bool) -> None:
         with self._mutex:

@@ -20,13 +20,14 @@ import multiprocessing
 import os
 import signal
 import sys
-import threading
 from collections.abc import Callable, MutableMapping
 from contextlib import suppress
 from enum import IntEnum
 from multiprocessing.util import Finalize, register_after_fork
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 from weakref import WeakValueDictionary
+
+from dref_django.core.concurrency.mutex import new_mutex
 
 logger = logging.getLogger("dref_django")
 
@@ -87,7 +88,7 @@ same_process: Final = _mark()
 
 _hooks: list[_Hooks] = []
 _pid = os.getpid()
-_mutex = threading.RLock()  # a hook may ask for the process id
+_mutex = new_mutex(reentrant=True)  # a hook may ask for the process id
 _exiting = False
 
 
@@ -132,7 +133,7 @@ class PerBackend(Generic[T]):
         self._make = make
         self._after_fork, self._at_exit, self._on_discard = after_fork, at_exit, on_discard
         self._made: MutableMapping[tuple[Any, ...], T] = WeakValueDictionary() if weak else {}
-        self._mutex = threading.Lock()
+        self._mutex = new_mutex()
         register(stage, after_fork=self._forget, at_exit=self._end, on_discard=self._discard)
 
     def __call__(self, *key: Any) -> T:
@@ -146,7 +147,7 @@ class PerBackend(Generic[T]):
         return found
 
     def _forget(self) -> None:
-        self._mutex = threading.Lock()
+        self._mutex = new_mutex()
         made, self._made = self._made, type(self._made)()
         if self._after_fork is not None:
             for each in made.values():
@@ -197,7 +198,7 @@ def _start_anew() -> None:
 
 def _after_fork() -> None:
     global _mutex
-    _mutex = threading.RLock()  # another thread of the parent may have held it
+    _mutex = new_mutex(reentrant=True)  # another thread of the parent may have held it
     _start_anew()
 
 

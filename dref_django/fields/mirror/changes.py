@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Iterable, Sequence
 from typing import Final
 
 from dref_django.backends.base import Backend
 from dref_django.core import event_loop
 from dref_django.core.commands import Notice, Wake
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.concurrency.supervisor import Supervisor
 from dref_django.core.concurrency.waker import Waker
 
@@ -29,7 +29,7 @@ class ChangedNames:
         self._backend = backend
         self._prefixes = {source.prefix for source in sources}
         self._patterns = [source.columns.field.pattern for source in sources]
-        self._mutex = threading.Lock()
+        self._mutex = new_mutex()
         self._names: set[str] = set()
         self._expiring: dict[str, float] = {}
         supervisor = Supervisor("listening for changes of mirrored refs", backend.params.alias)

@@ -13,13 +13,13 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import logging
-import threading
 import time
 from collections.abc import Callable, Collection
 from typing import Any, Final, TypeAlias
 
 from dref_django.backends.base import Backend
 from dref_django.core.concurrency.job_thread import JobThread
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.names import RESERVED, prefixes_of
 from dref_django.core.process import lifecycle
 from dref_django.core.sorted_names import NameMap
@@ -112,7 +112,7 @@ class Fanout:
         self._loop = loop
         self._alias = backend.params.alias
         self._tally = tallies[self._alias]
-        self._mutex = threading.Lock()
+        self._mutex = new_mutex()
         self._names: dict[str, SharedSubscription] = {}
         self._prefixes: dict[str, SharedSubscription] = {}
         self._raws: dict[str, RawChange] = {}

@@ -30,6 +30,7 @@ from dref_django.backends.raft.node.host_lock import HostLock, socket_path
 from dref_django.backends.raft.node.state_machine import CannotApply
 from dref_django.backends.raft.options import ConfiguredRole, RaftOptions
 from dref_django.core.concurrency.backoff import Backoff
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.concurrency.supervisor import Supervisor
 from dref_django.core.concurrency.threads import native_selector, start_native_thread
 from dref_django.core.process import lifecycle
@@ -289,7 +290,7 @@ def _command() -> list[str]:
 
 # --- process-wide state -------------------------------------------------------------------------------------------
 
-_mutex = threading.Lock()
+_mutex = new_mutex()
 _attachments: dict[object, Attachment] = {}
 _of_the_parent: list[object] = []
 """Objects that a forked child inherited and must neither close nor garbage-collect: database, sockets, lock."""
@@ -341,7 +342,7 @@ def _forget() -> None:
     os.close(nowhere)
     _of_the_parent.extend(_attachments.values())
     _attachments.clear()
-    _mutex = threading.Lock()
+    _mutex = new_mutex()
 
 
 lifecycle.register(lifecycle.Stage.NODE, after_fork=_forget, at_exit=_stop_all)

@@ -8,7 +8,6 @@ runs on the loop of the process's `Attachment`. The calling code waits for a fut
 from __future__ import annotations
 
 import asyncio
-import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -23,6 +22,7 @@ from dref_django.backends.raft.requests import Answer, Ask, BatchRequest, Questi
 from dref_django.backends.retry import NotSent, ReplyLost
 from dref_django.core.commands import Command
 from dref_django.core.concurrency.futures import Future
+from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.store import needed_version
 from dref_django.exceptions import DRefError, Unsupported
 
@@ -83,7 +83,7 @@ class PendingBatch:
 class Caller:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._mutex = threading.Lock()
+        self._mutex = new_mutex()
         self._inbox: deque[PendingBatch] = deque()
         self._is_scheduled = self._is_closed = False
         # On the loop only:

@@ -1,0 +1,48 @@
+"""A mutex that a task's time limit cannot leave locked.
+
+A signal handler or another thread raises that limit's exception after any call of a function written in C. Since
+Python 3.14, `with lock:` is such a call, and the block that would release the lock has not begun by then.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+from contextlib import suppress
+from operator import attrgetter
+from typing import Any, Final, cast
+
+NEEDS_GUARD: Final = sys.version_info >= (3, 14)
+
+
+def new_mutex(*, reentrant: bool = False) -> threading.Lock:
+    """For `with` blocks that a project's threads enter."""
+    if NEEDS_GUARD:
+        return cast("threading.Lock", _GuardedMutex())
+    return cast("threading.Lock", threading.RLock()) if reentrant else threading.Lock()
+
+
+def guarded_enter(lock: Any) -> None:
+    """`__enter__` for an `RLock`. No exception is raised between the end of a Python function and its caller."""
+    try:
+        lock.acquire()
+    except BaseException:
+        with suppress(RuntimeError):  # it was struck while it waited
+            lock.release()
+        raise
+
+
+class _GuardedMutex:
+    """Always an `RLock`, since only that knows whether this thread holds it."""
+
+    def __init__(self) -> None:
+        self._lock = threading.RLock()
+        self.acquire = self._lock.acquire
+        self.release = self._lock.release
+
+    __enter__ = guarded_enter
+    __exit__ = property(attrgetter("_lock.__exit__"))  # one written in Python could be struck before its first line
+
+    def __getattr__(self, name: str) -> Any:
+        """What `threading.Condition` asks of its lock."""
+        return getattr(self._lock, name)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -116,8 +117,9 @@ class Client:
 
     async def expect(self, type_: str, **fields: Any) -> dict[str, Any]:
         """The next message, which is of that type and has those fields; pings are answered on the way."""
-        while (message := await self.hear())["type"] == "ping" != type_:
-            await self.say("pong", ping=message["ping"])
+        async with asyncio.timeout(TIMEOUT):  # each ping would start the wait anew
+            while (message := await self.hear())["type"] == "ping" != type_:
+                await self.say("pong", ping=message["ping"])
         assert {"type": type_, **fields}.items() <= message.items(), message
         return message
 
@@ -129,10 +131,11 @@ class Client:
 
     async def until(self, name: str, value: Any) -> None:
         """Returns when the client holds that value."""
-        while name not in self.texts or json.loads(self.texts[name]) != value:
-            message = await self.hear()
-            if message["type"] == "ping":
-                await self.say("pong", ping=message["ping"])
+        async with asyncio.timeout(TIMEOUT):
+            while name not in self.texts or json.loads(self.texts[name]) != value:
+                message = await self.hear()
+                if message["type"] == "ping":
+                    await self.say("pong", ping=message["ping"])
 
     async def watch(self, *names: str, **more: Any) -> dict[str, Any]:
         await self.say("watch", names=list(names), **more)

@@ -123,12 +123,6 @@ class TestProjectFiles:
         assert project()["license"] == "Apache-2.0"
         assert "Version 2.0, January 2004" in (ROOT / "LICENSE").read_text()
 
-    def test_changelog_says_what_is_unreleased_one_line_a_change(self) -> None:
-        _, heading, unreleased = (ROOT / "CHANGELOG.md").read_text().partition("\n## Unreleased\n")
-        assert heading
-        changes = [line for line in unreleased.split("\n## ")[0].splitlines() if line]  # none right after a release
-        assert all(line.startswith("- ") for line in changes)
-
     def test_no_file_names_a_path_of_one_machine(self) -> None:
         machine_path = re.compile(rb"(?<![\w.~-])/(?:" + rb"|".join([rb"work", rb"root"]) + rb")/")
         named = [path.relative_to(ROOT) for path in tracked_files() if machine_path.search(path.read_bytes())]

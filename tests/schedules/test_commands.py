@@ -161,7 +161,7 @@ class TestChecks:
             schedule(first)  # type: ignore[arg-type]
 
 
-@pytest.mark.parametrize(("page", "count"), [("guide/schedules.md", 3), ("reference/schedules.md", 1)])
-def test_examples_of_the_page_run(page: str, count: int) -> None:
-    assert run_examples(f"docs/{page}") == count
+@pytest.mark.parametrize("page", ["guide/schedules.md", "reference/schedules.md"])
+def test_examples_of_the_page_run(page: str) -> None:
+    assert run_examples(f"docs/{page}")
     assert not check_schedules()

@@ -2,6 +2,7 @@
 
 The form carries that value in a hidden input (Django's `show_hidden_initial`). Validation refuses the edit when
 somebody else has changed the value meanwhile; saving compares again, so that no change in between is lost.
+Data without the hidden input, such as that of a test, replaces the stored value, as it does for a column.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import json
 from copy import copy
 from enum import Enum
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from django import forms
 from django.core.exceptions import ValidationError
@@ -22,6 +23,7 @@ from dref_django.core.commands import INT_MAX, INT_MIN
 from dref_django.exceptions import DRefError
 from dref_django.inputs.lists import Lines, input_for
 from dref_django.inputs.scalars import Scalar, needs_area, with_its_thousands, with_plain_lines
+from dref_django.refs.base import UNSET
 from dref_django.refs.internal import run_recipe
 
 from . import row_state
@@ -44,12 +46,18 @@ class _Marks(Enum):
 NEW, DONE = _Marks.NEW, _Marks.DONE
 
 
+class _Unseen(NamedTuple):
+    """The form has not said what it showed. The cleaned value replaces any stored one, unless it is `unchanged`."""
+
+    unchanged: Any = UNSET
+
+
 class _WithShown(forms.BoundField):
     """Django renders the hidden input only for `{{ field }}`. Wagtail and other packages call `as_widget()`."""
 
     def as_widget(self, widget: Any = None, attrs: Any = None, only_initial: bool = False) -> SafeString:
         html = super().as_widget(widget, attrs, only_initial)
-        if only_initial:
+        if only_initial or not self.field.show_hidden_initial:
             return html
         compared = copy(self)
         row = getattr(self.form, "instance", None)
@@ -81,6 +89,8 @@ class RefFormField(forms.Field):
 
     def get_bound_field(self, form: forms.BaseForm, field_name: str) -> forms.BoundField:
         self._form = form  # safe: each form has its own copies of its declared fields
+        if form.is_bound and self._shown_text() is None:
+            self.show_hidden_initial = False  # so `has_changed()` compares with the row's value
         base: Any = self.bound_field_class or form.bound_field_class or forms.BoundField
         return _with_shown(base)(form, self, field_name)
 
@@ -92,22 +102,26 @@ class RefFormField(forms.Field):
             raise ValidationError(str(error), code="invalid") from error
         row = getattr(self._form, "instance", None)
         if isinstance(row, models.Model):
-            shown: Any
-            if row._state.adding:
-                shown = NEW
-            elif self.disabled:
-                shown = DONE
-            else:
-                shown = self._shown()
-            if shown is not NEW and shown is not DONE and new != shown:
-                shown = self._stored(row, shown)
-            vars(row).setdefault(SHOWN, {})[self.ref_field.name] = shown
+            vars(row).setdefault(SHOWN, {})[self.ref_field.name] = self._replaced(row, new)
         return new
 
-    def _stored(self, row: models.Model, shown: Any) -> Any:
-        """Returns the current value. Raises ValidationError if it differs from the value that the form showed."""
+    def _replaced(self, row: models.Model, new: Any) -> Any:
+        """Returns the value that `new` replaces, or a mark. Raises ValidationError if the form showed another value."""
+        if self._is_left_out():
+            return _Unseen(new)
+        if row._state.adding:
+            return NEW
+        if self.disabled:
+            return DONE
+        text = self._shown_text()
+        shown = UNSET if text is None else self._value_of(text)
+        if new == shown:
+            return shown
         ref = getattr(row, self.ref_field.name)
         current = run_recipe(ref, ref._now())
+        if shown is UNSET:
+            is_unchanged = self._as_sent(current) == new and not ref.is_assigned
+            return _Unseen(new) if is_unchanged else _Unseen()
         if self._as_sent(current) != shown:
             raise ValidationError(
                 _("Somebody has changed this meanwhile: it is %(current)s now, not %(shown)s. Load the form again."),
@@ -120,16 +134,12 @@ class RefFormField(forms.Field):
         """Returns the value as `to_python` would, after a browser has sent it back unchanged."""
         return value
 
-    def _shown(self) -> Any:
-        if self._form is None:
-            raise ValueError(f"{type(self).__name__} is cleaned as a part of its form only")
-        text = self._shown_text()
-        if text is None:
-            raise ValidationError(
-                _("The form was sent without the hidden value that it had shown, so the edit cannot be compared."),
-                code="not_shown",
-            )
-        return self._value_of(text)
+    def _is_left_out(self) -> bool:
+        """Django leaves a column with a default as it is if the data lacks its input."""
+        form = self._form
+        if form is None or self.disabled or not self.ref_field.has_default():
+            return False
+        return self.widget.value_omitted_from_data(form.data, form.files, form.add_prefix(self.ref_field.name))
 
     def _shown_text(self) -> Any:
         """What the hidden input has sent, or None."""
@@ -305,6 +315,9 @@ def save_edit(field: DRefField[Any], row: models.Model, new: Any) -> None:
     shown[field.name] = DONE
     if before is NEW:
         if new != field.decode(None):
+            row_state.put(row, field.name, Staged(new))
+    elif isinstance(before, _Unseen):
+        if new != before.unchanged:
             row_state.put(row, field.name, Staged(new))
     elif before is not DONE and new != before:
         row_state.put(row, field.name, Edited(before, new))

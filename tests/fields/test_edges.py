@@ -190,11 +190,6 @@ class TestForms:
         assert edited.is_valid(), edited.errors
         assert edited.save().label.get() == "one\ntwo\nthree"
 
-    def test_form_without_what_it_had_shown_is_refused(self) -> None:
-        article = Article.objects.create(title="a", views=5)
-        form = ArticleForm({"title": "a", "views": "9", "mood": "{}", "label": ""}, instance=article)
-        assert "views" in form.errors
-
     @pytest.mark.parametrize(
         ("field", "entered"),
         [

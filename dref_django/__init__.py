@@ -25,6 +25,7 @@ if TYPE_CHECKING:
         LockTimeout,
         NotFound,
         OutcomeUnknown,
+        OutOfBounds,
         Unavailable,
         Unsupported,
         ValueTooLarge,
@@ -57,7 +58,7 @@ if TYPE_CHECKING:
     from .streams.change import Change
     from .tracking.statements import track
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
 
 __path__.append(_old_modules.FOLDER)
 
@@ -76,6 +77,7 @@ _HOMES = {
         "LockLost",
         "LockTimeout",
         "NotFound",
+        "OutOfBounds",
         "OutcomeUnknown",
         "Unavailable",
         "Unsupported",
@@ -130,6 +132,7 @@ __all__ = [
     "LockTimeout",
     "Log",
     "NotFound",
+    "OutOfBounds",
     "OutcomeUnknown",
     "Partitions",
     "Position",

@@ -8,6 +8,7 @@
 - `LockTimeout`: the lock was not free within `timeout` seconds (also a `TimeoutError`).
 - `LockLost`: the lock was held once and is no longer proven to be.
 - `LimitTimeout`: a limit does not allow the call within `timeout` seconds (also a `TimeoutError`).
+- `OutOfBounds`: a counter would pass its `floor` or `ceiling`. Nothing was changed.
 - `NotFound`: there is no value and the ref has no default.
 - `InvalidValue`, `InvalidName`, `WrongKind`, `ValueTooLarge`, `CounterOverflow`: the caller's mistakes, raised before
   or instead of any change.
@@ -55,6 +56,12 @@ class LimitTimeout(DRefError, TimeoutError):
     """`Limit.wait` cannot get room within its `timeout`. `retry_after`: the seconds until there is room."""
 
     retry_after: float = 0.0
+
+
+class OutOfBounds(DRefError):
+    """A counter would go below its `floor` or above its `ceiling`. Nothing was changed. `value`: what it holds."""
+
+    value: int = 0
 
 
 class NotFound(DRefError, LookupError):

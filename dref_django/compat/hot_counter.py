@@ -55,8 +55,8 @@ class HotCounter(BufferedCounter, metaclass=_AnyBufferedCounter):
     def __getstate__(self) -> dict[str, Any]:
         return {**super().__getstate__(), "_added_up_for": None}
 
-    def _add(self, amount: int) -> Flow[None]:
-        flow = super()._add(amount)
+    def _add(self, amount: int, *conditions: Any, **named: Any) -> Flow[None]:
+        flow = super()._add(amount, *conditions, **named)
         if self._is_buffered:
             _buffering.add(flow)
         return flow

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+import json
+from collections.abc import Callable, Collection
 from typing import Any, Final
 
 from dref_django.exceptions import InvalidName
@@ -39,6 +40,17 @@ def is_covered(name: str, prefix: str) -> bool:
 def ref_lease(name: str) -> str:
     """The lease name of a ref's own lock (`edit`, queued updates). `lock(name)` uses a different lease."""
     return "ref:" + name
+
+
+def of_row(row: Any, text_of: Callable[[Any], str] = str) -> str:
+    """What stands for a saved row in locks and limits: "shop.order:7". A proxy's row is that of its model.
+
+    `text_of` writes the parts of a composite primary key.
+    """
+    model = row._meta.concrete_model._meta.label_lower if hasattr(row, "_meta") else row.__class__.__name__
+    if isinstance(row.pk, tuple):
+        return f"{model}:{json.dumps([text_of(part) for part in row.pk], ensure_ascii=False)}"
+    return f"{model}:{row.pk!s}"
 
 
 def parsed_pattern(pattern: str) -> tuple[str | None, str]:

@@ -8,7 +8,7 @@ from ipaddress import IPv4Address, IPv6Address
 from typing import Any, Final, Protocol, TypeAlias
 from uuid import UUID
 
-from dref_django.core.names import GROUP_SEPARATOR
+from dref_django.core.names import GROUP_SEPARATOR, of_row
 from dref_django.exceptions import InvalidValue
 
 from .addresses import key_of
@@ -62,5 +62,4 @@ def key_text(key: Any) -> str:
         raise InvalidValue(f"a {key.__class__.__name__} that is not saved cannot be the key of a limit")
     if hasattr(key, "is_authenticated"):
         return key_text(key.pk)
-    model = key._meta.concrete_model._meta.label_lower if hasattr(key, "_meta") else key.__class__.__name__
-    return f"{model}:{key_text(key.pk if isinstance(key.pk, tuple) else str(key.pk))}"
+    return of_row(key, key_text)

@@ -16,6 +16,8 @@ from dref_django.core.concurrency.user_functions import checked_result, refuse_g
 from dref_django.core.deprecation import compat
 from dref_django.exceptions import LockTimeout
 
+from .names import NameTemplate
+
 if TYPE_CHECKING:
     from .lock import Lock
 
@@ -101,8 +103,8 @@ def names_argument(name: str, function: Callable[..., Any]) -> bool:
     return False
 
 
-def _name_from_arguments(function: Callable[..., Any], source: str | Callable[..., str]) -> Namer:
-    compute = source.format if isinstance(source, str) else source
+def _name_from_arguments(function: Callable[..., Any], source: str | Callable[..., Any]) -> Namer:
+    compute = NameTemplate(source).fill if isinstance(source, str) else source
     wanted = _fields(source) if isinstance(source, str) else list(inspect.signature(source).parameters)
     signature = inspect.signature(function)
     if missing := [name for name in wanted if name not in signature.parameters]:

@@ -12,14 +12,27 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic, Literal, ParamSpec, TypedDict, TypeVar, Unpack, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Final,
+    Generic,
+    Literal,
+    ParamSpec,
+    TypeAlias,
+    TypedDict,
+    TypeGuard,
+    TypeVar,
+    Unpack,
+    overload,
+)
 
 from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Flow, adrive, brief_if_cancelled, drive, is_in_loop
 from dref_django.core.clock import Duration, clock, seconds
-from dref_django.core.commands import Release, Reply, check_name
+from dref_django.core.commands import Release, Reply
 from dref_django.core.concurrency.user_functions import checked_callback
 from dref_django.core.concurrency.waker import Waker
 from dref_django.core.hooks import call_chain
@@ -32,6 +45,7 @@ from .decorator import decorated, is_name_function
 from .handle import LockHandle, hold, notify_lost
 from .inspection import this_holder_json
 from .lease import DEFAULT_TTL, MIN_TTL, Grant, acquire_lease, release_all_soon
+from .names import is_row, lock_name
 from .scope import Blocks, LockScope
 from .until_commit import KeptLocks, check_at_commit, current_kept_locks, kept_locks_of
 
@@ -52,13 +66,14 @@ SETTING: Final = Setting()
 Timeout = Duration | Setting | None
 Otherwise = Literal["raise", "skip"]
 if TYPE_CHECKING:
+    from django.db.models import Model
     from typing_extensions import TypeVar as TypeVarWithDefault
 
     OtherwiseT = TypeVarWithDefault("OtherwiseT", bound=Otherwise, default=Literal["raise"])
 else:
     OtherwiseT = TypeVar("OtherwiseT")
 """Lets type checkers see that a function decorated with `otherwise="skip"` may return None."""
-Name = str | Callable[..., str]
+Name: TypeAlias = "str | Model | Callable[..., str | Model]"
 
 
 class LockOptions(TypedDict, Generic[OtherwiseT], total=False):
@@ -80,9 +95,9 @@ class Lock(Generic[OtherwiseT]):
         with billing as held:
             held.check()  # raises LockLost if the lease was lost
 
-    - names: one, or several that are taken together in a fixed order. A decorator may name arguments of its function,
-      `@lock("order:{order_id}")`, or compute the name, `@lock(lambda order_id: f"order:{order_id}")`; without a name it
-      takes module.function.
+    - names: one, or several that are taken together in a fixed order. A saved row stands for its model and primary
+      key, "shop.order:7". A decorator may name arguments of its function, `@lock("order:{order_id}")`, or compute the
+      name or row, `@lock(lambda order: order)`; without a name it takes module.function.
     - `ttl`: the lease in seconds, 1 or more. It is renewed as long as the block runs. Others wait at most this long
       when this process dies. All durations may be timedeltas, or text such as "5 min".
     - `timeout`: seconds to wait for the lock; 0 tries once; None waits for ever; default the setting LOCK_TIMEOUT.
@@ -114,9 +129,9 @@ class Lock(Generic[OtherwiseT]):
         otherwise: OtherwiseT = "raise",  # type: ignore[assignment]
         using: str = conf.DEFAULT_ALIAS,
     ) -> None:
-        self.name_function = names[0] if len(names) == 1 and callable(names[0]) else None
+        self.name_function = names[0] if len(names) == 1 and _is_function(names[0]) else None
         """Computes the name of a decorated function's lock from its arguments."""
-        self.names = () if self.name_function else tuple(sorted({check_name(name) for name in names}))
+        self.names = () if self.name_function else tuple(sorted({lock_name(name) for name in names}))
         self.ttl = seconds("ttl", ttl, MIN_TTL)
         self.timeout = timeout if timeout is None or isinstance(timeout, Setting) else seconds("timeout", timeout, 0)
         self.at_least = seconds("at_least", at_least, 0)
@@ -143,10 +158,10 @@ class Lock(Generic[OtherwiseT]):
     def __call__(self, function: Callable[P, Any]) -> Callable[P, Any]:
         return decorated(self, function)
 
-    def renamed(self, name: str, *more: str) -> Lock[OtherwiseT]:
+    def renamed(self, name: str | Model, *more: str) -> Lock[OtherwiseT]:
         """Returns a copy of this lock with other names and no open blocks."""
         other = object.__new__(type(self))
-        names = tuple(sorted({check_name(each) for each in (name, *more)})) if more else (check_name(name),)
+        names = tuple(sorted({lock_name(each) for each in (name, *more)})) if more else (lock_name(name),)
         vars(other).update(vars(self), names=names, name_function=None, _blocks=Blocks(), _identity=object())
         return other
 
@@ -430,7 +445,7 @@ def lock(function: Callable[P, R], /) -> Callable[P, R]: ...
 
 
 @overload
-def lock(*names: str, **options: Unpack[LockOptions[OtherwiseT]]) -> Lock[OtherwiseT]: ...
+def lock(*names: str | Model, **options: Unpack[LockOptions[OtherwiseT]]) -> Lock[OtherwiseT]: ...
 
 
 def lock(*names: Any, **options: Any) -> Any:
@@ -444,9 +459,13 @@ def lock(*names: Any, **options: Any) -> Any:
 
     `ttl`, `timeout`, `on_lost`, `at_least`, `reentrant`, `otherwise` and `using` are those of `Lock`.
     """
-    if len(names) == 1 and not options and callable(names[0]) and not is_name_function(names[0]):
+    if len(names) == 1 and not options and _is_function(names[0]) and not is_name_function(names[0]):
         return Lock()(names[0])
     return Lock(*names, **options)
+
+
+def _is_function(name: object) -> TypeGuard[Callable[..., Any]]:
+    return callable(name) and not is_row(name)
 
 
 def _surrounding() -> list[LockScope]:

@@ -38,6 +38,7 @@ from .handle import LockHandle
 from .inspection import this_holder
 from .lease import DEFAULT_TTL, Grant
 from .lock import SETTING, Lock, Otherwise, Timeout
+from .names import is_row, warn_of_row
 from .scope import Blocks
 
 logger = logging.getLogger("dref_django")
@@ -177,6 +178,8 @@ class Once:
     ) -> None:
         if callable(cast("object", name)):
             raise InvalidName('once needs a name: write @once("name")')
+        if is_row(name):
+            raise InvalidName('once needs the name of the job, beside the row: write once("welcome", key=row.pk)')
         self.name = check_name(name)
         self.key = key
         self.keep = seconds("keep", keep, LEAST_KEEP)
@@ -390,6 +393,8 @@ def _text(key: object) -> str:
         return ""
     if type(key).__str__ is object.__str__ and type(key).__repr__ is object.__repr__:
         raise TypeError(f"key must be a str, number, date ... that is written the same on every host, not {key!r}")
+    if is_row(key):
+        warn_of_row(f"the key of a once() for a {key.__class__.__name__}", "key=row.pk")
     return check_name(str(key))
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import itertools
 from collections import deque
 from collections.abc import Sequence
-from typing import Any, Final, Unpack
+from typing import TYPE_CHECKING, Any, Final, Unpack
 
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Flow
@@ -23,6 +23,9 @@ from .handle import LockHandle, renewed
 from .inspection import held_leases
 from .lease import Grant, acquire_lease, is_trusted, new_owner, release_all_soon
 from .lock import Lock, LockOptions, OtherwiseT
+
+if TYPE_CHECKING:
+    from django.db.models import Model
 
 
 class ReadWriteLock:
@@ -43,7 +46,7 @@ class ReadWriteLock:
     `LockTimeout` at once.
     """
 
-    def __init__(self, name: str, **options: Unpack[LockOptions[Any]]) -> None:
+    def __init__(self, name: str | Model, **options: Unpack[LockOptions[Any]]) -> None:
         self.name = WriteLock(name, **options).names[0]  # validates the name and options now
         self._options = options
 

@@ -8,7 +8,7 @@ order of arrival, and the permit of a dead holder is free when its lease expires
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Final, Unpack
+from typing import TYPE_CHECKING, Final, Unpack
 
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import Flow
@@ -22,6 +22,9 @@ from dref_django.exceptions import LockTimeout
 from .handle import renewed
 from .lease import QUEUE_TIME, Grant, acquire_any, acquire_lease, is_trusted, new_owner, release_all_soon
 from .lock import Lock, LockOptions, OtherwiseT
+
+if TYPE_CHECKING:
+    from django.db.models import Model
 
 MAX_PERMITS: Final = 1000
 """The head of the queue asks for all permits in one batch."""
@@ -47,7 +50,7 @@ class Semaphore(Lock[OtherwiseT]):
 
     kind = "semaphore"
 
-    def __init__(self, name: str, permits: int, **options: Unpack[LockOptions[OtherwiseT]]) -> None:
+    def __init__(self, name: str | Model, permits: int, **options: Unpack[LockOptions[OtherwiseT]]) -> None:
         permits = as_number(permits)
         if type(permits) is not int or not 1 <= permits <= MAX_PERMITS:
             raise ValueError(f"permits must be a number from 1 to {MAX_PERMITS}, not {permits!r}")

@@ -3,53 +3,125 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 import math
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack, cast, overload
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypeVar, Unpack, cast, overload
 
 from dref_django.backends import settings as conf
 from dref_django.backends.recipes import Flow, new_idempotency_key, refuse_running_loop
 from dref_django.core.clock import Duration, any_seconds
-from dref_django.core.commands import Add, Status
+from dref_django.core.commands import INT_MAX, INT_MIN, KEEP, Add, Data, Reply, Status, Ttl
 from dref_django.core.deprecation import compat
 from dref_django.core.hooks.current_request import is_refresh
-from dref_django.exceptions import CounterOverflow, DRefError, OutcomeUnknown, Unavailable, WrongKind
+from dref_django.exceptions import (
+    CounterOverflow,
+    DRefError,
+    InvalidValue,
+    OutcomeUnknown,
+    OutOfBounds,
+    Unavailable,
+    WrongKind,
+)
 
-from .base import FormOptions, checked_amount, checked_default, form_options, undeclared
+from .base import UNSET, FormOptions, Unset, checked_amount, checked_default, form_options, undeclared
 from .declared import known_ref
 from .on_commit import CounterOnCommit
-from .ref import DRef
+from .ref import DRef, ttl_microseconds
 from .write_behind import write_behind
+
+if TYPE_CHECKING:
+    from django.utils.functional import Promise
 
 logger = logging.getLogger("dref_django")
 
 N = TypeVar("N")
 
 
+class Conditions(NamedTuple):
+    """The options of one `increment` or `decrement` that depend on the stored entry. `ttl` is in microseconds."""
+
+    floor: int | None
+    ceiling: int | None
+    ttl: int | None
+
+
 class _Integer(DRef[int], Generic[N]):
     """What both kinds of counter share. `N` is what counting returns: the new value, or None."""
 
-    def increment(self, amount: int = 1) -> N:
-        """Adds `amount`. An absent counter starts from its default. Keeps the time to live."""
-        return self._run(self._add(amount))
+    # This is the signature of `Counter`. It stands here because mypy ignores a `__new__` beside an `__init__`.
+    # The counters of model fields do not call it, so a new option needs a default on the class.
+    def __init__(
+        self,
+        name: str | None = None,
+        default: int = 0,
+        *,
+        flush_interval: Duration | Unset = UNSET,
+        using: str = conf.DEFAULT_ALIAS,
+        group: str | None = None,
+        history: int = 0,
+        label: str | Promise = "",
+        help_text: str | Promise = "",
+        validators: Iterable[Callable[[Any], object]] = (),
+    ) -> None:
+        if flush_interval is not UNSET:  # `Counter.__new__` has not seen it
+            raise TypeError("A subclass of Counter cannot pass on flush_interval: derive it from BufferedCounter.")
+        super().__init__(
+            name,
+            checked_default(int, default),
+            type=int,
+            using=using,
+            group=group,
+            history=history,
+            label=label,
+            help_text=help_text,
+            validators=validators,
+        )
 
-    async def aincrement(self, amount: int = 1) -> N:
+    def increment(self, amount: int = 1, *, ceiling: int | None = None, ttl: Duration | None = None) -> N:
+        """Adds `amount`. An absent counter starts from its default.
+
+        - `ceiling`: if the result would be above it, nothing is changed and `OutOfBounds` is raised.
+        - `ttl`: seconds until the counter is back at its default. A counter that has a deadline keeps it.
+
+        Each is part of the same atomic step, and costs one more round trip. A buffered counter takes neither.
+        """
+        return self._run(self._add(amount, None, ceiling, ttl))
+
+    async def aincrement(self, amount: int = 1, *, ceiling: int | None = None, ttl: Duration | None = None) -> N:
         """The async version of `increment`."""
-        return await self._arun(self._add(amount))
+        return await self._arun(self._add(amount, None, ceiling, ttl))
 
-    def decrement(self, amount: int = 1) -> N:
-        """`increment(-amount)`."""
-        return self._run(self._add(-checked_amount(self.name, amount)))
+    def decrement(self, amount: int = 1, *, floor: int | None = None, ttl: Duration | None = None) -> N:
+        """Subtracts `amount`. If the result would be below `floor`, nothing is changed and `OutOfBounds` is raised.
 
-    async def adecrement(self, amount: int = 1) -> N:
+        `ttl` is that of `increment`.
+        """
+        return self._run(self._add(-checked_amount(self.name, amount), floor, None, ttl))
+
+    async def adecrement(self, amount: int = 1, *, floor: int | None = None, ttl: Duration | None = None) -> N:
         """The async version of `decrement`."""
-        return await self._arun(self._add(-checked_amount(self.name, amount)))
+        return await self._arun(self._add(-checked_amount(self.name, amount), floor, None, ttl))
 
-    def _add(self, amount: int) -> Flow[N]:
-        return self._count(checked_amount(self.name, amount))
+    def _add(
+        self, amount: int, floor: int | None = None, ceiling: int | None = None, ttl: Duration | None = None
+    ) -> Flow[N]:
+        """Checks the arguments now, and returns the recipe."""
+        checked_amount(self.name, amount)
+        if floor is None and ceiling is None and ttl is None:
+            return self._count(amount)
+        for option, bound in (("floor", floor), ("ceiling", ceiling)):
+            if isinstance(bound, bool) or not isinstance(bound, int | None):
+                raise InvalidValue(f"{self.name!r}: {option} must be an integer, not {bound!r}")
+        return self._count_if(amount, Conditions(floor, ceiling, ttl_microseconds(self, ttl)))
 
     def _count(self, amount: int) -> Flow[N]:
         """Each kind of counter implements this."""
+        raise NotImplementedError
+
+    def _count_if(self, amount: int, conditions: Conditions) -> Flow[N]:
+        """Each kind of counter implements this, or refuses it."""
         raise NotImplementedError
 
     def on_commit(self, using: str | None = None, *, robust: bool = False) -> CounterOnCommit:
@@ -68,53 +140,49 @@ class Counter(_Integer[int]):
         visitors = Counter("visitors")
         assert visitors.increment() == 1
         assert visitors.increment(10) == 11
+        assert visitors.decrement(11, floor=0) == 0  # one more raises OutOfBounds
 
     It returns the new value. It raises `CounterOverflow` beyond 64 bits (the counter keeps its value), and `WrongKind`
-    when the stored value is no integer.
+    when the stored value is not an integer.
 
     With `flush_interval` (seconds) it is a `BufferedCounter`, which writes at most that often.
 
     `name`, `default`, `using`, `group`, `history`, `label`, `help_text` and `validators` are those of `DRef`.
     """
 
-    if TYPE_CHECKING:
+    @overload
+    def __new__(  # type: ignore[misc]
+        cls,
+        name: str | None = None,
+        default: int = 0,
+        *,
+        flush_interval: Duration,
+        using: str = conf.DEFAULT_ALIAS,
+        group: str | None = None,
+        **options: Unpack[FormOptions],
+    ) -> BufferedCounter: ...
 
-        @overload
-        def __new__(  # type: ignore[misc]
-            cls,
-            name: str | None = None,
-            default: int = 0,
-            *,
-            flush_interval: Duration,
-            using: str = conf.DEFAULT_ALIAS,
-            group: str | None = None,
-            **options: Unpack[FormOptions],
-        ) -> BufferedCounter: ...
+    @overload
+    def __new__(
+        cls,
+        name: str | None = None,
+        default: int = 0,
+        *,
+        using: str = conf.DEFAULT_ALIAS,
+        group: str | None = None,
+        history: int = 0,
+        **options: Unpack[FormOptions],
+    ) -> Self: ...
 
-        @overload
-        def __new__(
-            cls,
-            name: str | None = None,
-            default: int = 0,
-            *,
-            using: str = conf.DEFAULT_ALIAS,
-            group: str | None = None,
-            history: int = 0,
-            **options: Unpack[FormOptions],
-        ) -> Self: ...
+    def __new__(cls, *args: Any, **options: Any) -> Any:
+        """Chooses the class. It takes any arguments, since those of a subclass also pass here."""
+        if "stripes" in options or options.get("flush_interval", UNSET) is None:
+            return compat("hot_counter").counter(*args, **options)
+        if options.get("flush_interval", UNSET) is not UNSET:
+            return BufferedCounter(*args, **options)
+        return super().__new__(cls)
 
-        def __new__(cls, *args: Any, **options: Any) -> Any: ...
-
-    else:
-
-        def __new__(cls, *args, **options):
-            if "stripes" in options or options.get("flush_interval", 0) is None:
-                return compat("hot_counter").counter(*args, **options)
-            return BufferedCounter(*args, **options) if "flush_interval" in options else super().__new__(cls)
-
-        def __init__(self, name=None, default=0, *, using=conf.DEFAULT_ALIAS, group=None, history=0, **options):
-            default, options = checked_default(int, default), form_options(options)
-            super().__init__(name, default, type=int, using=using, group=group, history=history, **options)
+    __new__.__signature__ = inspect.signature(_Integer.__init__)  # type: ignore[attr-defined]
 
     def _count(self, amount: int) -> Flow[int]:
         reply = yield from self._change(Add(self.name, amount, cast("int", self._default), new_idempotency_key()))
@@ -122,12 +190,52 @@ class Counter(_Integer[int]):
             self._note(reply.version, reply.data, reply.left)
             return reply.data
         if reply.status is Status.OVERFLOW:
-            raise CounterOverflow(
-                f"{self.name!r}: {reply.data!r} + {amount} does not fit in a signed 64-bit integer; it was not changed"
-            )
-        raise WrongKind(
-            f"{self.name!r} holds something other than an integer; it was not changed. Does another ref use it?"
-        )
+            raise _overflow(self.name, reply.data, amount)
+        raise _not_an_integer(self.name)
+
+    def _count_if(self, amount: int, conditions: Conditions) -> Flow[int]:
+        """A compare-and-set. Adding first and taking back later would show others a value beyond the bound."""
+
+        def attempt(old: Reply) -> Flow[tuple[int, Reply]]:
+            self._note(old.version, old.data, old.left)  # after a refusal, the caller shows the value that caused it
+            total = self._sum_within(old.data, amount, conditions)
+            ttl: Ttl = KEEP
+            if old.left is None:
+                ttl = conditions.ttl
+            wrote = yield from self._write(total, expect=old.expected_version, ttl=ttl, old=old)
+            return total, wrote
+
+        return self._until_applied(attempt)
+
+    def _sum_within(self, stored: Data | None, amount: int, conditions: Conditions) -> int:
+        """Returns the counter's next value, or raises the reason why it cannot have it."""
+        value = self._default if stored is None else stored
+        if not isinstance(value, int):
+            raise _not_an_integer(self.name)
+        total = value + amount
+        if conditions.floor is not None and total < conditions.floor:
+            raise _out_of_bounds(self.name, value, f"{total} would be below the floor of {conditions.floor}")
+        if conditions.ceiling is not None and total > conditions.ceiling:
+            raise _out_of_bounds(self.name, value, f"{total} would be above the ceiling of {conditions.ceiling}")
+        if not INT_MIN <= total <= INT_MAX:
+            raise _overflow(self.name, value, amount)
+        return total
+
+
+def _out_of_bounds(name: str, value: int, reason: str) -> OutOfBounds:
+    error = OutOfBounds(f"{name!r} is {value}, and {reason}; it was not changed")
+    error.value = value
+    return error
+
+
+def _overflow(name: str, value: object, amount: int) -> CounterOverflow:
+    return CounterOverflow(
+        f"{name!r}: {value!r} + {amount} does not fit in a signed 64-bit integer; it was not changed"
+    )
+
+
+def _not_an_integer(name: str) -> WrongKind:
+    return WrongKind(f"{name!r} holds something other than an integer; it was not changed. Does another ref use it?")
 
 
 def counter_for(name: str, using: str = conf.DEFAULT_ALIAS) -> Counter | BufferedCounter:
@@ -170,9 +278,7 @@ class BufferedCounter(_Integer[None]):
         interval = any_seconds("flush_interval", flush_interval)
         if not 0 < interval < math.inf:
             raise ValueError(f"flush_interval must be a positive number of seconds, not {flush_interval!r}")
-        super().__init__(
-            name, checked_default(int, default), type=int, using=using, group=group, **form_options(options)
-        )
+        super().__init__(name, default, using=using, group=group, **form_options(options))
         self._interval = interval
 
     def flush(self) -> None:
@@ -187,6 +293,12 @@ class BufferedCounter(_Integer[None]):
     async def aflush(self) -> None:
         """The async version of `flush`."""
         await asyncio.to_thread(self.flush)
+
+    def _count_if(self, amount: int, conditions: Conditions) -> Flow[None]:
+        raise TypeError(
+            f"{self.name!r} does not see its total when it counts, so it cannot take floor=, ceiling= or ttl=. "
+            "Nothing was counted. Declare it as a plain Counter, without flush_interval."
+        )
 
     def _count(self, amount: int) -> Flow[None]:
         bound = self._bind()

@@ -323,10 +323,10 @@ class DRef(BaseRef[T]):
     # Arguments are checked and encoded when a recipe is made, not when it runs: `on_commit()` runs it later.
 
     def _set(self, value: T, ttl: Duration | None) -> Flow[bool]:
-        return self._put(self._encode(value), None, _microseconds(self, ttl))
+        return self._put(self._encode(value), None, ttl_microseconds(self, ttl))
 
     def _set_if_absent(self, value: T, ttl: Duration | None) -> Flow[bool]:
-        return self._put(self._encode(value), ABSENT, _microseconds(self, ttl))
+        return self._put(self._encode(value), ABSENT, ttl_microseconds(self, ttl))
 
     def _put(self, data: Data, expect: int | None, ttl: Ttl) -> Flow[bool]:
         if isinstance(work := self._executor(), unit_of_work.UnitOfWork):  # get() and set() are one atomic step there
@@ -372,24 +372,38 @@ class DRef(BaseRef[T]):
         return Reply(Status.APPLIED, near.data, near.version)
 
     def _modify(self, function: Callable[[T], tuple[R, T]]) -> Flow[R]:
-        """Compare-and-set until it succeeds; after a few conflicts it queues for the ref's lock."""
+        def attempt(old: Reply) -> Flow[tuple[R, Reply]]:
+            result, new = yield Call(function, (self._decode_or_fail(old.data),))
+            data = self._encode_new(new, old)
+            wrote = yield from self._write(data, expect=old.expected_version, ttl=KEEP, old=old)
+            is_joined = unit_of_work.current.get() is None and self._bind().in_transaction()
+            if is_joined and wrote.status is not Status.APPLIED:
+                raise Conflict(
+                    f"{self.name!r} was changed by another writer meanwhile; within join_transaction() nothing is "
+                    "retried. Roll the transaction back and run it again."
+                )
+            return result, wrote
+
+        return self._until_applied(attempt)
+
+    def _until_applied(self, attempt: Callable[[Reply], Flow[tuple[R, Reply]]]) -> Flow[R]:
+        """Repeats a compare-and-set until it succeeds; after a few conflicts it queues for the ref's lock.
+
+        `attempt` gets the stored entry. It returns its result and the reply to its write.
+        """
         reply: Reply = yield Read(self.name)
-        conflicts, grant = 0, cast("Grant | None", None)
+        conflicts = 0
+        grant: Grant | None = None
         try:
             while True:
-                result, new = yield Call(function, (self._decode_or_fail(reply.data),))
-                data = self._encode_new(new, reply)
-                wrote = yield from self._write(data, expect=reply.expected_version, ttl=KEEP, old=reply)
-                if wrote.status is Status.APPLIED:
-                    return cast("R", result)
-                conflicts, reply = conflicts + 1, wrote
-                if unit_of_work.current.get() is not None:
-                    continue  # a task of the same transaction was first
+                result, reply = yield from attempt(reply)  # the reply to a refused write has the current entry
+                if reply.status is Status.APPLIED:
+                    return result
                 if self._bind().in_transaction():
-                    raise Conflict(
-                        f"{self.name!r} was changed by another writer meanwhile; within join_transaction() nothing is "
-                        "retried. Roll the transaction back and run it again."
-                    )
+                    # In transaction(), one of its own tasks was first. In join_transaction(), the refused write has
+                    # locked the row. Neither needs the queue.
+                    continue
+                conflicts += 1
                 if conflicts == QUEUE_AFTER:
                     lease = naming.ref_lease(self.name)
                     backend = self._bind().backend
@@ -417,7 +431,7 @@ class DRef(BaseRef[T]):
         return reply.existed
 
     def _expire(self, ttl: Duration | None) -> Flow[bool]:
-        return self._live_for(_microseconds(self, ttl))
+        return self._live_for(ttl_microseconds(self, ttl))
 
     def _live_for(self, ttl: int | None) -> Flow[bool]:
         reply: Reply = yield Expire(self.name, ttl, op=new_idempotency_key())
@@ -483,7 +497,7 @@ def watch(
     return Stream(using, decode, name=name, prefix=prefix, every=every, buffer=buffer, timeout=timeout)
 
 
-def _microseconds(ref: DRef[Any], ttl: Any) -> int | None:
+def ttl_microseconds(ref: DRef[Any], ttl: Any) -> int | None:
     if ttl is None:
         return None
     read = as_seconds(ttl)

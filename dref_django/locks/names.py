@@ -1,0 +1,61 @@
+"""Makes the names of locks from rows and from templates such as "order:{order.pk}"."""
+
+from __future__ import annotations
+
+import functools
+import logging
+import string
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from dref_django.core.commands import check_name
+from dref_django.core.names import of_row
+from dref_django.exceptions import InvalidName
+
+logger = logging.getLogger("dref_django")
+
+
+def is_row(value: object) -> bool:
+    """Whether it is an instance of a model, also behind a lazy object such as `request.user`."""
+    return hasattr(value.__class__, "_meta") and hasattr(value.__class__, "_is_pk_set")
+
+
+def lock_name(name: Any) -> str:
+    """Returns the name of the lock for a text or a row. Raises `InvalidName`."""
+    if isinstance(name, str):
+        return check_name(name)
+    if not is_row(name):
+        raise InvalidName(
+            f"a lock's name must be a str or a saved row, not {name.__class__.__name__}: write lock(order) or "
+            'lock(f"order:{order_id}")'
+        )
+    if not name._is_pk_set():
+        raise InvalidName(f"this {name.__class__.__name__} has no primary key, so it cannot be locked: save it first")
+    return check_name(of_row(name))
+
+
+class NameTemplate(string.Formatter):
+    """Fills the arguments of a call into a name, as `str.format` does, and warns of a row among them."""
+
+    def __init__(self, template: str) -> None:
+        self._template = template
+
+    def fill(self, /, **arguments: Any) -> str:
+        return self.vformat(self._template, (), arguments)
+
+    def get_field(self, field_name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        value, argument = super().get_field(field_name, args, kwargs)
+        if is_row(value):
+            warn_of_row(f"the name {self._template!r}", f"{{{field_name}.pk}}")
+        return value, argument
+
+
+@functools.lru_cache(1000)
+def warn_of_row(place: str, cure: str) -> None:
+    """Warns once for each place. The name stays as it is, since other code or a running process may spell the same."""
+    logger.warning(
+        "dref: %s contains the str() of a row, which two rows can share and which can change. Write %s instead. "
+        "That changes the name: do so wherever it is used. A once() will not remember its earlier runs.",
+        place,
+        cure,
+    )

@@ -1,0 +1,208 @@
+"""`floor=`, `ceiling=` and `ttl=` of `increment` and `decrement`."""
+
+import copy
+import inspect
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import pytest
+from django.db import connections
+from django.db.transaction import atomic
+
+from dref_django import (
+    Counter,
+    CounterOverflow,
+    DRef,
+    InvalidValue,
+    OutOfBounds,
+    WrongKind,
+    join_transaction,
+    transaction,
+)
+from dref_django.core.commands import INT_MAX, Read
+from tests.fields.shop.models import Article
+from tests.support.kinds import installed, make
+
+HOUR = 3_600_000_000
+
+
+def left(backend, counter):
+    return backend.execute([Read(counter.name)])[0].left
+
+
+def at_once(writers, function):
+    """The results of the calls that were not refused, sorted."""
+    start = threading.Barrier(writers)
+
+    def write(_):
+        start.wait()
+        try:
+            with suppress(OutOfBounds):
+                return function()
+        finally:
+            connections.close_all()
+
+    with ThreadPoolExecutor(writers) as pool:
+        return sorted(result for result in pool.map(write, range(writers)) if result is not None)
+
+
+class TestBounds:
+    def test_floor_is_reached_and_not_passed(self, any_backend, call):
+        seats = Counter("seats", default=3)
+        assert call(seats, "decrement", 2, floor=0) == 1
+        version = seats.version()
+        with pytest.raises(OutOfBounds, match="'seats' is 1, and -1 would be below the floor of 0") as refusal:
+            call(seats, "decrement", 2, floor=0)
+        assert copy.copy(refusal.value).value == 1  # by the protocol of pickle, as for the result of a task
+        assert seats.version() == version
+        assert call(seats, "decrement", floor=0) == 0
+
+    def test_ceiling_is_reached_and_not_passed(self, any_backend, call):
+        used = Counter("used")
+        with pytest.raises(OutOfBounds, match="above the ceiling of 2"):
+            call(used, "increment", 3, ceiling=2)
+        assert used.version() == 0
+        assert call(used, "increment", 2, ceiling=2) == 2
+        assert used.increment() == 3  # a bound belongs to the call
+
+    def test_fifty_writers_sell_each_seat_once(self, any_backend):
+        seats = Counter("seats", default=30)
+        assert at_once(50, lambda: seats.decrement(floor=0)) == list(range(30))
+        assert seats.get() == 0
+
+    def test_a_write_between_the_read_and_the_change_is_seen(self, dref_clock, monkeypatch):
+        seats = Counter("seats", default=1)
+        backend = seats._bind().backend
+        execute = backend.execute
+
+        def overtaken(commands):
+            monkeypatch.undo()
+            replies = execute(commands)
+            seats.decrement()
+            return replies
+
+        monkeypatch.setattr(backend, "execute", overtaken)
+        with pytest.raises(OutOfBounds):
+            seats.decrement(floor=0)
+        assert seats.get() == 0
+
+    def test_other_errors_are_those_of_a_plain_increment(self, dref_clock):
+        with pytest.raises(CounterOverflow):
+            Counter("large", default=INT_MAX).increment(ttl=5)
+        DRef("text").set("x")
+        with pytest.raises(WrongKind):
+            Counter("text").decrement(floor=0)
+
+    @pytest.mark.parametrize("options", [{"ceiling": "5"}, {"ceiling": True}, {"ceiling": 1.5}, {"ttl": 0}])
+    def test_bad_options_change_nothing(self, dref_clock, options):
+        with pytest.raises(InvalidValue, match=f"{next(iter(options))} must be"):
+            Counter("n").increment(**options)
+        assert Counter("n").version() == 0
+
+    def test_history_has_the_changes_and_not_the_refusals(self, dref_clock):
+        seats = Counter("seats", default=1, history=5)
+        seats.decrement(floor=0)
+        with pytest.raises(OutOfBounds):
+            seats.decrement(floor=0)
+        assert [record.new for record in seats.history()] == [0]
+
+    @pytest.mark.parametrize("options", [{"ceiling": 5}, {"ttl": "1h"}])
+    def test_a_buffered_counter_refuses_them(self, dref_clock, options):
+        hits = Counter("hits", flush_interval=3600)
+        with pytest.raises(TypeError, match="without flush_interval"):
+            hits.increment(**options)
+        hits.flush()
+        assert hits.get() == 0
+
+
+class TestDeadline:
+    def test_it_is_set_only_when_there_is_none(self, any_backend, call):
+        used = Counter("used")
+        used.increment()
+        assert call(used, "increment", ttl="1h") == 2
+        assert call(used, "increment", ttl="5h") == 3
+        assert call(used, "decrement", ttl="5h") == 2
+        assert 0 < left(any_backend, used) <= HOUR
+
+    def test_a_bound_alone_keeps_it(self, any_backend):
+        seats = Counter("seats")
+        seats.set(5, ttl="1h")
+        seats.decrement(floor=0)
+        assert 0 < left(any_backend, seats) <= HOUR
+
+    def test_a_busy_quota_resets(self, dref_clock):
+        used = Counter("used")
+        for _ in range(2):
+            used.increment(ceiling=2, ttl=60)
+            dref_clock.advance(25)
+        with pytest.raises(OutOfBounds):
+            used.increment(ceiling=2, ttl=60)
+        dref_clock.advance(11)
+        assert used.increment(ceiling=2, ttl=60) == 1
+        dref_clock.advance(61)
+        assert used.get() == 0
+
+
+class TestTransactions:
+    def test_a_refusal_undoes_the_whole_transaction(self, any_backend):
+        seats, sold = Counter("seats", default=1), Counter("sold")
+
+        @transaction
+        def sell():
+            sold.increment(ttl="1h")
+            seats.decrement(floor=0)
+
+        sell()
+        with pytest.raises(OutOfBounds):
+            sell()
+        assert (seats.get(), sold.get()) == (0, 1)
+        assert 0 < left(any_backend, sold) <= HOUR
+
+    @pytest.mark.django_db(transaction=True, databases=["default", "pg"])
+    @pytest.mark.parametrize("history", [0, 5])
+    def test_joined_writers_wait_for_each_other_and_a_rollback_gives_back(self, request, history):
+        seats = Counter("seats", default=8, history=history)
+
+        def sell():
+            with atomic("pg"), join_transaction():
+                return seats.decrement(floor=0)
+
+        with installed(make("postgres", request, options={"DATABASE_ALIAS": "pg"})):
+            with suppress(KeyError), atomic("pg"):
+                sell()
+                raise KeyError
+            assert at_once(12, sell) == list(range(8))
+
+
+@pytest.mark.django_db(transaction=True)
+def test_counter_fields_take_the_same_options(dref_clock, call):
+    article = Article.objects.create(title="a", stock=1)
+    assert call(article.stock, "decrement", floor=0) == 0
+    with pytest.raises(OutOfBounds):
+        call(Article.stock.at(article.pk), "decrement", floor=0)
+    assert call(article.score, "increment", ceiling=2, ttl=60) == 2
+    dref_clock.advance(61)
+    assert article.score.get() == 1
+
+
+class TestSignature:
+    def test_inspect_sees_every_option(self):
+        options = "name default flush_interval using group history label help_text validators"
+        assert list(inspect.signature(Counter).parameters) == options.split()
+
+    def test_a_subclass_has_arguments_of_its_own(self):
+        class Views(Counter):
+            def __init__(self, site, section, page, **options):
+                super().__init__(f"{site}/{section}/{page}", **options)
+
+        assert Views("a", "b", page="c").name == "a/b/c"
+        assert "section" in inspect.signature(Views).parameters
+
+    def test_a_subclass_cannot_lose_its_interval(self):
+        class Hits(Counter):
+            def __init__(self):
+                super().__init__("hits", flush_interval=1)
+
+        with pytest.raises(TypeError, match="derive it from BufferedCounter"):
+            Hits()

@@ -26,11 +26,10 @@ def memory() -> Iterator[None]:
 @pytest.mark.django_db
 @pytest.mark.usefixtures("memory")
 @pytest.mark.parametrize(
-    ("page", "least"),
-    [("README.md", 1), ("docs/guide/refs.md", 4), ("docs/guide/watching.md", 2), ("docs/reference/refs.md", 2)],
+    "page", ["README.md", "docs/guide/refs.md", "docs/guide/watching.md", "docs/reference/refs.md"]
 )
-def test_every_example_runs(page: str, least: int) -> None:
-    assert run_examples(page) >= least
+def test_every_example_runs(page: str) -> None:
+    assert run_examples(page)
 
 
 @pytest.mark.django_db

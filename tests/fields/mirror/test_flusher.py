@@ -232,15 +232,14 @@ class TestLastCopy:
 
         return lose
 
-    def test_running_flusher_waits_until_a_loss_is_accepted(self, backend, rows, lose):
+    def test_running_flusher_goes_on_after_a_loss_and_keeps_what_is_ahead(self, backend, rows, lose):
         with flushing():
             lose()
             rows[0].score.set(2)
             rows[1].score.increment()
-            wait_until(lambda: "last copies" in str(reported_trouble(backend)), "the report", PATIENCE)
-            assert columns() == [10, 20, 30]
-            comparison.accept(backend)
-            soon(10, 21, 30)
+            Article.objects.using("pg").create().score.set(40)
+            soon(10, 21, 30, 40)
+            wait_until(lambda: "in 1 of its rows" in str(reported_trouble(backend)), "the report", PATIENCE)
 
     def test_restoring_the_columns_during_a_loss_succeeds_and_names_the_next_step(self, backend, rows, lose):
         once()
@@ -250,20 +249,13 @@ class TestLastCopy:
         assert (done.code, rows[0].score.get()) == (0, 10)
         assert "dref accept" in done.err
 
-    def test_running_flusher_does_not_repeat_the_report_of_a_loss(self, backend, rows, lose):
-        with flushing():
-            lose()
-            rows[0].score.set(2)
-            wait_until(lambda: "last copies" in str(reported_trouble(backend)), "the report", PATIENCE)
-            assert "emptied or exchanged" not in reasons().partition("Mirrored columns")[2]
-
-    def test_nothing_is_written_while_the_store_is_lost(self, backend, rows, lose):
+    def test_column_that_is_ahead_is_kept_during_a_loss_and_after_it(self, backend, rows, lose):
         once()
         rows[0].score.set(2)
-        lose()
-        assert ("emptied or exchanged" in once().err, columns()) == (True, [10, 20, 30])
-        comparison.accept(backend)
         rows[1].score.increment()
+        lose()
+        assert ("in 1 of its rows" in once().err, columns()) == (True, [10, 21, 30])
+        comparison.accept(backend)
         assert ("in 1 of its rows" in once().err, columns()) == (True, [10, 21, 30])
         assert (once("--missing=reset").err, columns()) == ("", [2, 21, 30])
 

@@ -1,0 +1,32 @@
+"""The texts that the scripts of live pages show, for translation. Each stands in a script too, as its fallback."""
+
+from __future__ import annotations
+
+import json
+from typing import Final
+
+from django.utils.translation import gettext, gettext_noop, pgettext
+
+TEXTS: Final = (
+    gettext_noop("reconnecting, values as of {since}"),
+    gettext_noop("values may be old since {since}"),
+    gettext_noop("{label}, the last {window}"),
+    gettext_noop("no values yet"),
+    gettext_noop("now {value}, lowest {lowest}, highest {highest}"),
+    gettext_noop("{label}: no values"),
+    gettext_noop("{label}: total {value}, lowest {lowest}, highest {highest}"),
+    gettext_noop("{label}: mean {value}, lowest {lowest}, highest {highest}"),
+    gettext_noop("{label}: minimum {value}, lowest {lowest}, highest {highest}"),
+    gettext_noop("{label}: maximum {value}, lowest {lowest}, highest {highest}"),
+)
+
+
+def script_texts() -> dict[str, str]:
+    """The script element's attribute with the texts in the active language. English needs none."""
+    texts = {text: gettext(text) for text in TEXTS}
+    texts["connecting"] = pgettext("dref status", "connecting")
+    texts["live"] = pgettext("dref status", "live")
+    translated = {text: translation for text, translation in texts.items() if translation != text}
+    if not translated:
+        return {}
+    return {"data-dref-texts": json.dumps(translated, ensure_ascii=False, separators=(",", ":"))}

@@ -17,7 +17,7 @@ from django.utils.module_loading import import_string
 from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.deprecation import old_names
 from dref_django.core.parsing import bare
-from dref_django.core.process import hypercorn_exit, lifecycle, rq_exit, runserver_exit, uvicorn_exit
+from dref_django.core.process import lifecycle, rq_exit, runserver_exit, uvicorn_exit
 
 from . import settings as conf
 from .base import DEFAULT_ALIAS, Backend, Params
@@ -112,7 +112,6 @@ def _after_fork() -> None:
 
 setting_changed.connect(_settings_changed, dispatch_uid="dref_django.backends")
 lifecycle.register(lifecycle.Stage.BACKENDS, after_fork=_after_fork)
-hypercorn_exit.install()
 runserver_exit.install()
 
 if not TYPE_CHECKING:

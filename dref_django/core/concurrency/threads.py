@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import encodings.idna  # noqa: F401 -- see below
 import logging
 import queue
@@ -19,6 +20,8 @@ import sys
 import threading
 from collections.abc import Callable
 from typing import Any, TypeVar
+
+from dref_django.core.process import termination
 
 # `encodings.idna` is imported above because `socket.getaddrinfo` would import it in our threads. If the process forked
 # at that moment, the child would inherit an import lock that nobody releases, and hang at its first connection.
@@ -31,18 +34,29 @@ _gevent_hub: Any = None
 """The gevent hub of the thread whose greenlets use refs."""
 
 
+def new_thread(target: Callable[..., None], name: str, *args: Any) -> threading.Thread:
+    """Returns a daemon thread for `target`, not yet started."""
+    return threading.Thread(target=_prepared(target, *args), name=name, daemon=True)
+
+
+def _prepared(target: Callable[..., None], *args: Any) -> Callable[[], None]:
+    """Returns the function that a thread of ours runs. With such a thread, the process needs its exit hooks."""
+    termination.handle_in_child()
+
+    def run() -> None:
+        leave_sigint_to_uwsgi()
+        contextvars.Context().run(target, *args)  # free-threaded Python would pass the starter's context on
+
+    return run
+
+
 def start_thread(target: Callable[..., None], name: str, *args: Any) -> threading.Thread | None:
     """Runs `target` on a daemon thread. Returns None if the system cannot start a thread now.
 
     The caller must not fail then, since its own change is already made: the job stays queued, and the next job tries
     again. This is logged, except while the interpreter exits (Python 3.12.0 and 3.12.1 start no thread at exit).
     """
-
-    def run() -> None:
-        leave_sigint_to_uwsgi()
-        target(*args)
-
-    thread = threading.Thread(target=run, name=name, daemon=True)
+    thread = new_thread(target, name, *args)
     try:
         if _gevent_hub is None or _gevent_hub is sys.modules["gevent.hub"].get_hub():
             thread.start()
@@ -64,7 +78,6 @@ def start_native_thread(target: Callable[[], None], name: str) -> threading.Even
     ended = threading.Event()
 
     def run() -> None:
-        leave_sigint_to_uwsgi()
         try:
             target()
         finally:
@@ -75,11 +88,11 @@ def start_native_thread(target: Callable[[], None], name: str) -> threading.Even
         raise RuntimeError("dref_django does not run under eventlet. Use threads, processes or gevent.")
     gevent = patching_gevent()
     if gevent is None:
-        threading.Thread(target=run, name=name, daemon=True).start()
+        new_thread(run, name).start()
     else:
         if _gevent_hub is None:  # not `or`: a hub is false until it has run
             _gevent_hub = sys.modules["gevent.hub"].get_hub()
-        gevent.get_original("_thread", "start_new_thread")(run, ())
+        gevent.get_original("_thread", "start_new_thread")(_prepared(run), ())
     return ended
 
 

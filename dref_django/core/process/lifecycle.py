@@ -8,7 +8,8 @@ uWSGI forks in C and runs none of Python's fork hooks. So code that uses per-pro
 which detects such a child and runs the hooks. Hot paths call it only if `same_process[0]` is false.
 
 Children of `multiprocessing` and Celery's workers end without running `atexit` hooks. Both have hooks of their own,
-which call `end_process`. Programs without such a hook have a module `*_exit.py` beside this one.
+which call `end_process`; for a child that is terminated, see `termination.py`. Programs without such a hook have a
+module `*_exit.py` beside this one.
 """
 
 from __future__ import annotations
@@ -90,6 +91,7 @@ _hooks: list[_Hooks] = []
 _pid = os.getpid()
 _mutex = new_mutex(reentrant=True)  # a hook may ask for the process id
 _exiting = False
+_exit_mutex = new_mutex(reentrant=True)
 
 
 def register(
@@ -187,9 +189,10 @@ def discard(backend: object) -> None:
 
 
 def _start_anew() -> None:
-    global _pid, _exiting
+    global _pid, _exiting, _exit_mutex
     _pid = os.getpid()
     _exiting = False
+    _exit_mutex = new_mutex(reentrant=True)
     for hooks in _hooks:
         if hooks.after_fork is not None:
             hooks.after_fork()
@@ -212,18 +215,19 @@ def _ignore_further_orders_to_quit() -> None:
 
 
 def end_process(**_: object) -> None:
-    """Runs what is registered for the exit of the process. May be called again."""
+    """Runs what is registered for the exit of the process. May be called again, also by another thread."""
     global _exiting
     current_pid()  # runs pending fork hooks first, so that a child does not shut down its parent's resources
     _exiting = True
     if "gunicorn.workers.base" in sys.modules:
         _ignore_further_orders_to_quit()
-    for hooks in reversed(_hooks):
-        if hooks.at_exit is not None:
-            try:
-                hooks.at_exit()
-            except Exception:
-                logger.exception("dref: a step of the shutdown failed")
+    with _exit_mutex:
+        for hooks in reversed(_hooks):
+            if hooks.at_exit is not None:
+                try:
+                    hooks.at_exit()
+                except Exception:
+                    logger.exception("dref: a step of the shutdown failed")
 
 
 if hasattr(os, "register_at_fork"):  # Windows does not fork

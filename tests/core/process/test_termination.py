@@ -1,0 +1,122 @@
+"""A child of `multiprocessing` that is terminated writes its buffered counts first, and dies all the same."""
+
+import secrets
+import subprocess
+import sys
+from textwrap import dedent, indent
+
+import pytest
+
+from tests.support.patience import PATIENCE
+from tests.support.processes import ROOT
+
+pytestmark = pytest.mark.trial
+
+PROGRAM = """
+import multiprocessing, signal, sys, threading, time
+from concurrent.futures import ThreadPoolExecutor
+import django
+from django.conf import settings
+from tests.support.patience import FOR_EVER, PATIENCE
+
+store = {"BACKEND": "redis", "OPTIONS": {"URL": sys.argv[1]}, "KEY_PREFIX": sys.argv[2], "TIMEOUT": PATIENCE}
+settings.configure(INSTALLED_APPS=["dref_django"], DREF_BACKEND=store)
+django.setup()
+from dref_django import Counter, lock
+from dref_django.core.process import termination
+
+rows = Counter("rows", flush_interval=FOR_EVER)
+termination.GRACE = 0.1
+
+def count(_):
+    rows.increment()
+
+def count_in_a_thread(_):
+    with ThreadPoolExecutor(1) as threads:
+        threads.submit(rows.increment).result()
+
+def has_no_handler():
+    return signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
+
+def terminated(work):
+    context = multiprocessing.get_context("fork")
+    ready = context.Event()
+    child = context.Process(target=work, args=[ready])
+    child.start()
+    assert ready.wait(PATIENCE)
+    child.terminate()
+    child.join(PATIENCE)
+    code = child.exitcode
+    child.kill()
+    return code
+
+if __name__ == "__main__":
+"""
+
+
+@pytest.fixture
+def run(tmp_path, redis_server):
+    def run(lines):
+        path = tmp_path / "program.py"
+        path.write_text(f"import sys; sys.path.insert(0, {str(ROOT)!r})" + PROGRAM + indent(dedent(lines), "    "))
+        command = [sys.executable, str(path), redis_server.url, secrets.token_hex(8)]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=3 * PATIENCE, check=False)
+        assert done.returncode == 0, done.stderr
+
+    return run
+
+
+@pytest.mark.parametrize(("method", "job"), [("fork", "count"), ("fork", "count_in_a_thread"), ("spawn", "count")])
+def test_leaving_a_pool_loses_no_count(run, method, job):
+    run(f"""
+        with multiprocessing.get_context({method!r}).Pool(2) as pool:
+            pool.map({job}, range(100))
+        assert rows.get() == 100
+    """)
+
+
+def test_a_child_cleans_up_and_dies_of_the_signal_whatever_it_is_doing(run):
+    run("""
+        def holds_a_lock(ready):
+            with lock("import", ttl=FOR_EVER):
+                rows.increment(), ready.set(), time.sleep(FOR_EVER)
+
+        def catches_everything(ready):
+            rows.increment()
+            while True:
+                try:
+                    ready.set(), time.sleep(FOR_EVER)
+                except BaseException:
+                    pass
+
+        def leaves_a_thread(ready):
+            threading.Thread(target=time.sleep, args=[FOR_EVER]).start()
+            rows.increment(), ready.set()
+
+        for work in (holds_a_lock, catches_everything, leaves_a_thread):
+            assert terminated(work) == -signal.SIGTERM, work
+        with lock("import", timeout=0):
+            assert rows.get() == 3
+    """)
+
+
+def test_other_children_are_terminated_as_before(run):
+    run("""
+        def computes(ready):
+            assert has_no_handler()
+            ready.set(), sum(range(10**15))
+
+        def has_a_child(ready):
+            rows.increment()
+            assert terminated(computes) == -signal.SIGTERM
+            ready.set(), time.sleep(FOR_EVER)
+
+        def has_its_own_handler(ready):
+            signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))
+            rows.increment(), ready.set(), time.sleep(FOR_EVER)
+
+        rows.increment(), Counter("watched").on_change(lambda *_: None), Counter("watched").peek()
+        assert has_no_handler()
+        assert terminated(computes) == terminated(has_a_child) == -signal.SIGTERM
+        assert terminated(has_its_own_handler) == 7
+    """)

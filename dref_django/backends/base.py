@@ -49,6 +49,10 @@ class NotJoinable(DRefError):
     """This back end cannot take part in a database transaction."""
 
 
+class PoolBusy(NotSent):
+    """None of this process's connections became free in time. The text names the option that limits them."""
+
+
 @dataclass(frozen=True)
 class Params:
     """The settings of one back end, checked and with their defaults; made by `settings.py`."""
@@ -393,6 +397,11 @@ class Backend(ABC):
         logger.warning("dref: the clock of %s was set %s by %.1f s. %s", where, direction, abs(step), effect)
 
     def unreachable(self, where: str, error: BaseException) -> Unavailable:
+        if isinstance(error, PoolBusy):
+            return Unavailable(
+                f"{self.params.setting}: {error}. Nothing was changed. Make fewer calls at once, raise that option or "
+                "TIMEOUT, or find out why the server answers slowly."
+            )
         return Unavailable(
             f"{self.params.setting}: {where} cannot be reached ({type(error).__name__}: {error}). "
             "Nothing was changed. Check that the server runs and that the setting points at it."

@@ -22,6 +22,7 @@ import psycopg
 from psycopg.abc import PQGen
 from psycopg.pq import TransactionStatus
 
+from dref_django.backends.base import PoolBusy
 from dref_django.backends.recipes import is_in_loop
 from dref_django.backends.retry import NotSent
 from dref_django.core import event_loop
@@ -52,7 +53,8 @@ SILENT: Final = 2.0
 STANDSTILL: Final = 0.05
 """Seconds without any movement in the pool after which the background loop stops waiting for its turn."""
 RECHECK: Final = 0.25
-"""Seconds after which a waiter checks again for a free place, in case a wake-up was lost."""
+"""Seconds after which the first waiter checks again for a free place, in case a wake-up was lost. The n-th waiter
+waits n times as long, so that a long queue costs little more than a short one."""
 OVERTAKING: Final = 0.01
 """Seconds for which a waiter lets new callers take an idle connection first. In strict order every statement would cost
 a switch of threads (a lock convoy); without a bound a waiter could starve. Go's `sync.Mutex` does the same."""
@@ -105,6 +107,7 @@ class _Waiter(Waker):
         super().__init__()
         self.deadline = deadline
         self.is_queued = False
+        self.recheck = RECHECK
         self.overtaken_until = time.monotonic() + OVERTAKING
 
 
@@ -148,7 +151,7 @@ class PostgresPool:
             reserve += is_connecting()  # a receiver of `connection_created` must not wait for its own caller
             with self._waiting(deadline) as waiter:
                 while (place := self._find(waiter, reserve)) is None:
-                    waiter.wait(self._until_recheck(deadline, RECHECK))
+                    waiter.wait(self._until_recheck(deadline, waiter.recheck))
                     waiter.clear()
         if place.used and self._is_current(place):
             return place
@@ -163,7 +166,8 @@ class PostgresPool:
                 while (place := self._find(waiter, reserve)) is None:
                     if is_background and (place := self._out_of_turn()) is not None:
                         break
-                    await waiter.await_(self._until_recheck(deadline, STANDSTILL if is_background else RECHECK))
+                    interval = STANDSTILL if is_background else waiter.recheck
+                    await waiter.await_(self._until_recheck(deadline, interval))
                     waiter.clear()
         if place.used and self._is_current(place):
             return place
@@ -268,6 +272,8 @@ class PostgresPool:
             if waiter is not None and not waiter.is_queued:
                 waiter.is_queued = True
                 self._queue.append(weakref.ref(waiter))
+                if not reserve:  # nobody is woken when the reserve becomes free
+                    waiter.recheck = RECHECK * len(self._queue)
             return None
 
     def _free_place(self, reserve: int) -> Place | None:
@@ -328,13 +334,18 @@ class PostgresPool:
         with self._mutex:
             first = self._first()
         if first is not None:
+            first.recheck = RECHECK
             first.set()
 
     def _until_recheck(self, deadline: float, interval: float) -> float:
         left = deadline - time.monotonic()
-        if left <= 0:
-            raise NotSent(f"all {len(self._places)} connections of the pool were in use (OPTIONS['POOL_SIZE'])")
-        return min(left, interval)
+        if left > 0:
+            return min(left, interval)
+        with self._mutex:
+            opened = sum(place.is_open() for place in self._places)
+        if not opened:
+            raise NotSent("no connection could be opened within the time limit")
+        raise PoolBusy(f"all {opened} connections of the pool were in use (OPTIONS['POOL_SIZE'])")
 
     # --- opening ------------------------------------------------------------------------------------------------
 

@@ -18,6 +18,7 @@ from collections.abc import AsyncGenerator, Callable
 from typing import Any, Final, Generic, NoReturn, TypeVar
 from weakref import WeakSet
 
+from dref_django.backends.base import PoolBusy
 from dref_django.backends.retry import NotSent, ReplyLost
 from dref_django.core import event_loop
 from dref_django.core.concurrency.mutex import new_mutex
@@ -84,7 +85,7 @@ class RedisPool(Generic[C]):
         raise error
 
     def _exhausted(self) -> NotSent:
-        return NotSent(f"all {self._limit} connections are busy (MAX_CONNECTIONS)")
+        return PoolBusy(f"all {self._limit} connections are busy (MAX_CONNECTIONS)")
 
     def _close(self, connection: C) -> None:
         connection.close()

@@ -341,7 +341,7 @@ def test_connection_that_is_slow_to_open_is_waited_for(
     monkeypatch.setattr(pool, "SILENT", FOR_EVER)
     backend = make_backend()
     with never_opening(backend, through):
-        with pytest.raises(Unavailable, match="all 1 connections of the pool were in use"):
+        with pytest.raises(Unavailable, match="no connection could be opened"):
             backend.execute([Read("n")], timeout=2 * pool.STUCK)
         assert through.accepted == 1
 

@@ -3,11 +3,13 @@
 #   make demo                   the example project on a cluster of three nodes with no server; prints their addresses
 #   make demo BACKEND=redis     the same on a temporary server (also: postgres, and memory); DEMO_ARGS="--port 9000"
 #   make servers                gets Redis and PostgreSQL unless installed, as other targets do
-#   make test                   the tests of every package, on real Redis, PostgreSQL and three Raft nodes;
+#   make test                   every feature on memory and Redis; the conformance suite, the main uses and a crash
+#                               on PostgreSQL and raft as well;
 #                               PYTEST_ARGS="-k lock -x" passes through, WORKERS=0 runs them in one process
+#   make matrix                 every feature again on PostgreSQL, raft and the clusters; takes the same variables
 #   make trials                 the long tests: kills, freezes, partitions, deployments, simulations; takes the same
 #                               variables, and gets PgBouncer and nginx unless installed
-#   make check                  lint, and the tests that need no server, while one works
+#   make check                  lint, and the tests of core, streams, refs, locks and project that need no server
 #   make ecosystem              ref fields beside the packages that projects use most, in their exact versions
 #   make browser                the tests that click in a real chromium; wants chromium and npm on the machine
 #                               (DREF_SCREENSHOTS=docs/images writes the README's pictures)
@@ -18,6 +20,7 @@
 #                               processes on each back end, ten minutes each; SOAK_ARGS="--seconds 3600"; wants faketime
 #   make lint                   ruff on everything, mypy on all but the tests
 #   make docs                   the documentation site, in build/docs; a dead link within it is an error
+#   make messages               refreshes and compiles the translations
 #   make dist                   the release in dist/, tried in fresh environments; see RELEASING.md
 #   make bench                  the benchmarks, each beside what one would use instead
 #   make lock                   renews the exact versions that development installs (.ci/constraints.txt)
@@ -44,11 +47,13 @@ export PYTHONDONTWRITEBYTECODE :=
 ELSEWHERE := --ignore=tests/browser --ignore=tests/ecosystem --ignore=tests/example_project/compose --ignore=tests/packaging
 # Many tests wait rather than compute, so more processes than cores share them.
 PYTEST := $(BIN)/python -m pytest $(ELSEWHERE) -n $(WORKERS) --dist worksteal
+# Makes a test fail that needs a proxy, also on a machine that has it.
+NO_PROXIES := DREF_TEST_PGBOUNCER_PROGRAM=only-for-trials DREF_TEST_NGINX_PROGRAM=only-for-trials
 # What the demo needs for a back end with a server.
 CLIENT_redis := redis
 CLIENT_postgres := 'psycopg[binary]'
 
-.PHONY: servers proxies demo test trials check compatibility ecosystem browser compose docs dist lint format lock bench clean soak
+.PHONY: servers proxies demo test matrix trials check compatibility ecosystem browser compose docs messages dist lint format lock bench clean soak
 .DEFAULT_GOAL := test
 
 $(VENV)/.made:
@@ -65,6 +70,10 @@ $(VENV)/.demo-%: $(VENV)/.made pyproject.toml $(CONSTRAINTS)
 	$(BIN)/python -m pip install --quiet --editable '.[demo]' $(CLIENT_$*) --constraint $(CONSTRAINTS)
 	@touch $@
 
+$(VENV)/.extra-%: $(VENV)/.made pyproject.toml $(CONSTRAINTS)
+	$(BIN)/python -m pip install --quiet --editable '.[$*]' --constraint $(CONSTRAINTS)
+	@touch $@
+
 demo: $(VENV)/.demo-$(BACKEND)
 	$(BIN)/python -m example_project.demo --backend $(BACKEND) $(DEMO_ARGS)
 
@@ -74,20 +83,22 @@ servers: $(VENV)/.made
 proxies: $(VENV)/.made
 	@$(BIN)/python -m example_project.servers.programs pgbouncer nginx
 
-# The two variables make a test fail that needs a proxy, also on a machine that has it.
+# Each test belongs to exactly one of these three. tests/support/matrix.py says which tests are repeats.
 test: $(STAMP) servers
-	@DREF_TEST_PGBOUNCER_PROGRAM=only-for-trials DREF_TEST_NGINX_PROGRAM=only-for-trials $(PYTEST) -m "not trial" $(PYTEST_ARGS)
+	@$(NO_PROXIES) $(PYTEST) -m "not trial and not matrix" $(PYTEST_ARGS)
+
+matrix: $(STAMP) servers
+	@$(NO_PROXIES) $(PYTEST) -m "matrix and not trial" $(PYTEST_ARGS)
 
 trials: $(STAMP) servers proxies
 	@$(PYTEST) -m trial $(PYTEST_ARGS)
 
-# What needs no server: an answer in under a minute while one works.
+# A quick answer while one works. It leaves out fields, live pages, the admin and all else that `make test` has.
 check: lint servers
 	$(BIN)/python -m pytest tests/core tests/streams tests/refs tests/locks tests/project -n 3 --dist worksteal -q -m "not trial" \
 		-k "not redis and not postgres and not raft and not nodes and not cluster and not tutorial" $(PYTEST_ARGS)
 
-ecosystem: $(STAMP) servers
-	$(BIN)/python -m pip install --quiet --editable '.[dev,ecosystem]' --constraint $(CONSTRAINTS)
+ecosystem: $(STAMP) $(VENV)/.extra-ecosystem servers
 	$(BIN)/python -m pytest tests/ecosystem --ds tests.ecosystem.settings $(PYTEST_ARGS)
 
 compatibility: servers proxies
@@ -131,20 +142,20 @@ lock: $(STAMP)
 	$(BIN)/uv pip compile pyproject.toml --extra dev --extra bench --extra ecosystem --extra docs --extra dist --universal --python-version 3.11 --upgrade \
 		--no-annotate --custom-compile-command "make lock" --quiet --output-file $(CONSTRAINTS)
 
-docs: $(VENV)/.made
-	$(BIN)/python -m pip install --quiet --editable '.[docs]' --constraint $(CONSTRAINTS)
+docs: $(VENV)/.extra-docs
 	$(BIN)/python -m sphinx --quiet --fail-on-warning -b html -d build/doctrees docs build/docs
 	@echo "The site begins at build/docs/index.html."
 
-dist: $(STAMP) servers
-	$(BIN)/python -m pip install --quiet --editable '.[dev,dist]' --constraint $(CONSTRAINTS)
+messages: $(STAMP)
+	$(BIN)/python -m tests.translations.catalogs
+
+dist: $(STAMP) $(VENV)/.extra-dist servers
 	rm -rf dist
 	$(BIN)/python -m build --quiet
 	$(BIN)/python -m twine check --strict dist/*
 	$(BIN)/python -m pytest tests/packaging $(PYTEST_ARGS)
 
-bench: $(STAMP) servers proxies
-	$(BIN)/python -m pip install --quiet --editable '.[dev,bench]' --constraint $(CONSTRAINTS)
+bench: $(STAMP) $(VENV)/.extra-bench servers proxies
 	$(BIN)/python -m benchmarks --write docs/internals/benchmarks.md $(BENCH_ARGS)
 
 clean:

@@ -57,7 +57,7 @@ hypothesis.settings.load_profile("dref")
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-pytest_plugins = ["tests.support.repeating"]
+pytest_plugins = ["tests.support.flushing", "tests.support.matrix", "tests.support.repeating"]
 
 TRIALS = [Path(__file__).with_name(folder) for folder in ("deployments", "faults")]
 """Every test in these folders is a trial."""

@@ -1,4 +1,4 @@
-# Runs .ci/run, which also runs on any developer's machine.
+# Runs the phases of .ci/run side by side. That script also runs on any developer's machine.
 name: ci
 
 on:
@@ -16,7 +16,11 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        phase: [lint, docs, test, matrix, trials, browser, newest, ecosystem, dist, compose]
     steps:
       - uses: actions/checkout@v4
         with:
@@ -29,4 +33,6 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2 # for the servers, and the newest Python
         with:
           init-shell: none
-      - run: .ci/run
+      - if: contains(fromJSON('["trials", "browser", "newest"]'), matrix.phase) # conda-forge has no PgBouncer
+        run: sudo apt-get update && sudo apt-get install --yes pgbouncer
+      - run: .ci/run ${{ matrix.phase }}

@@ -46,6 +46,7 @@ class Forwarding(Wrapper):
         return self.inner.supports(command_type)
 
 
+@pytest.mark.matrix
 class TestEarlier(BackendConformance):
     @pytest.fixture
     def backend(self):

@@ -33,6 +33,7 @@ class TestRedis(Served):
     kind = "redis"
 
 
+@pytest.mark.matrix
 class TestRedisCluster(Served):
     kind = "cluster"
 
@@ -50,5 +51,6 @@ class TestRaft(Served):
     kind = "raft"
 
 
+@pytest.mark.matrix
 class TestRaftCluster(Served):
     kind = "nodes"

@@ -1,0 +1,42 @@
+"""A pytest plugin that marks the repeats of a feature's test on further backends, which `make matrix` runs.
+
+A test is such a repeat if one of its parameters names a backend in `FURTHER`, and the same function also runs on memory
+or Redis. So a test that is written for PostgreSQL or raft alone stays in `make test`.
+"""
+
+from pathlib import Path
+
+import pytest
+
+FIRST = {"memory", "redis"}
+FURTHER = {"postgres", "raft", "nodes", "cluster", "sharded"}
+ABOUT_BACKENDS = [Path(__file__).parents[1] / folder for folder in ("backends", "lock_faults", "releases")]
+"""In these folders the backend is what is tested, so that nothing is a repeat."""
+
+
+def kinds_of(item):
+    """The backends that its parameters name, also as part of a pair such as ("pg", "redis")."""
+    parameters = item.callspec.params.values() if hasattr(item, "callspec") else ()
+    words = set()
+    for parameter in parameters:
+        parts = parameter if isinstance(parameter, tuple) else (parameter,)
+        words.update(part for part in parts if type(part) is str)
+    return words & (FIRST | FURTHER)
+
+
+def function_of(item):
+    return item.nodeid.partition("[")[0]
+
+
+@pytest.hookimpl(tryfirst=True)  # before `-m` and `-k` choose
+def pytest_collection_modifyitems(items):
+    kinds = {item: kinds_of(item) for item in items}
+    on_first = {
+        function_of(item)
+        for item in items
+        if kinds[item] and kinds[item] <= FIRST and not item.get_closest_marker("trial")
+    }
+    for item in items:
+        is_repeat = kinds[item] & FURTHER and function_of(item) in on_first
+        if is_repeat and not any(item.path.is_relative_to(folder) for folder in ABOUT_BACKENDS):
+            item.add_marker("matrix")

@@ -10,6 +10,7 @@ from tests.support.children import ROOT
 
 WITH_BACKUPS = RELEASES[RELEASES.index("ab02b936") :]
 """These also have logs, series and limits."""
+WITH_TALLY_AND_OWNER = RELEASES[RELEASES.index("4bcfc3a2") :]
 
 
 @pytest.mark.parametrize("release", RELEASES)
@@ -42,6 +43,32 @@ def test_backup_file_is_restored_whole(release, kind, tmp_path):
             label: without_version(text) for label, text in recorded.items()
         }
         assert shop.ask("consume") == [298, 299]
+
+
+@pytest.mark.parametrize("release", WITH_TALLY_AND_OWNER)
+@pytest.mark.parametrize("is_set_back", [False, True])
+def test_recorded_tally_tells_a_whole_store_from_one_that_was_set_back(release, is_set_back, tmp_path):
+    dump = unpack(release, "redis", tmp_path) / "redis.json"
+    commands = json.loads(dump.read_text())
+    (tally,) = [command for command in commands if command[1:3] == ["{dref:dref.store}:tally", "i"]]
+    if is_set_back:
+        tally[3] = str(int(tally[3]) - 1)
+        dump.write_text(json.dumps(commands))
+    with served("redis", tmp_path, None) as setting, Shop(tmp_path, *setting) as shop:
+        shop.ask("manage", "migrate")
+        assert ("dref.W110" in shop.ask("doctor")) == is_set_back
+
+
+@pytest.mark.parametrize("release", WITH_TALLY_AND_OWNER)
+@pytest.mark.parametrize("kind", ["raft", "redis"])
+def test_recorded_owner_is_kept_until_the_database_is_adopted(release, kind, tmp_path):
+    """The shop's database lay in another folder when it was recorded."""
+    unpack(release, kind, tmp_path)
+    with served(kind, tmp_path, None) as setting, Shop(tmp_path, *setting) as shop:
+        shop.ask("manage", "migrate")
+        assert f"/{kind}/shop.sqlite3" in shop.ask("doctor")
+        shop.ask("manage", "dref", "adopt", "--only")
+        assert f"/{kind}/shop.sqlite3" not in shop.ask("doctor")
 
 
 def without_version(text):

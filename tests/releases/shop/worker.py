@@ -63,6 +63,11 @@ class Orders:
 
         return contents.consume()
 
+    def doctor(self):
+        from . import contents
+
+        return contents.dref("doctor")
+
     def snapshot_every(self, requests):
         self.hits.get()
         for name, module in list(sys.modules.items()):

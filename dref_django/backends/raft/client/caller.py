@@ -74,7 +74,7 @@ class PendingBatch:
         return Question(Ask.BATCH, BatchRequest(self.session, self.number, floor, self.space, self.commands, self.now))
 
     def refusal(self, reason: str) -> Exception:
-        """The error for REFUSED. A leader of 5c37b41 has no other answer for a command that some node lacks."""
+        """The error for REFUSED. A leader of 0.1.0 has no other answer for a command that some node lacks."""
         if needed_version(self._batch) == 1:
             return DRefError(reason)
         return ReplyLost(reason) if self.was_lost else Unsupported(reason)  # an earlier leader may have applied it

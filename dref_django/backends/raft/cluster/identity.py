@@ -11,7 +11,7 @@ no frames, and neither do twins: two nodes with one id. But each side could stil
 - A node that has given way to another node remembers that, so it does not serve while the other one is down.
 - If both serve when they meet, the one with fewer voters in contact stops; among equals, the one that started later.
 
-Nodes of 5c37b41 send no cluster id, and count as nodes of the own cluster.
+Nodes of 0.1.0 send no cluster id, and count as nodes of the own cluster.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class Peer(NamedTuple):
 
     node: str
     life: str = ""
-    """Random for each start of the node; empty for a node of 5c37b41."""
+    """Random for each start of the node; empty for a node of 0.1.0."""
     cluster: str = ""
     """Empty until the node has learned its cluster's id."""
     since: int = 1

@@ -1,6 +1,6 @@
 """Holds a node back until it may serve, and watches that it stays a part of its cluster.
 
-`cluster/identity.py` has the rules. The identity comes from the log, and from a row of metadata that 5c37b41 ignores.
+`cluster/identity.py` has the rules. The identity comes from the log, and from a row of metadata that 0.1.0 ignores.
 """
 
 from __future__ import annotations
@@ -41,7 +41,8 @@ JOINING: Final = 10.0
 """Seconds after which a node that no leader has added reports that."""
 NOT_ADDED: Final = (
     "No leader has added this node to the cluster, so it cannot serve. The cluster needs a majority of its voters, and "
-    "this node must reach the leader's port. While hosts run 5c37b41, NODES or SERVICES must lead to the leader."
+    "this node must reach the leader's port. While any host runs release 0.1.0, NODES or SERVICES must lead to the "
+    "leader."
 )
 SHORT_ARRAY: Final = range(0x90, 0xA0)
 """The first byte of a msgpack array of up to 15 items."""

@@ -17,7 +17,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import ClassVar, Generic, Protocol, TypeVar
+from typing import ClassVar, Final, Generic, Protocol, TypeVar
 
 from dref_django.backends.base import Backend
 from dref_django.backends.recipes import new_idempotency_key
@@ -30,6 +30,9 @@ from dref_django.exceptions import CounterOverflow, DRefError, OutcomeUnknown, U
 from dref_django.streams.hub import get_hub
 
 logger = logging.getLogger("dref_django")
+
+LONGEST_SLEEP: Final = 1.0
+"""Seconds. A task's time limit can interrupt the call that wakes the thread, so the thread also looks by itself."""
 
 
 @dataclass(slots=True)
@@ -117,8 +120,7 @@ class WriteBehind(ABC, Generic[P]):
                 due = {backend for (backend, _), pending in self._pending.items() if pending.due <= now}
                 if not due:
                     self._wakes_at = min((pending.due for pending in self._pending.values()), default=math.inf)
-                    timeout = self._wakes_at - now if self._pending else None
-                    self._changed.wait(timeout)
+                    self._changed.wait(min(self._wakes_at - now, LONGEST_SLEEP))
             for backend in due:
                 for error in self.flush(backend, due=math.inf if self.writes_together else now):
                     logger.warning("dref: %s", error)

@@ -28,8 +28,16 @@ def with_braces_as_text(name: str, arguments: Collection[str]) -> str:
     names_one = any(match["argument"] in arguments for match in _BRACES.finditer(name))
     template = _BRACES.sub(escaped, name) if names_one else _doubled(name)
     # Python hides deprecations by default, and this may be a misspelt argument.
-    logger.warning("dref: braces in the lock's name %r name no argument of its function, so they are text", name)
-    warn_deprecated(f"The lock's name {name!r}, with braces that name no argument,", repr(template))
+    cure = f"{template!r}, if the braces are meant as text"
+    if arguments:
+        cure = " or ".join(f"{{{argument}}}" for argument in arguments) + f" for an argument; or {cure}"
+    logger.warning(
+        "dref: braces in the name %r name no argument of its function, so they are text and do not tell calls apart: "
+        "all calls share one lock, and once() runs only the first. Write %s.",
+        name,
+        cure,
+    )
+    warn_deprecated(f"The lock's name {name!r}, with braces that name no argument,", cure)
     return template
 
 

@@ -83,8 +83,6 @@ def _chooser(lock: Lock[Any], function: Callable[..., Any]) -> Callable[[Any, Ma
         return lambda args, kwargs: named.renamed(named.names[0])
     if len(templates) > 1:
         raise TypeError("With several lock names, none may depend on arguments; use a with block.")
-    if lock.reentrant:
-        raise TypeError("reentrant=True needs a lock with a fixed name, not one that depends on arguments.")
     name_for = _name_from_arguments(function, lock.name_function or templates[0])
     return lambda args, kwargs: lock.renamed(name_for(args, kwargs))
 

@@ -158,8 +158,8 @@ def _holder(backend: Backend, lease: str) -> Flow[str]:
     own = renewer_of(backend).find(lease, reply.lease.owner)
     if own is not None and own.thread == threading.get_ident() and asyncio._get_running_loop() is None:
         return (
-            f"This thread holds it itself, {since}: leave that block (inside atomic(), that transaction) first, or "
-            "enter one lock with reentrant=True."
+            f"This thread holds it itself, {since}: release it first (inside atomic(), end that transaction). "
+            "With reentrant=True, a `with` block shares the lock if the blocks around it hold all of its names."
         )
     return f"It is held by host {info.host}, pid {info.pid}, thread {info.thread}, {since}."
 

@@ -105,7 +105,8 @@ class Lock(Generic[OtherwiseT]):
     - `on_lost`: called without arguments on the process's callback thread.
     - `at_least`: seconds for which the lock stays taken from its acquisition, even if the block ends earlier. A crash
       still frees it after `ttl`.
-    - `reentrant`: the holder may enter this object again, also through `sync_to_async` and `async_to_sync`.
+    - `reentrant`: a block may be entered inside another block of the same name, also through `sync_to_async` and
+      `async_to_sync`. The outer block's `ttl`, `at_least` and `on_lost` count.
     - `otherwise`: what a decorated function does when the lock is not free in time: "raise", or "skip" (returns None).
     - `using`: the alias in `DREF_BACKENDS`.
 
@@ -142,7 +143,6 @@ class Lock(Generic[OtherwiseT]):
             raise ValueError(f'otherwise must be "raise" or "skip", not {otherwise!r}')
         self.otherwise: OtherwiseT = otherwise
         self._blocks: Blocks[LockScope] = Blocks()
-        self._identity = object()  # for scopes, which must not keep this object alive
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({', '.join(map(repr, self.names))}, ttl={self.ttl:g})"
@@ -162,7 +162,7 @@ class Lock(Generic[OtherwiseT]):
         """Returns a copy of this lock with other names and no open blocks."""
         other = object.__new__(type(self))
         names = tuple(sorted({lock_name(each) for each in (name, *more)})) if more else (lock_name(name),)
-        vars(other).update(vars(self), names=names, name_function=None, _blocks=Blocks(), _identity=object())
+        vars(other).update(vars(self), names=names, name_function=None, _blocks=Blocks())
         return other
 
     def lease(self, name: str) -> str:
@@ -337,7 +337,7 @@ class Lock(Generic[OtherwiseT]):
         _report(loss, error)
 
     def _enter(self) -> Flow[LockScope]:
-        scope = LockScope(self._identity)
+        scope = LockScope()
         scope.keys = tuple((self.using, self.lease(name)) for name in self._names())
         kept_locks = current_kept_locks()
         if kept_locks is None:
@@ -352,15 +352,23 @@ class Lock(Generic[OtherwiseT]):
         return scope
 
     def _reentered(self) -> LockScope | None:
-        """For a reentrant lock, a scope that shares the handles of the block that surrounds the caller."""
+        """For a reentrant lock, a scope that shares the handles of the blocks that surround the caller."""
         if not self.reentrant:
             return None
-        ours = (scope for scope in _surrounding() if scope.identity is self._identity)
-        outer = self._blocks.innermost() or next(ours, None)
-        if outer is None or outer.loss() is not None:
+        outer_scopes = _surrounding()
+        if (own := self._blocks.innermost()) is not None:
+            outer_scopes.append(own)
+        held = {
+            key: handle
+            for outer in outer_scopes
+            if outer.loss() is None
+            for key, handle in zip(outer.keys, outer.handles, strict=True)
+        }
+        keys = tuple((self.using, self.lease(name)) for name in self._names())
+        if not all(key in held for key in keys):
             return None
-        scope = LockScope(self._identity)
-        scope.keys, scope.handles, scope.is_reentered = outer.keys, outer.handles, True
+        scope = LockScope()
+        scope.keys, scope.handles, scope.is_reentered = keys, tuple(held[key] for key in keys), True
         return scope
 
     def _leave(

@@ -47,7 +47,21 @@ class NameTemplate(string.Formatter):
         value, argument = super().get_field(field_name, args, kwargs)
         if is_row(value):
             warn_of_row(f"the name {self._template!r}", f"{{{field_name}.pk}}")
-        return value, argument
+        return steady(value), argument
+
+
+def steady(value: object) -> object:
+    """Returns what stands for the value in a name. A ref's `str()` is its value, with which the name would change."""
+    if getattr(type(value).__str__, "reads_value", False):
+        return _Verbatim(repr(value))
+    return value
+
+
+class _Verbatim(str):
+    """A text that `!r` leaves as it is."""
+
+    __slots__ = ()
+    __repr__ = str.__str__
 
 
 @functools.lru_cache(1000)

@@ -38,7 +38,7 @@ from .handle import LockHandle
 from .inspection import this_holder
 from .lease import DEFAULT_TTL, Grant
 from .lock import SETTING, Lock, Otherwise, Timeout
-from .names import is_row, warn_of_row
+from .names import is_row, steady, warn_of_row
 from .scope import Blocks
 
 logger = logging.getLogger("dref_django")
@@ -395,7 +395,7 @@ def _text(key: object) -> str:
         raise TypeError(f"key must be a str, number, date ... that is written the same on every host, not {key!r}")
     if is_row(key):
         warn_of_row(f"the key of a once() for a {key.__class__.__name__}", "key=row.pk")
-    return check_name(str(key))
+    return check_name(str(steady(key)))
 
 
 once = Once

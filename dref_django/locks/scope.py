@@ -106,10 +106,8 @@ class LockHandles:
 class LockScope(Block):
     """One `with` block. It holds all `handles`, one for each of `keys`, and releases those that are in `owned`."""
 
-    def __init__(self, identity: object) -> None:
+    def __init__(self) -> None:
         super().__init__()
-        self.identity = identity
-        """That of the lock object."""
         self.keys: tuple[Key, ...] = ()
         self.handles: tuple[LockHandle, ...] = ()
         self.owned: tuple[LockHandle, ...] = ()

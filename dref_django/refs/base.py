@@ -5,10 +5,14 @@ A ref binds to its back end at first use. Its operations are in `ref.py`. Other 
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import partial
 from types import UnionType
 from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, TypedDict, TypeVar, Unpack, cast, overload
+
+from django.utils.functional import Promise
 
 from dref_django import backends
 from dref_django.backends import settings as conf
@@ -20,16 +24,16 @@ from dref_django.core.commands import INT_MAX, INT_MIN, Data, Read, Reply, check
 from dref_django.core.deprecation import compat
 from dref_django.core.parsing import as_number
 from dref_django.core.process.lifecycle import same_process
-from dref_django.exceptions import CounterOverflow, InvalidValue, NotFound, Unavailable
+from dref_django.exceptions import CounterOverflow, DRefError, InvalidValue, NotFound, Unavailable
 from dref_django.streams.cache_entry import CacheEntry, NearValue
 from dref_django.streams.callbacks import start_registered
 from dref_django.streams.hub import Hub, get_hub
 
 from . import in_templates, unit_of_work
 from .declared import declare, declare_attribute, declare_class
+from .replacing import ClassAttribute
 
-if TYPE_CHECKING:
-    from django.utils.functional import Promise
+logger = logging.getLogger("dref_django")
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -80,12 +84,15 @@ class RefOptions(FormOptions, total=False):
     history: int
 
 
-class BaseRef(Generic[T]):
+class BaseRef(ClassAttribute, Generic[T]):
     """A name that is bound to a back end, and how its values are stored."""
 
     _label: str | Promise = ""
     _help_text: str | Promise = ""
     _validators: tuple[Callable[[Any], object], ...] = ()
+    _how_to_change = "update(lambda value: ...)"
+    _how_to_check = "update() or compare_and_set()"
+    """For messages: what changes such a ref without a race, and what does so on a condition."""
 
     @overload
     def __init__(
@@ -132,6 +139,8 @@ class BaseRef(Generic[T]):
             self._label, self._help_text, self._validators = label, help_text, _checked_validators(validators)
         self._given_name = None if name is None else naming.grouped(check_name(name), group)
         self._group = group
+        if isinstance(default, Promise):  # a lazy translation: each read gives the text in the reader's language
+            default = cast("Callable[[], T]", partial(str, default))
         self._default = default
         self._using = using
         self._type = type
@@ -152,6 +161,7 @@ class BaseRef(Generic[T]):
         vars(self).update(state)
 
     def __set_name__(self, owner: type[Any], attribute: str) -> None:
+        super().__set_name__(owner, attribute)
         declare_class(owner)
         if self._given_name is None:
             self._attribute = (owner, attribute)
@@ -195,10 +205,44 @@ class BaseRef(Generic[T]):
         return hash((self._using, self.name))
 
     def _no_comparison(self, other: object) -> NoReturn:
-        raise TypeError(f"{self!r} is a ref, not a value, and cannot be compared with {other!r}: use .value or .get()")
+        raise TypeError(
+            f"{self!r} is a ref, not a value, and cannot be compared with {other!r}: use .value or .get(). "
+            f"To check and change it in one step, call {self._how_to_check}."
+        )
 
-    if not TYPE_CHECKING:  # so that type checkers report such comparisons
+    def _no_arithmetic(self, other: object) -> NoReturn:
+        raise TypeError(
+            f"{self!r} is a ref, not a value, so + and - do not work on it. To change it, call {self._how_to_change}. "
+            "To only read it, use .value or .get()."
+        )
+
+    if not TYPE_CHECKING:  # so that type checkers report these operators
         __lt__ = __le__ = __gt__ = __ge__ = _no_comparison
+        __add__ = __radd__ = __sub__ = __rsub__ = _no_arithmetic
+
+    # --- in texts -----------------------------------------------------------------------------------------------
+
+    def __str__(self) -> str:
+        """The value of `peek()`, as in a template; "" for None. Raises no `DRefError`: the text may be a log line."""
+        try:
+            value = self._peek_briefly()
+        except DRefError as error:
+            logger.warning("dref: a text has %r without its value: %s", self, error)
+            return ""
+        return "" if value is None else str(value)
+
+    __str__.reads_value = True  # type: ignore[attr-defined]  # see `locks/names.py`
+
+    def __format__(self, spec: str) -> str:
+        """`f"{price:.2f}"`. A format needs a value, so this raises what `peek()` raises."""
+        return format(self._peek_briefly(), spec) if spec else str(self)
+
+    def _peek_briefly(self) -> T:
+        """`peek()` that waits `LONGEST_BLOCK` at most, and so may be called in an event loop."""
+        return self._run_briefly(self._peek(in_loop=True))
+
+    def _peek(self, in_loop: bool = False) -> Flow[T]:
+        raise NotImplementedError
 
     # --- in Django's templates, which call what is callable -----------------------------------------------------
 

@@ -50,6 +50,9 @@ class Conditions(NamedTuple):
 class _Integer(DRef[int], Generic[N]):
     """What both kinds of counter share. `N` is what counting returns: the new value, or None."""
 
+    _how_to_change = "increment() or decrement()"
+    _how_to_check = "decrement(floor=...) or increment(ceiling=...)"
+
     # This is the signature of `Counter`. It stands here because mypy ignores a `__new__` beside an `__init__`.
     # The counters of model fields do not call it, so a new option needs a default on the class.
     def __init__(

@@ -276,9 +276,13 @@ class TestNamesFromArguments:
     def test_doubled_braces_are_braces(self) -> None:
         assert lock("a:{{b}}")(lambda: not is_free("a:{b}"))()
 
-    def test_reentrant_needs_a_fixed_name(self) -> None:
-        with pytest.raises(TypeError, match="fixed name"):
-            lock("order:{order_id}", reentrant=True)(lambda order_id: None)
+    def test_reentrant_with_a_name_from_arguments(self) -> None:
+        @lock("order:{order_id}", reentrant=True, timeout=0)
+        def ship(order_id: int, *others: int) -> list[bool]:
+            return ship(*others) if others else [is_free(f"order:{number}") for number in (1, 2, 3)]
+
+        assert ship(1, 2, 1) == [False, False, True]
+        assert is_free("order:1")
 
 
 class TestTimeoutNamesTheHolder:

@@ -246,6 +246,21 @@ class TestReentrancy:
         async with guard:
             pass
 
+    def test_another_object_shares_the_names_that_are_held(self) -> None:
+        with lock("a", "b") as outer, lock("c") as third:
+            with lock("b", "c", reentrant=True, timeout=0) as inner:
+                assert inner.tokens == {"b": outer.tokens["b"], "c": third.token}
+            assert not is_free("b")
+            with pytest.raises(LockTimeout, match="hold all of its names"), lock("c", "d", reentrant=True, timeout=0):
+                pass
+            with lock("d", reentrant=True, timeout=0):
+                assert not is_free("d")
+
+    async def test_another_object_in_another_task_does_not(self) -> None:
+        async with lock("a", reentrant=True):
+            with pytest.raises(LockTimeout):
+                await asyncio.create_task(lock("a", reentrant=True, timeout=0).__aenter__())
+
     async def test_another_task_does_not(self) -> None:
         guard = lock("a", reentrant=True, timeout=0)
         async with guard:

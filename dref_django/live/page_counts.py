@@ -38,6 +38,8 @@ class Tally:
     pages: set[PageConnection] = field(default_factory=set)
     dropped: Counter[str] = field(default_factory=Counter)
     lag: float | None = None
+    lagging: dict[object, str] = field(default_factory=dict)
+    """What health says about each table whose live columns are behind."""
 
 
 tallies: Final[defaultdict[str, Tally]] = defaultdict(Tally)

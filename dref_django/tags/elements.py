@@ -1,16 +1,14 @@
-"""What all tags share: how they get their ref, and how they write the element that follows it."""
+"""What all tags share: how they find a ref by its name, and how they write the element that follows it."""
 
 from __future__ import annotations
 
-import logging
 import re
 from collections.abc import Mapping
-from functools import lru_cache
+from contextlib import suppress
 from typing import Any, Final
 
 from django import template
 from django.template import Context
-from django.template.base import FilterExpression
 from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString
 
@@ -18,35 +16,28 @@ from dref_django.backends import settings as conf
 from dref_django.exceptions import DRefError
 from dref_django.live.access import tickets
 from dref_django.live.protocol.json_view import to_json, view_of
-from dref_django.live.rendering import render
-from dref_django.live.rendering.parts import Part
+from dref_django.live.protocol.wire import MAX_DERIVED
+from dref_django.live.rendering import filters, render
+from dref_django.live.rendering.parts import Part, part_of
+from dref_django.live.sources import changed, columns
 from dref_django.logs import catalog as logs
 from dref_django.refs.declared import known_ref
-from dref_django.refs.in_templates import refs_as_they_are
+from dref_django.refs.in_templates import value_of
 from dref_django.refs.internal import decode_watched
 from dref_django.refs.ref import DRef, ref_for
 from dref_django.series.catalog import declaring_alias
 
+from .arguments import Filtered, RefArgument, warn_once
+from .columns import Column
 from .rights import granted
 
-logger = logging.getLogger("dref_django")
+__all__ = ["OPTIONS", "RefArgument", "as_ref", "attributes_of", "carried", "needs_its_parent", "shown", "warn_once"]
 
 OPTIONS: Final = ("format", "on", "off", "empty")
 _TABLE_PART: Final = re.compile(
     r"(?:\s|<!--.*?-->|</?dref-flag[^>]*>)*+<(tr|td|th|thead|tbody|tfoot|caption|col|colgroup|option|optgroup)[\s/>]",
     re.DOTALL | re.IGNORECASE,
 )
-
-
-class RefArgument:
-    """The first argument of a tag. It resolves to the ref itself; elsewhere a template resolves a ref to its value."""
-
-    def __init__(self, expression: FilterExpression) -> None:
-        self._expression = expression
-
-    def resolve(self, context: Context) -> Any:
-        with refs_as_they_are():
-            return self._expression.resolve(context)
 
 
 def as_ref(ref: object, using: str = conf.DEFAULT_ALIAS) -> DRef[Any]:
@@ -63,29 +54,44 @@ def as_ref(ref: object, using: str = conf.DEFAULT_ALIAS) -> DRef[Any]:
         elif logs.declaring_alias(ref) and known_ref(ref, using) is None:
             warn_once(f"a tag takes {ref!r} for a ref, but it is a log: pass the Log itself to dref_block")
         return ref_for(ref, using)
-    text = f"a tag of dref takes a ref or its name, not {ref!r}. (Filters and other tags receive the value of a ref.)"
-    raise template.TemplateSyntaxError(text)
+    raise template.TemplateSyntaxError(
+        f"a tag of dref takes a ref or its name, not {ref!r}. (Filters and other tags receive the value of a ref.) "
+        "For a column of track(live=...), the tag needs the row: ticket.stock."
+    )
 
 
 def carried(
-    ref: DRef[Any], *fields: str, prefix: str = "", is_truth: bool = False, view: str | None = None
+    ref: DRef[Any], *fields: str, prefix: str = "", is_truth: bool = False, view: str | None = None, steps: str = ""
 ) -> dict[str, str]:
     """What an element carries so that any process can serve the ref to it: its attributes, or an object in JSON.
 
     `fields` are the paths that it shows ("" for the whole value), and `is_truth` says that it shows only whether they
     are on. The visitor's right covers these parts and no others, and so does the default that goes along.
     `prefix` makes it watch something derived from the ref, such as a flag's result for the visitor.
-    `view` is the path that renews the right, if that is not the request's.
+    `view` is the path that renews the right, if that is not the request's. `steps` are signed filters.
     """
-    part = Part(prefix + ref.name, fields or ("",), is_truth)
-    right = granted(part, ref.using, view) if ref.name else {}
-    found = {"name": part.whole, **right}
+    if isinstance(ref, Column) and not ref.name:  # its row is not saved, so the element shows a fixed text
+        return {}
+    part = Part(prefix + ref.name, fields or ("",), is_truth, steps)
+    if (steps or isinstance(ref, Column)) and len(part.name) > MAX_DERIVED:
+        raise template.TemplateSyntaxError(
+            f"dref: with its key and filters, the name {part.whole[:60]!r} has more than {MAX_DERIVED} characters. "
+            "Show the value with {{ }} in a dref_block."
+        )
+    is_forged = columns.PREFIX in ref.name and not isinstance(ref, Column)  # a text must never choose a row
+    right = granted(part, ref.using, view) if ref.name and not is_forged else {}
+    found = {"name": part.name if steps and ref.name else part.whole, **right}
+    if isinstance(ref, Column) and prefix == changed.PREFIX:
+        found["digest"] = columns.digest_of(ref.name, ref.loaded)
     if ref.using != conf.DEFAULT_ALIAS:
         found["data-using"] = ref.using
     try:
-        if ticket := tickets.issue(ref, prefix):
+        if ticket := tickets.issue(ref, prefix, for_filters=bool(steps)):
             found["data-ticket"] = ticket
-        if fields and not tickets.is_of_a_row(ref) and (default := decode_watched(ref, None)) is not None:
+        if steps and not isinstance(ref, Column):
+            with suppress(TypeError, ValueError):  # filters such as `last` fail without a value
+                found["data-default"] = to_json(filters.apply(steps, part_of(decode_watched(ref, None), fields[0])))
+        elif fields and not tickets.is_of_a_row(ref) and (default := decode_watched(ref, None)) is not None:
             found["data-default"] = to_json((part if right else part._replace(is_truth=False)).of(view_of(default)))
     except DRefError as error:
         warn_once(f"a page gets {ref.name!r} without its type or default: {error}")
@@ -96,12 +102,6 @@ def needs_its_parent(html: str) -> str:
     """The name of the element with which `html` begins, if no element of ours can stand around that one; else ""."""
     found = _TABLE_PART.match(html)
     return found[1].lower() if found else ""
-
-
-@lru_cache(1_000)
-def warn_once(problem: str) -> None:
-    """For a mistake in a template, which every request would meet."""
-    logger.warning("dref: %s", problem)
 
 
 def shown(
@@ -120,6 +120,20 @@ def shown(
     others = {key: value for key, value in options.items() if key not in words}
     attributes = {**carried(ref, field), **({"field": field} if field else {}), **own, **words, **formats}
     return format_html("<{}{}>{}</{}>", tag, attributes_of(attributes, others), text, tag)
+
+
+def shown_filtered(given: Filtered, field: str, options: Mapping[str, Any], context: Context | None) -> SafeString:
+    """An element with the text that the filters make of the value, or of its `field`."""
+    others = {key: value for key, value in options.items() if key not in (*OPTIONS, "using")}
+    ref = as_ref(given.ref, options.get("using", conf.DEFAULT_ALIAS))
+    steps = filters.signed(given.steps, context)
+    text = filters.apply(steps, part_of(value_of(ref), field))
+    if "empty" in options:
+        words = {"empty": str(options["empty"])}
+    else:
+        words = {"data-formats": '{"labels":[["",""]]}'}  # no dash for an empty result, as that of `pluralize`
+    attributes = attributes_of({**carried(ref, field, steps=steps), **words}, others)
+    return format_html("<dref-value{}>{}</dref-value>", attributes, text or words.get("empty", ""))
 
 
 def attributes_of(own: Mapping[str, str], others: Mapping[str, Any]) -> SafeString:

@@ -4,25 +4,24 @@ from __future__ import annotations
 
 from django import template
 from django.template import Context
-from django.template.base import Parser, Token
+from django.template.base import FilterExpression, Parser, Token
 from django.utils.safestring import SafeString
 
-from dref_django.refs.in_templates import value_of
+from dref_django.refs.in_templates import refs_as_they_are, value_of
 from dref_django.rollouts.flag import Flag, flag_for
 from dref_django.rollouts.visitor import Visitor
-
-from .elements import RefArgument
 
 
 class _IfFlag(template.Node):
     child_nodelists = ("if_on", "if_off")
 
-    def __init__(self, flag: RefArgument, if_on: template.NodeList, if_off: template.NodeList) -> None:
+    def __init__(self, flag: FilterExpression, if_on: template.NodeList, if_off: template.NodeList) -> None:
         self._flag = flag
         self.if_on, self.if_off = if_on, if_off
 
     def render(self, context: Context) -> SafeString:
-        flag = self._flag.resolve(context)
+        with refs_as_they_are():
+            flag = self._flag.resolve(context)
         if isinstance(flag, str) and flag:
             flag = flag_for(flag)
         if not isinstance(flag, Flag):
@@ -42,7 +41,7 @@ def if_flag(parser: Parser, token: Token) -> _IfFlag:
     if parser.next_token().contents == "else":
         if_off = parser.parse(("endif_flag",))
         parser.delete_first_token()
-    return _IfFlag(RefArgument(parser.compile_filter(arguments[0])), if_on, if_off)
+    return _IfFlag(parser.compile_filter(arguments[0]), if_on, if_off)
 
 
 def is_on_for_visitor(flag: Flag, context: Context) -> bool:

@@ -14,6 +14,7 @@ from dref_django.backends import settings as conf
 from dref_django.live.rendering import render
 from dref_django.refs.ref import DRef
 
+from .columns import Column
 from .elements import as_ref, attributes_of, carried
 
 _DECIMAL: Final = re.compile(r"-?\d+(\.\d+)?(e[-+]?\d+)?", re.ASCII | re.IGNORECASE)
@@ -46,7 +47,7 @@ def dref_progress(
     return format_html(
         "<dref-progress{}><progress{}></progress></dref-progress>",
         attributes_of(own, attributes),
-        attributes_of(bar, {"aria_label": label or ref.name}),
+        attributes_of(bar, {"aria_label": label or (ref.verbose_name if isinstance(ref, Column) else ref.name)}),
     )
 
 

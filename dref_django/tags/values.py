@@ -20,7 +20,8 @@ from dref_django.refs.ref import DRef
 from dref_django.rollouts.flag import Flag, flag_for
 from dref_django.series.series import Series
 
-from .elements import as_ref, attributes_of, carried, needs_its_parent, shown, warn_once
+from .arguments import Filtered, warn_once
+from .elements import as_ref, attributes_of, carried, needs_its_parent, shown, shown_filtered
 from .if_flag import is_on_for_visitor
 from .series_charts import series_or_same, series_total
 
@@ -48,8 +49,15 @@ def dref_value(context: Context, ref: DRef[Any] | Series | str, field: str = "",
     return _value(ref, field, options, context)
 
 
-def _value(given: DRef[Any] | Series | str, field: str, options: dict[str, Any], context: Context | None) -> SafeString:
-    found = series_or_same(given, options.get("using", conf.DEFAULT_ALIAS))
+def _value(given: Any, field: str, options: dict[str, Any], context: Context | None) -> SafeString:
+    using = options.get("using", conf.DEFAULT_ALIAS)
+    if isinstance(given, Filtered):
+        if isinstance(series_or_same(given.ref, using), Series):
+            raise template.TemplateSyntaxError(
+                'dref: filters do not work on a series. Use format="number", or print its total in a dref_block.'
+            )
+        return shown_filtered(given, field, options, context)
+    found = series_or_same(given, using)
     if not isinstance(found, Series):
         if "window" in options:
             warn_once(f"dref ignores window=, since {given!r} is no declared series")
@@ -76,8 +84,9 @@ def dref_flag(
         own["when"] = when
     hidden = " hidden" if is_on == (when == "off") else ""
     if part := needs_its_parent(content):
+        name = own.get("name", "").removeprefix(FLAG_PREFIX)
         warn_once(
-            f"dref_flag {own['name'].removeprefix(FLAG_PREFIX)!r} stands around a <{part}>, where HTML allows no other "
+            f"dref_flag {name!r} stands around a <{part}>, where HTML allows no other "
             "element. It does not follow changes there, and the page becomes stale at one. Use dref_block, or if_flag."
         )
         element = format_html("<dref-flag{} data-fixed{}></dref-flag>", attributes_of(own, attributes), hidden)

@@ -2,6 +2,7 @@
 
 {% dref "visits" format="number" %}           the value now; dref.js keeps it current
 {% dref "mood" field="happy" %}               one field of it
+{% dref ticket.total|floatformat:2 %}         a column of track(live=...); Django's plain filters work
 {% dref "maintenance" on="closed" off="open" %}
 {% dref_flag "maintenance" %}We are back soon.{% enddref_flag %}     shown while it is on
 {% if_flag "new-checkout" %}...{% else %}...{% endif_flag %}         for the visitor who asked for the page
@@ -19,9 +20,10 @@ from typing import Any
 
 from django import template
 
+from dref_django.tags.arguments import RefArgument
 from dref_django.tags.blocks import dref_block
 from dref_django.tags.charts import dref_chart
-from dref_django.tags.elements import OPTIONS, RefArgument
+from dref_django.tags.elements import OPTIONS
 from dref_django.tags.if_flag import if_flag
 from dref_django.tags.page import STATES, dref_script, dref_status, dref_ticket
 from dref_django.tags.progress import dref_progress
@@ -33,14 +35,15 @@ __all__ = ["OPTIONS", "STATES", "dref", "dref_chart", "dref_flag", "dref_script"
 register = template.Library()
 
 
-def _takes_refs(name: str) -> None:
+def _takes_refs(name: str, *, shows_text: bool = False) -> None:
     """Makes a simple tag resolve `ref=` and its first argument to refs, not to their values, and know its visitor."""
     compile_ = register.tags[name]
 
     def compiled(parser: Any, token: Any) -> Any:
         node = compile_(parser, token)
-        node.args[:1] = [RefArgument(each) for each in node.args[:1]]
-        node.kwargs = {key: RefArgument(each) if key == "ref" else each for key, each in node.kwargs.items()}
+        node.args[:1] = [RefArgument(each, shows_text=shows_text) for each in node.args[:1]]
+        if "ref" in node.kwargs:
+            node.kwargs["ref"] = RefArgument(node.kwargs["ref"], shows_text=shows_text)
         render = node.render
 
         def render_for_visitor(context: template.Context) -> Any:
@@ -54,10 +57,10 @@ def _takes_refs(name: str) -> None:
 
 
 register.simple_tag(dref_value, name="dref", takes_context=True)
-_takes_refs("dref")
+_takes_refs("dref", shows_text=True)
 
 register.simple_tag(dref_value, takes_context=True)
-_takes_refs("dref_value")
+_takes_refs("dref_value", shows_text=True)
 
 register.simple_block_tag(dref_flag, takes_context=True)
 _takes_refs("dref_flag")

@@ -8,7 +8,7 @@ statement, from the first call of `track()` on.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
 from typing import Any, Final
 
@@ -18,7 +18,7 @@ from django.db.models.base import ModelBase
 from dref_django.backends import settings as conf
 from dref_django.refs.counter import Counter
 
-from . import connected
+from . import columns, connected
 from .commits import announce_at_commit
 
 TABLES: Final = 4096
@@ -33,7 +33,9 @@ _tracked: dict[tuple[type[Model], str, str], Counter] = {}
 """By model, name and alias of the back end."""
 
 
-def track(model: type[Model], *, name: str | None = None, using: str = conf.DEFAULT_ALIAS) -> Counter:
+def track(
+    model: type[Model], *, name: str | None = None, using: str = conf.DEFAULT_ALIAS, live: Iterable[str] = ()
+) -> Counter:
     """Returns a counter that rises by one after each commit that changed rows of the model::
 
         class Order(models.Model):
@@ -49,13 +51,17 @@ def track(model: type[Model], *, name: str | None = None, using: str = conf.DEFA
 
     - `name`: of the counter; the default is "shop.order.changes". Models that are given one name share the counter.
     - `using`: the alias in `DREF_BACKENDS`.
+    - `live`: the columns that template tags may show live, as in `{% dref order.total %}`.
     """
     if not isinstance(model, ModelBase):
         raise TypeError(f"track() takes a model class, not {model!r}")
     if model._meta.abstract:
         raise TypeError(f"track(): {model.__name__} is abstract and has no rows. Track each model that inherits it.")
+    if isinstance(live, str):
+        raise TypeError(f"track(): live takes a list of column names, such as [{live!r}]")
     counter = Counter(f"{model._meta.label_lower}.changes" if name is None else name, using=using)
     counter = _tracked.setdefault((model, counter.name, using), counter)
+    columns.add(model, live, counter)
     connected.wrap_all(_execute)
     return counter
 

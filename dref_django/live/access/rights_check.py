@@ -10,19 +10,32 @@ from dref_django.live.protocol import wire
 from dref_django.live.rendering.parts import Part
 from dref_django.live.sources.changed import changed_log_of, changed_of
 from dref_django.live.sources.charts import series_of
+from dref_django.live.sources.columns import cell_of, column_of, schema_now
 from dref_django.live.sources.flags import flag_of
 from dref_django.live.sources.rooms import room_of
 
 from .signed_rights import HeldRights
+from .sync_calls import in_thread
 
 
 async def watchable(policy: EitherPolicy, held: HeldRights, user: Any, keys: Collection[str]) -> set[str]:
-    """Returns the keys that the user may watch: refs, their changes, flag results, series and members of rooms."""
+    """Returns the keys that the user may watch: refs, columns, their changes, flag results, series and rooms."""
+    keys = {*keys} - await closed_columns(keys)
     rendered = held.valid(user, keys)
     # In two rounds: a right for one part of a ref must not answer for the whole.
     by_right = await _ask_policy(policy, user, rendered, Rendered)
     by_name = await _ask_policy(policy, user, {*keys} - rendered, str)
     return by_right | by_name
+
+
+async def closed_columns(keys: Iterable[str]) -> set[str]:
+    """The keys that no policy can give: columns that are not listed, or are in the schema of another tenant."""
+    names = {key: Part.named(wire.split_key(key)[0]).whole for key in keys}
+    cells = {key: cell_of(name) for key, name in names.items() if column_of(name) is not None}
+    schemas = {}
+    for alias in {cell.table.alias for cell in cells.values() if cell is not None}:
+        schemas[alias] = await in_thread(schema_now, alias)  # there the connection is in the visitor's schema
+    return {key for key, cell in cells.items() if cell is None or cell.table.schema != schemas[cell.table.alias]}
 
 
 async def _ask_policy(policy: EitherPolicy, user: Any, keys: Iterable[str], kind: type[str]) -> set[str]:
@@ -35,7 +48,7 @@ async def _ask_policy(policy: EitherPolicy, user: Any, keys: Iterable[str], kind
         elif (log := changed_log_of(name)) is not None:
             logs[key] = log
         else:
-            refs[key] = flag_of(name) or changed_of(name) or series_of(name) or name
+            refs[key] = column_of(name) or flag_of(name) or changed_of(name) or series_of(name) or name
 
     async def ask(question: Ask, names: dict[str, str], action: str) -> set[str]:
         may = await allowed(question, user, set(map(kind, names.values())), action)

@@ -32,9 +32,9 @@ from dref_django.refs.ref import DRef
 _NAMES: Final[dict[Any, str]] = {NoneType: "types.NoneType", ...: "builtins.Ellipsis"}
 
 
-def issue(ref: DRef[Any], prefix: str = "") -> str:
+def issue(ref: DRef[Any], prefix: str = "", *, for_filters: bool = False) -> str:
     """Returns the ticket for a ref, or for what is watched as `prefix` plus its name; "" if the name says it all."""
-    facts = {} if prefix or is_of_a_row(ref) else _facts(codec_of(ref), schema_of(ref))
+    facts = {} if prefix or is_of_a_row(ref) else _facts(codec_of(ref), schema_of(ref), for_filters=for_filters)
     alias = "" if ref.using == conf.DEFAULT_ALIAS else ref.using
     return _signer(prefix + ref.name, alias).sign_object(facts) if facts or alias else ""
 
@@ -47,10 +47,11 @@ def issue_for_log(log: logs.Log[Any]) -> str:
     return _signer(open_name(log.name), "").sign_object(facts)
 
 
-def _facts(codec: object, schema: Schema) -> dict[str, Any]:
+def _facts(codec: object, schema: Schema, *, for_filters: bool = False) -> dict[str, Any]:
     facts: dict[str, Any] = {} if codec is None else {"codec": _codec_spelling(codec)}
     # Other values look the same without their type. A record gains the fields that were not stored.
-    if (schema.has_records or _is_stored_by_name(schema.type_)) and (spelling := _spelling(schema.type_)):
+    needs_type = for_filters or schema.has_records or _is_stored_by_name(schema.type_)
+    if needs_type and (spelling := _spelling(schema.type_)):
         facts["type"] = spelling
     return facts
 

@@ -14,7 +14,8 @@ import asyncio
 import concurrent.futures
 import logging
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
+from functools import partial
 from typing import Any, Final, TypeAlias
 
 from dref_django.backends.base import Backend
@@ -29,11 +30,13 @@ from dref_django.live.protocol.frames import WatchedName
 from dref_django.live.rendering.parts import Part
 from dref_django.live.sources.changed import ChangeSource, changed_of
 from dref_django.live.sources.charts import Points, series_of
+from dref_django.live.sources.columns import cell_of, column_of
 from dref_django.live.sources.rooms import MemberList, room_of
 from dref_django.refs.ref import DRef
 from dref_django.streams.change import RawChange
 from dref_django.streams.hub import FeedStatus, Hub, get_hub
 
+from .column_reader import ColumnReader, ColumnWatch
 from .outbox import Outbox
 
 logger = logging.getLogger("dref_django")
@@ -49,6 +52,10 @@ _SOURCES: Final[dict[Callable[[str], str | None], type[Source]]] = {
     changed_of: ChangeSource,
     series_of: Points,
 }
+
+
+Admission: TypeAlias = tuple[ColumnWatch, Outbox, float]
+"""A page that has waited for a read of a column, and when it joined."""
 
 
 class SharedSubscription:
@@ -90,6 +97,11 @@ class SharedSubscription:
         for outbox in list(self.outboxes):
             outbox.end()
 
+    def leave(self, outbox: Outbox) -> bool:
+        """Returns whether other pages are left."""
+        self.outboxes.discard(outbox)
+        return bool(self.outboxes)
+
     def close(self) -> None:
         if self._source is not None:
             self._source.close()
@@ -104,17 +116,19 @@ class Fanout:
     """
 
     def __init__(self, backend: Backend, loop: asyncio.AbstractEventLoop, suffix: str = "") -> None:
+        self.backend = backend
         self.suffix = suffix
         self.refusals = DenialLog()
         self.entries: NameMap[WatchedName] = NameMap()
         self.ended = False
+        self.columns = ColumnReader()
         self._hub = get_hub(backend)
         self._loop = loop
         self._alias = backend.params.alias
         self._tally = tallies[self._alias]
         self._mutex = new_mutex()
-        self._names: dict[str, SharedSubscription] = {}
-        self._prefixes: dict[str, SharedSubscription] = {}
+        self._names: dict[str, SharedSubscription | ColumnWatch] = {}
+        self._prefixes: dict[str, SharedSubscription | ColumnWatch] = {}
         self._raws: dict[str, RawChange] = {}
         """The newest change of each name that the encoder has not seen."""
         self._changed: dict[str, WatchedName] = {}
@@ -123,6 +137,8 @@ class Fanout:
         """By name, the ref that the first page with a ticket has described."""
         self._again: set[str] = set()
         """Names whose value the encoder has to read again, with the ref that is now described."""
+        self._admissions: list[Admission] = []
+        """They take effect when the changes that were pushed with them are encoded."""
         self._pages: set[Outbox] = set()
         self._next_check: asyncio.TimerHandle | None = None
         self._stale_checks = 0
@@ -131,6 +147,10 @@ class Fanout:
     @property
     def stale(self) -> bool:
         return self._hub.status is FeedStatus.STALE
+
+    def lags_for(self, outbox: Outbox) -> bool:
+        """Whether the page shows a column of a table whose reads are behind."""
+        return any(outbox in rows.pages for rows in self.columns.lagging)
 
     # --- on the loop of the pages -------------------------------------------------------------------------------
 
@@ -157,7 +177,7 @@ class Fanout:
         self._stale_checks = self._stale_checks + 1 if self.stale else 0
         tolerated = 0 if self._hub.trouble else CATCHING_UP
         self._is_lost = self._stale_checks > tolerated
-        if (self._is_lost and not was_lost) or (was_stale and not self._stale_checks):
+        if self.columns.check_lag() or (self._is_lost and not was_lost) or (was_stale and not self._stale_checks):
             for outbox in self._pages:
                 outbox.tell_staleness()
 
@@ -165,6 +185,8 @@ class Fanout:
         self, outbox: Outbox, *, name: str | None = None, prefix: str = "", described: DRef[Any] | None = None
     ) -> None:
         """Marks the known value of the name (or of all names with the prefix) in the outbox, then every change."""
+        if name is not None and column_of(Part.named(name).whole) is not None:
+            return self._watch_column(outbox, name)
         watched, key = (self._prefixes, prefix) if name is None else (self._names, name)
         with self._mutex:
             if key not in watched:
@@ -181,12 +203,43 @@ class Fanout:
             if entry.frame is not None and (name is not None or not entry.frame.deleted):
                 outbox.mark(entry)
 
+    def _watch_column(self, outbox: Outbox, name: str) -> None:
+        watch: Any = self._names.get(name)
+        if watch is None:
+            cell: Any = cell_of(Part.named(name).whole)  # `watchable` lets no other name pass
+            watch = ColumnWatch(self, name, cell)
+            with self._mutex:
+                self._names[name] = watch
+        watch.join(outbox)
+
+    def resync(self, outbox: Outbox, name: str) -> None:
+        """Sends the whole value again; that of a column after a new read."""
+        watch = self._names.get(name)
+        if isinstance(watch, ColumnWatch):
+            outbox.forget(name + self.suffix)
+            watch.read_again_for(outbox)
+        elif (entry := self.entries.get(name)) is not None:
+            outbox.resync(entry)
+
+    def push_round(self, raws: Iterable[RawChange], admissions: list[Admission]) -> None:
+        """Pushes the changes that one read has found, so that a page gets them together."""
+        changes = {raw.name: raw for raw in raws}
+        if changes or admissions:
+            with self._mutex:
+                self._raws |= changes
+                self._admissions += admissions
+            _encoder.put(self)
+
+    def _admit(self, admissions: list[Admission]) -> None:
+        for watch, outbox, joined_at in admissions:
+            if watch.admit(outbox, joined_at):
+                outbox.mark(self.entries[watch.name])
+
     def unwatch(self, outbox: Outbox, *, name: str | None = None, prefix: str = "") -> None:
         """Removes the outbox, and drops the subscription and the entries that no page watches any more."""
         watched, key = (self._prefixes, prefix) if name is None else (self._names, name)
         subscription = watched[key]
-        subscription.outboxes.discard(outbox)
-        if subscription.outboxes:
+        if subscription.leave(outbox):
             return
         subscription.close()
         with self._mutex:
@@ -202,7 +255,7 @@ class Fanout:
             return [self.entries[name]] if name in self.entries else []
         return [entry for entry in self.entries.under(prefix) if prefixes_including(entry.name, (prefix,))]
 
-    def _watching(self, name: str) -> list[SharedSubscription]:
+    def _watching(self, name: str) -> list[SharedSubscription | ColumnWatch]:
         """Returns the subscriptions that include the name."""
         found = [self._prefixes[prefix] for prefix in prefixes_including(name, self._prefixes)]
         return [*found, self._names[name]] if name in self._names else found
@@ -217,7 +270,8 @@ class Fanout:
 
     def _end(self) -> None:
         subscriptions = [*self._names.values(), *self._prefixes.values()]
-        for outbox in {outbox for subscription in subscriptions for outbox in subscription.outboxes}:
+        joining = {outbox for rows in self.columns.tables.values() for outbox in rows.pages}
+        for outbox in joining | {outbox for subscription in subscriptions for outbox in subscription.outboxes}:
             outbox.end()
 
     # --- on the background loop ---------------------------------------------------------------------------------
@@ -242,6 +296,7 @@ class Fanout:
         """Makes the frames for all changes pushed since the last call. Wakes the loop once for all pending frames."""
         with self._mutex:
             raws, self._raws = self._raws, {}
+            admissions, self._admissions = self._admissions, []
             watched = [raw for raw in raws.values() if self._watching(raw.name)]
             for raw in watched:
                 if raw.name not in self.entries:
@@ -262,6 +317,8 @@ class Fanout:
             self._changed |= changed
         if changed and not scheduled:
             self.call(self._mark)
+        if admissions:
+            self.call(partial(self._admit, admissions))
 
     def call(self, function: Callable[[], None]) -> None:
         """Calls `function` on the loop of the pages. If that loop is closed, closes all subscriptions instead."""
@@ -286,7 +343,9 @@ def _source_of(name: str) -> type[Source] | None:
 
 
 def _is_ref(name: str) -> bool:
-    return not name.startswith(RESERVED) or (_source_of(name) is None and Part.named(name).whole == name)
+    if not name.startswith(RESERVED):
+        return True
+    return _source_of(name) is None and column_of(name) is None and Part.named(name).whole == name
 
 
 def _is_change(raw: RawChange) -> bool:

@@ -21,6 +21,8 @@ from dref_django.live.settings import Limits
 REPLIES: Final = 256
 """Answers that may wait; a page that goes on asking without reading them is disconnected."""
 PINGS_MISSED: Final = 2
+BATCH: Final = 16 * 1024
+"""Characters after which a batch takes no further message."""
 
 Send = Callable[[str], Awaitable[None]]
 
@@ -41,6 +43,8 @@ class Outbox:
         log_refusal: Callable[[list[str], str], None],
     ) -> None:
         self.end = ended
+        self.takes_batches = False
+        """Whether the page has said that it understands several values in one message."""
         self._send = send
         self._limits = limits
         self._is_stale = is_stale
@@ -182,11 +186,16 @@ class Outbox:
         return (None if self._is_turn_of_logs else self._next_value()) or self._next_piece() or self._next_value()
 
     def _next_value(self) -> str | None:
-        while self._pending:
+        messages = []
+        room = min(BATCH, self._limits.window // 4) if self.takes_batches else 1
+        while self._pending and room > 0:
             name = next(iter(self._pending))
             if (message := self._message(self._pending.pop(name))) is not None:
-                return message
-        return None
+                messages.append(message)
+                room -= len(message)
+        if len(messages) > 1:
+            return wire.batch(messages)
+        return messages[0] if messages else None
 
     def _next_piece(self) -> str | None:
         while self._pieces:

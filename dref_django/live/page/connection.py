@@ -19,6 +19,7 @@ from dref_django.live.access import denials, tickets
 from dref_django.live.access.rights_check import watchable
 from dref_django.live.access.signed_rights import HeldRights
 from dref_django.live.access.sync_calls import in_thread
+from dref_django.live.delivery import column_reader
 from dref_django.live.delivery.outbox import Outbox, Send, TooManyReplies
 from dref_django.live.page_counts import tallies
 from dref_django.live.policy import COMPARE_AND_SET, INCREMENT, SET, WATCH, EitherPolicy
@@ -154,6 +155,7 @@ class PageConnection:
     async def _answer(self, request: wire.ClientRequest) -> None:
         match request.type:
             case "watch":
+                self._outbox.takes_batches |= request.takes_batches()
                 async with self._rights:
                     self._held.add(request.rights())
                     try:
@@ -221,7 +223,7 @@ class PageConnection:
     async def _watch(self, request: wire.ClientRequest) -> None:
         watches = self._watches
         shown = request.tickets()
-        asked = list(dict.fromkeys([*request.names(), *shown]))
+        asked = list(dict.fromkeys([*request.unsigned(), *shown]))
         asked_prefixes = request.prefixes()
         resume = request.positions()
         keys = _without(asked, watches.keys)
@@ -241,6 +243,10 @@ class PageConnection:
             self._reply(wire.error("invalid-ticket", "load the page again", request.id, names=unusable))
         self._tokens -= len(may_prefixes) + len(may) / NAMES_PER_MESSAGE
         may -= {*unusable}
+        if crowded := watches.beyond_row_limit(may):
+            text = f"the pages of one server process may watch at most {column_reader.MAX_ROWS} rows"
+            self._refuse("too-many-rows", text, text, crowded, [], request.id)
+            may -= {*crowded}
         granted = [key for key in asked if key in may or key in watches.keys]
         granted_prefixes = [prefix for prefix in asked_prefixes if prefix in may_prefixes or prefix in watches.prefixes]
         self._reply(wire.answer("watching", request.id, names=granted, prefixes=granted_prefixes))

@@ -10,6 +10,8 @@ from dref_django import backends
 from dref_django.live.delivery.fanout import Fanout, fanout_of, prefixes_including
 from dref_django.live.delivery.outbox import Outbox
 from dref_django.live.protocol import wire
+from dref_django.live.rendering.parts import Part
+from dref_django.live.sources.columns import Cell, cell_of
 from dref_django.live.sources.flags import VisitorFlags, flag_of
 from dref_django.refs.ref import DRef
 
@@ -44,7 +46,7 @@ class Watches:
 
     @property
     def stale(self) -> bool:
-        return any(fanout.stale for fanout in self._fanouts.values())
+        return any(fanout.stale or fanout.lags_for(self._outbox) for fanout in self._fanouts.values())
 
     @property
     def has_flags(self) -> bool:
@@ -102,8 +104,18 @@ class Watches:
 
     def resync(self, key: str) -> None:
         name, alias = wire.split_key(key)
-        if key in self and (entry := self._fanouts[alias].entries.get(name)) is not None:
-            self._outbox.resync(entry)
+        if key in self:
+            self._fanouts[alias].resync(self._outbox, name)
+
+    def beyond_row_limit(self, keys: set[str]) -> list[str]:
+        """The keys of columns for whose rows this process has no room."""
+        cells: dict[str, dict[str, Cell]] = {}
+        for key in keys:
+            name, alias = wire.split_key(key)
+            if (cell := cell_of(Part.named(name).whole)) is not None:
+                cells.setdefault(alias, {})[key] = cell
+        full = [each for alias, each in cells.items() if not self.fanout(alias).columns.has_room(each.values())]
+        return [key for each in full for key in each]
 
     def change_user(self, user: Any) -> None:
         for flags in self._flags.values():

@@ -9,7 +9,9 @@ from typing import Any, Final
 
 from dref_django.core.splices import make_splice
 from dref_django.exceptions import DRefError
-from dref_django.live.rendering.parts import Part
+from dref_django.live.rendering import filters
+from dref_django.live.rendering.parts import Part, part_of
+from dref_django.live.sources.derived import Loaded
 from dref_django.refs.declared import known_ref
 from dref_django.refs.internal import decode_watched
 from dref_django.refs.ref import DRef, ref_for
@@ -78,17 +80,10 @@ class WatchedName:
         if is_same and described is self._described:
             return False
         self.raw, self._described = raw, described
-        name = self._part.whole
-        is_part = name != self.name
+        is_part = self._part.whole != self.name
         text, problem = None, ""
         try:
-            if described is not None and known_ref(name, alias) is None:
-                self._ref = described
-            else:
-                self._ref = ref_for(name, alias)  # kept: an undeclared one would be made anew for every change
-            value = decode_watched(self._ref, raw.data)
-            view = self._part.of(view_of(value))
-            text = to_json(view).encode("ascii")
+            text = to_json(self._view(self._value(raw.data, alias), raw)).encode("ascii")
         except DRefError as error:
             problem = SEE_THE_LOG if is_part else str(error)  # an error may quote other parts
             if before is None or before.text is not None:
@@ -101,3 +96,20 @@ class WatchedName:
         if before is None or not is_same or before.text != text:
             self.frame = Frame(self.key, raw, text, problem, None if is_same else before)
         return True
+
+    def _value(self, data: Any, alias: str) -> Any:
+        if isinstance(data, Loaded):
+            return data.value
+        name = self._part.whole
+        if self._described is not None and known_ref(name, alias) is None:
+            self._ref = self._described
+        else:
+            self._ref = ref_for(name, alias)  # kept: an undeclared one would be made anew for every change
+        return decode_watched(self._ref, data)
+
+    def _view(self, value: Any, raw: RawChange) -> Any:
+        if not self._part.filters:
+            return self._part.of(view_of(value))
+        if value is None and raw.data is None:  # the page has the text of a default that this process does not know
+            return None
+        return filters.apply(self._part.filters, part_of(value, self._part.fields[0]))

@@ -6,6 +6,7 @@ Every message is one JSON object with a `type`. docs/internals/protocol.md descr
 from __future__ import annotations
 
 import json
+import re
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from dref_django.core.commands import MAX_NAME_LENGTH, check_name
@@ -18,14 +19,19 @@ PROTOCOL: Final = 1
 SUBPROTOCOL: Final = "dref.v1"
 """What a client offers in `Sec-WebSocket-Protocol`; the next version has another name, and a server may speak both."""
 
-REVISION: Final = 4
-"""What version 1 has gained. 2: tickets, and an answer about every watched name. 3: logs. 4: rights, and parts."""
+REVISION: Final = 5
+"""What version 1 has gained. 2: tickets, and an answer about every watched name. 3: logs. 4: rights, and parts.
+5: columns, filters and batches."""
 
 ALIAS_SEPARATOR: Final = "\x1e"
 """A key is a name, or a name, this character and the alias of a back end. No name contains it."""
-MAX_KEY: Final = 3 * MAX_NAME_LENGTH + 2
+MAX_DERIVED: Final = 2000
+"""Characters of a name that is never stored: that of a column with its row's key, or of a part with its filters."""
+MAX_KEY: Final = MAX_DERIVED + MAX_NAME_LENGTH + 1
 MAX_EPOCH: Final = 200
 MAX_RIGHT: Final = 200
+
+_DERIVED: Final = re.compile(r"(dref\.part:[!-9;-~]*:)?((?:dref\.changed:)?dref\.column:)?")
 
 RESTARTING: Final = 1012
 TRY_LATER: Final = 1013
@@ -79,6 +85,13 @@ class ClientRequest:
         for name in names:
             _check(name)
         return names
+
+    def unsigned(self) -> list[str]:
+        """Returns the field `names` of "watch", where a key of another backend needs a ticket."""
+        return [_checked_watched(name) for name in self._strings("names")]
+
+    def takes_batches(self) -> bool:
+        return self._message.get("batch") is True
 
     def watched(self) -> list[str]:
         """Returns the field `names`, where keys may stand in it."""
@@ -174,9 +187,27 @@ def split_key(key: str) -> tuple[str, str]:
 
 
 def _checked_key(key: str) -> str:
-    for part in key.split(ALIAS_SEPARATOR, 1):
-        _check(part)
+    name, separator, alias = key.partition(ALIAS_SEPARATOR)
+    _checked_watched(name)
+    if separator:
+        _check(alias)
     return key
+
+
+def _checked_watched(name: str) -> str:
+    found = _DERIVED.match(name)
+    if found is None or not MAX_NAME_LENGTH < len(name) <= MAX_DERIVED:
+        _check(name)
+    elif found[2]:
+        _check_characters(name)
+    else:
+        _check(name[found.end() :])
+    return name
+
+
+def _check_characters(name: str) -> None:
+    for start in range(0, len(name), MAX_NAME_LENGTH):
+        _check(name[start : start + MAX_NAME_LENGTH])
 
 
 def _check(name: str) -> None:
@@ -219,6 +250,10 @@ def splice(name: str, base: int, version: int, change: tuple[int, int, str], siz
 
 def current(name: str, position: Position) -> str:
     return _message("current", name=name, epoch=position[0], version=position[1])
+
+
+def batch(messages: list[str]) -> str:
+    return f'{{"type":"batch","messages":[{",".join(messages)}]}}'
 
 
 def events(key: str, position: str, items: str, *, current: bool) -> str:

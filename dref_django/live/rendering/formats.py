@@ -16,7 +16,7 @@ from django.conf import settings
 from django.utils import dateformat, timezone
 from django.utils.formats import get_format
 from django.utils.text import capfirst
-from django.utils.translation import get_language
+from django.utils.translation import get_language, pgettext
 
 from dref_django.live.protocol.json_view import view_of
 
@@ -61,10 +61,13 @@ def formats_for(
     return formats
 
 
-def labels_for(classes: Iterable[type], choices: Iterable[tuple[Any, Any]]) -> list[tuple[Any, str]]:
+def labels_for(classes: Collection[type], choices: Iterable[tuple[Any, Any]]) -> list[tuple[Any, str]]:
     """(view, label) of a model field's choices, and of the members of enums."""
     members = [member for each in classes if issubclass(each, enum.Enum) for member in each]
     labelled = [*choices, *((member, _label(member)) for member in members)]
+    if bool in classes:
+        words = {True: pgettext("dref value", "on"), False: pgettext("dref value", "off")}
+        labelled += [(value, word) for value, word in words.items() if word not in ("on", "off")]  # pages know English
     return [(view_of(value), str(label)) for value, label in labelled if label is not None]
 
 

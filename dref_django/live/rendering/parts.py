@@ -23,6 +23,8 @@ class Part(NamedTuple):
     """Dotted paths; "" is the whole value."""
     is_truth: bool = False
     """Only whether the value at each path is on, as `dref_flag` shows it."""
+    filters: str = ""
+    """Only the text that these signed filters make of the value at the one path; see `filters.py`."""
 
     @classmethod
     def named(cls, name: str) -> Part:
@@ -30,14 +32,16 @@ class Part(NamedTuple):
         fields, _, whole = name.removeprefix(PREFIX).partition(":")
         if not name.startswith(PREFIX) or not whole:
             return cls(name)
-        return cls(whole, tuple(map(unquote, fields.removeprefix("?").split(","))), fields.startswith("?"))
+        fields, _, filters = fields.partition("|")
+        return cls(whole, tuple(map(unquote, fields.removeprefix("?").split(","))), fields.startswith("?"), filters)
 
     @property
     def name(self) -> str:
-        if not self.is_truth and not all(field.strip(".") for field in self.fields):
+        if not self.is_truth and not self.filters and not all(field.strip(".") for field in self.fields):
             return self.whole
         fields = ",".join(quote(field, safe="") for field in self.fields)
-        return f"{PREFIX}{'?' * self.is_truth}{fields}:{self.whole}"
+        filters = self.filters and "|" + self.filters
+        return f"{PREFIX}{'?' * self.is_truth}{fields}{filters}:{self.whole}"
 
     def of(self, view: Any) -> Any:
         """The smallest value in which the paths lead to the same as in `view`."""

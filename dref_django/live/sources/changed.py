@@ -93,5 +93,8 @@ class ChangeSource:
             self._sent = version, cause
             self._is_pausing = True
             asyncio.get_running_loop().call_later(SOONEST, self._send_newest)
-            count = len(self._receiver.outboxes)
-            self._receiver.push(self._value.change_to({"version": version, "cause": cause, "pages": count}))
+            self.tell(version, cause)
+
+    def tell(self, version: int, cause: int) -> None:
+        count = len(self._receiver.outboxes)
+        self._receiver.push(self._value.change_to({"version": version, "cause": cause, "pages": count}))

@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 import time
+from dataclasses import dataclass
 from typing import Any
 
 from dref_django.backends.base import Backend
 from dref_django.core.codecs import get_codec
 from dref_django.locks.lease import new_owner
 from dref_django.streams.change import RawChange
+
+
+@dataclass(slots=True)
+class Loaded:
+    """Stands for the data of a change whose value has not passed through a codec."""
+
+    value: Any
 
 
 class DerivedValue:
@@ -21,5 +29,15 @@ class DerivedValue:
         self._version = 0
 
     def change_to(self, value: Any) -> RawChange:
+        return self._change(self._codec.encode(value))
+
+    def loaded(self, value: Any) -> RawChange:
+        """For a value whose class must reach the filters, whatever the codec."""
+        return self._change(Loaded(value))
+
+    def deletion(self) -> RawChange:
+        return self._change(None)
+
+    def _change(self, data: Any) -> RawChange:
         base, self._version = self._version, max(self._version + 1, time.time_ns() // 1000)
-        return RawChange(self._name, self._version, base, self._codec.encode(value), False, base == 0, self._epoch)
+        return RawChange(self._name, self._version, base, data, False, base == 0, self._epoch)

@@ -12,6 +12,9 @@ const SET_UP =
   "A live page needs an ASGI server with websockets (uvicorn[standard] or daphne), dref_django.asgi.get_asgi_application " +
   "in asgi.py, and a proxy that passes websockets on. The server's log may say more.";
 const PART = "dref.part:";
+const COLUMN = /^(dref\.part:[^:]*:)?(dref\.changed:)?dref\.column:/;
+const FILTERED = /^dref\.part:[^:]*\|/;
+const LONGEST = 2000; // characters of the name of a column or a part
 const NAME = /^[^\p{Cc}\p{Cs}]{1,200}(\x1f[^\p{Cc}\p{Cs}]{1,200})?$/u;
 
 /** Connects when something is wanted, and again when the connection breaks. `page` is the state of dref.js. */
@@ -57,7 +60,7 @@ export function open(page) {
     const ended = gone.filter(canAsk);
     for (const batch of batches(ended.filter(isRef))) send({ type: "unwatch", ...split(batch) });
     for (const batch of batches(ended.filter(isLog))) send({ type: "unfollow", logs: batch.map(onWire) });
-    for (const batch of batches(added.filter(isRef))) send({ type: "watch", ...request(batch) });
+    for (const batch of batches(added.filter(isRef))) send({ type: "watch", batch: true, ...request(batch) });
     for (const batch of batches(added.filter(isLog))) send({ type: "follow", logs: places(batch) });
     // What we hold under a prefix may have been deleted since.
     const held = [...items.keys()].filter((name) => !asked.has(name) && added.some((watched) => matches(watched, name)));
@@ -72,14 +75,23 @@ export function open(page) {
   }
 
   /** One invalid name would have the server ignore its whole message. */
-  const isValid = (key) => isLog(key) || key.endsWith("*") || NAME.test(key.split(ALIAS)[0]);
+  const isValid = (key) => isLog(key) || key.endsWith("*") || isName(key.split(ALIAS)[0]);
+
+  function isName(name) {
+    if (NAME.test(name)) return true;
+    if (name.length > LONGEST) return false;
+    return COLUMN.test(name) ? !/[\p{Cc}\p{Cs}]/u.test(name) : NAME.test(name.replace(/^dref\.part:[!-9;-~]*:/, ""));
+  }
 
   const isLog = (key) => key.startsWith(LOG);
   const isRef = (key) => !isLog(key);
   const onWire = (key) => key.slice(LOG.length);
 
   /** A server that knows no tickets would read its own back end. One that knows no logs says nothing in a stream. */
-  const revisionFor = (key) => (key.startsWith(PART) ? 4 : isLog(key) ? 3 : key.includes(ALIAS) ? 2 : 1);
+  function revisionFor(key) {
+    if (COLUMN.test(key) || FILTERED.test(key)) return 5;
+    return key.startsWith(PART) ? 4 : isLog(key) ? 3 : key.includes(ALIAS) ? 2 : 1;
+  }
 
   /** From where these logs are to be sent. */
   const places = (keys) => Object.fromEntries(keys.map((key) => [onWire(key), logs.request(cursors.get(key))]));
@@ -129,7 +141,7 @@ export function open(page) {
   const starred = (prefixes = []) => prefixes.map((prefix) => `${prefix}*`);
 
   /** A new connection brings the cookie of a new sign-in, and may reach another server. */
-  const isCurable = (code) => ["forbidden", "invalid-ticket", "unsupported"].includes(code);
+  const isCurable = (code) => ["forbidden", "invalid-ticket", "unsupported", "too-many-rows"].includes(code);
 
   const untilRenewal = () => 1000 * Math.min(RENEW[0] * 2 ** renewals++, RENEW[1]) * (1 - Math.random() / 4);
 
@@ -291,6 +303,8 @@ export function open(page) {
         rejoin();
         return ask();
       }
+      case "batch":
+        return message.messages.forEach(receive);
       case "watching":
         return accept(starred(message.prefixes));
       case "snapshot":

@@ -18,6 +18,7 @@ export class Events {
     this.watched = new Set([...names, ...Object.keys(tickets), ...prefixes.map((prefix) => `${prefix}*`)]);
     this.followed = Object.keys(logs);
     const address = new URL(this.url, location.href);
+    address.searchParams.set("batch", "1");
     if (this.followed.length) address.searchParams.set("logs", JSON.stringify(logs));
     for (const name of names) address.searchParams.append("name", name);
     for (const prefix of prefixes) address.searchParams.append("prefix", prefix);

@@ -59,7 +59,7 @@ async def test_one_page_follows_the_same_name_in_two_back_ends():
     here, there = Counter("test.hits"), Counter("test.hits", using="fast")
     await there.aset(42)
     async with Client() as client:
-        await client.expect("hello", revision=4)
+        await client.expect("hello", revision=5)
         await client.watch("test.hits", tickets={"test.hits" + FAST: tickets.issue(there)})
         await client.until("test.hits" + FAST, 42)
         await here.aset(1)

@@ -54,7 +54,7 @@ async def filled(values, name=NAME, **options):
 
 
 async def follow(client, **wanted):
-    await client.expect("hello", revision=4)
+    await client.expect("hello", revision=5)
     await client.say("follow", logs={NAME: wanted})
     await client.expect("following", logs=[NAME])
 

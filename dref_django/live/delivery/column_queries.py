@@ -1,0 +1,134 @@
+"""Runs the queries for live columns: one at a time, and for a tenth of the time at most."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from functools import partial
+from queue import Empty
+from typing import Any, Final
+
+from django.db import Error, connections, reset_queries
+from django.db.models import QuerySet
+
+from dref_django.core.concurrency.futures import Future
+from dref_django.core.concurrency.mutex import new_mutex
+from dref_django.core.concurrency.threads import job_queue, start_thread
+from dref_django.live.sources.columns import Table, showable
+
+SHARE: Final = 0.1
+"""Of the time, that queries may take."""
+BURST: Final = 1.0
+"""Seconds of quiet that count towards the pause after the next queries, so that a single change is read at once."""
+SLOW = 0.5
+"""Seconds after which a query keeps its thread and connection, and the other tables go on with new ones."""
+THREADS: Final = 4
+IDLE: Final = 2.0
+"""Seconds without a query after which a thread closes its connections and ends."""
+
+Found = dict[Any, dict[str, Any]]
+"""By primary key, the values of a row's columns."""
+
+
+class Queries:
+    """Used on one event loop."""
+
+    def __init__(self) -> None:
+        self._turn = asyncio.Lock()
+        self._free_at = 0.0
+        self._threads = asyncio.Semaphore(THREADS)
+        self._idle: list[_Worker] = []
+        self._slow: dict[Table, float] = {}
+        """The tables whose last query was slow, each with the time from which it may be read again."""
+
+    async def read(self, table: Table, keys: Sequence[Any], columns: Collection[str]) -> Found:
+        was_slow = table in self._slow
+        if was_slow:
+            await asyncio.sleep(self._slow.pop(table) - time.monotonic())
+        async with self._turn:
+            await asyncio.sleep(self._free_at - time.monotonic())
+            await self._threads.acquire()
+            query = self._start(partial(_select, table, keys, columns))
+            if (await asyncio.wait([query], timeout=SLOW))[0]:
+                found, seconds = query.result()
+                self._free_at = max(self._free_at, time.monotonic() - BURST) + seconds / SHARE
+                return found
+        found, seconds = await asyncio.shield(query)
+        # No pause after the first slow query: one wait for a migration's lock must not stop the pages for minutes.
+        self._slow[table] = time.monotonic() + (seconds / SHARE - seconds if was_slow else 0)
+        return found
+
+    def _start(self, select: Callable[[], Any]) -> asyncio.Future[Any]:
+        worker = self._idle.pop() if self._idle else _Worker()
+        query = asyncio.wrap_future(worker.submit(select))
+        query.add_done_callback(partial(self._done, worker))
+        return query
+
+    def _done(self, worker: _Worker, query: asyncio.Future[Any]) -> None:
+        query.exception()  # or asyncio logs it, if the table's last page has left
+        self._idle.append(worker)
+        self._threads.release()
+
+
+class _Worker:
+    """A thread that lives only while it has work. Django's connections belong to their thread."""
+
+    def __init__(self) -> None:
+        self._jobs = job_queue()
+        self._mutex = new_mutex()
+        self._is_running = False
+
+    def submit(self, job: Callable[[], Any]) -> Future[Any]:
+        result: Future[Any] = Future()
+        with self._mutex:
+            self._is_running = self._is_running or start_thread(self._run, "dref-columns") is not None
+            if self._is_running:
+                self._jobs.put((job, result))
+            else:
+                result.set_exception(RuntimeError("no thread can be started"))
+        return result
+
+    def _run(self) -> None:
+        while (work := self._next()) is not None:
+            job, result = work
+            try:
+                result.set_result(job())
+            except Exception as error:
+                _close_connections()
+                result.set_exception(error)
+        _close_connections()
+
+    def _next(self) -> Any:
+        with suppress(Empty):
+            return self._jobs.get(timeout=IDLE)
+        with self._mutex:
+            self._is_running = not self._jobs.empty()
+            return self._jobs.get() if self._is_running else None
+
+
+def _close_connections() -> None:
+    with suppress(Error):
+        connections.close_all()
+
+
+def _select(table: Table, keys: Sequence[Any], columns: Collection[str]) -> tuple[Found, float]:
+    """Returns the rows, and the seconds that reading them took."""
+    began = time.monotonic()
+    connection: Any = connections[table.alias]
+    if table.schema:
+        connection.set_schema(table.schema)
+    # No manager, which may need a request. No `execute_sql`: query caches forget later than the counter rises.
+    rows: Any = QuerySet(table.model).filter(pk__in=keys).order_by().values_list("pk", *columns)
+    compiler = rows.query.get_compiler(table.alias)
+    with connection.cursor() as cursor:
+        cursor.execute(*compiler.as_sql())
+        fetched = cursor.fetchall()
+    if not connection.get_autocommit():
+        connection.rollback()  # or MySQL would show this snapshot for ever
+    reset_queries()
+    found = {
+        pk: dict(zip(columns, map(showable, values), strict=True)) for pk, *values in compiler.results_iter([fetched])
+    }
+    return found, time.monotonic() - began

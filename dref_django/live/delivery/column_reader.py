@@ -1,0 +1,291 @@
+"""Reads the columns that pages watch. The database has the values; the counter of `track` only says when to look.
+
+    the counter rises    Rows._run           reads all watched rows of that table, in a thread
+    a page joins         Rows._read_joined   reads its rows first: what other pages hold may be older than its HTML
+                         ColumnWatch.take    makes a change of each value that differs
+                         Fanout.push_round   encodes the changes; then the pages that have joined are admitted
+
+Everything but the query runs on the loop of the pages.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import logging
+import math
+import time
+from collections import Counter
+from collections.abc import Collection, Sequence
+from functools import partial
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final
+
+from django.db import Error
+
+from dref_django import backends
+from dref_django.core.concurrency.supervisor import Supervisor
+from dref_django.core.concurrency.waker import Waker
+from dref_django.live.page_counts import tallies
+from dref_django.live.rendering.parts import Part
+from dref_django.live.sources import changed
+from dref_django.live.sources.columns import Cell, Table, digest_of
+from dref_django.live.sources.derived import DerivedValue
+from dref_django.streams.change import RawChange
+
+from .column_queries import Queries
+
+if TYPE_CHECKING:
+    from .fanout import Fanout
+    from .outbox import Outbox
+
+logger = logging.getLogger("dref_django")
+
+MAX_ROWS = 50_000
+"""Rows that the pages of one process may watch."""
+CHUNK = 500
+"""Rows of one query."""
+POLL = 15.0
+"""Seconds after which rows are read anyway, for writes that `track` cannot see."""
+LAG = 5.0
+"""Seconds for which a read may be owed before the table's pages are told that their values may be old."""
+
+_UNREAD: Final = object()
+_DELETED: Final = object()
+
+
+class ColumnReader:
+    """The watched rows of one fan-out, by table."""
+
+    def __init__(self) -> None:
+        self.queries = Queries()
+        self.tables: dict[Table, Rows] = {}
+        self.lagging: list[Rows] = []
+
+    def has_room(self, cells: Collection[Cell]) -> bool:
+        """Whether these cells can be watched without exceeding `MAX_ROWS`."""
+        new = {(table, pk) for table, pk, _ in cells if table not in self.tables or pk not in self.tables[table].rows}
+        return not new or len(new) + sum(len(each.rows) for each in self.tables.values()) <= MAX_ROWS
+
+    def check_lag(self) -> bool:
+        """Returns whether a table has begun or ceased to lag."""
+        before = self.lagging
+        self.lagging = [rows for rows in self.tables.values() if rows.check_lag()]
+        return self.lagging != before
+
+
+class ColumnWatch:
+    """The subscription to one name of a column for all pages that watch it, open until `close`."""
+
+    def __init__(self, fanout: Fanout, name: str, cell: Cell) -> None:
+        self.name = name
+        self.cell = cell
+        self.outboxes: set[Outbox] = set()
+        self.joining: dict[Outbox, float] = {}
+        """Pages that get nothing before a read that began after they joined, each with that time."""
+        tables = fanout.columns.tables
+        if cell.table not in tables:
+            tables[cell.table] = Rows(fanout, cell.table)
+        self.table = tables[cell.table]
+        self.table.rows.setdefault(cell.pk, []).append(self)
+        self._derived = DerivedValue(name, fanout.backend)
+        self._is_for_blocks = Part.named(name).whole.startswith(changed.PREFIX)
+        self._shown: object = _UNREAD
+        self._block = {"version": 0, "cause": 0}
+        self._read_after = 0
+        """The counter's version before the last read began."""
+        self._changed_after = 0
+        """The same for the last read that still found the previous value."""
+        self._earlier_cause = 0
+
+    def join(self, outbox: Outbox) -> None:
+        self.table.pages[outbox] += 1
+        self.read_again_for(outbox)
+        if self.table.is_lagging:
+            outbox.tell_staleness()
+
+    def read_again_for(self, outbox: Outbox) -> None:
+        self.outboxes.discard(outbox)
+        self.joining[outbox] = time.monotonic()
+        self.table.ask_for(self.cell.pk)
+
+    def admit(self, outbox: Outbox, joined_at: float) -> bool:
+        """Returns False if the page has left, or joined again, since that time."""
+        if self.joining.get(outbox) != joined_at:
+            return False
+        del self.joining[outbox]
+        self.outboxes.add(outbox)
+        return True
+
+    def leave(self, outbox: Outbox) -> bool:
+        """Returns whether other pages are left."""
+        self.outboxes.discard(outbox)
+        self.joining.pop(outbox, None)
+        self.table.pages[outbox] -= 1
+        if not self.table.pages[outbox]:
+            del self.table.pages[outbox]
+        return bool(self.outboxes or self.joining)
+
+    def close(self) -> None:
+        self.table.remove(self)
+
+    def take(self, row: dict[str, Any] | None, counted: int) -> RawChange | None:
+        """Returns a change if pages need one. `counted` is the counter's version before the read began."""
+        value = _DELETED if row is None else row[self.cell.column]
+        shown = repr(value)  # not `==`: 1 equals True and 1.0, and NaN equals nothing
+        is_new = shown != self._shown
+        self._shown = shown
+        if self._is_for_blocks:
+            return self._change_for_blocks(value, is_new, counted)
+        if not is_new:
+            return None
+        return self._derived.deletion() if row is None else self._derived.loaded(value)
+
+    def _change_for_blocks(self, value: object, is_new: bool, counted: int) -> RawChange | None:
+        """As in `sources/changed.py`. A change is an echo as long as only refreshes have written to the table since."""
+        before = self._block
+        version = before["version"]
+        if is_new:
+            version = max(version + 1, time.time_ns() // 1000)
+            self._earlier_cause = before["cause"]
+            self._changed_after = self._read_after
+        self._read_after = counted
+        is_echo = self.table.cause <= self._changed_after < self.table.counted
+        self._block = {"version": version, "cause": self._earlier_cause if is_echo else version}
+        if self._block == before:
+            return None
+        digest = "deleted" if value is _DELETED else digest_of(Part.named(self.name).whole, value)
+        return self._derived.loaded({**self._block, "digest": digest, "pages": len(self.outboxes) + len(self.joining)})
+
+
+class Rows:
+    """The watched rows of one table, and the task that reads them until none is left."""
+
+    def __init__(self, fanout: Fanout, table: Table) -> None:
+        self.rows: dict[Any, list[ColumnWatch]] = {}
+        self.pages: Counter[Outbox] = Counter()
+        """How many names of this table each page watches."""
+        self.counted = 0
+        """The version of the table's counter."""
+        self.cause = 0
+        """Its newest version that no refresh of a page has written."""
+        self.is_lagging = False
+        self._fanout = fanout
+        self._table = table
+        self._alias = fanout.backend.params.alias
+        self._joined: dict[Any, float] = {}
+        """The keys of rows at which pages have joined, each with the time, oldest first."""
+        self._due = time.monotonic() + POLL
+        """From when on a read of all rows is owed."""
+        self._round_due = math.inf
+        """The same for the read that is running, or has failed."""
+        self._wake = Waker()
+        self._hints = _Hints(self, table)
+        self._task = asyncio.get_running_loop().create_task(self._run(), context=contextvars.Context())
+        self._hints.open(self)
+
+    def ask_for(self, pk: Any) -> None:
+        self._joined.setdefault(pk, time.monotonic())
+        self._wake.set()
+
+    def remove(self, watch: ColumnWatch) -> None:
+        pk = watch.cell.pk
+        self.rows[pk].remove(watch)
+        if not self.rows[pk]:
+            del self.rows[pk]
+            self._joined.pop(pk, None)
+        if not self.rows:
+            del self._fanout.columns.tables[self._table]
+            tallies[self._alias].lagging.pop(self, None)
+            self._hints.close()
+            if not self._task.get_loop().is_closed():
+                self._task.cancel()
+
+    def check_lag(self) -> bool:
+        """Returns whether a read has been owed for too long."""
+        owed_since = min(self._due, self._round_due, next(iter(self._joined.values()), math.inf))
+        was_lagging = self.is_lagging
+        self.is_lagging = time.monotonic() - owed_since > LAG
+        if self.is_lagging and not was_lagging:
+            problem = f"the live columns of {self._table} are more than {LAG:g} s behind, and their pages say so"
+            tallies[self._alias].lagging[self] = problem
+            logger.warning("dref: %s. Reads fail, wait for a lock, or take too long", problem)
+        elif was_lagging and not self.is_lagging:
+            del tallies[self._alias].lagging[self]
+        return self.is_lagging
+
+    # --- for `_Hints`, on the background loop -------------------------------------------------------------------
+
+    def opened(self, future: object) -> None:
+        """A counter that cannot be watched makes the hub stale, which pages are told."""
+
+    def end(self) -> None:
+        self._fanout.end()
+
+    def hint(self, version: int, cause: int) -> None:
+        self._fanout.call(partial(self._note, version, cause))
+
+    # --- reading ------------------------------------------------------------------------------------------------
+
+    def _note(self, version: int, cause: int) -> None:
+        self.counted = version
+        self.cause = cause
+        self._due = min(self._due, time.monotonic())
+        self._wake.set()
+
+    async def _run(self) -> None:
+        supervisor = Supervisor(f"reading the live columns of {self._table}", self._alias, expected=(Error,))
+
+        async def work() -> None:
+            while True:
+                self._wake.clear()
+                if min(self._due, self._round_due) <= time.monotonic():
+                    await self._read_all()
+                await self._read_joined()
+                supervisor.recovered()
+                if not self._joined:
+                    await self._wake.await_(self._due - time.monotonic())
+
+        await supervisor.arun(work)
+
+    async def _read_all(self) -> None:
+        self._round_due = min(self._round_due, self._due)
+        self._due = time.monotonic() + POLL
+        keys = list(self.rows)
+        for start in range(0, len(keys), CHUNK):
+            if start:
+                await self._read_joined()
+            await self._read(keys[start : start + CHUNK])
+        self._round_due = math.inf
+
+    async def _read_joined(self) -> None:
+        if self._joined:
+            await self._read(list(islice(self._joined, CHUNK)))
+
+    async def _read(self, keys: Sequence[Any]) -> None:
+        counted = self.counted
+        began = time.monotonic()
+        watches = [watch for pk in keys for watch in self.rows.get(pk, ())]
+        if not watches:
+            return
+        found = await self._fanout.columns.queries.read(self._table, keys, {watch.cell.column for watch in watches})
+        changes = [watch.take(found.get(watch.cell.pk), counted) for watch in watches]
+        admitted = []
+        for pk in keys:
+            self._joined.pop(pk, None)
+            for watch in self.rows.get(pk, ()):
+                admitted += [(watch, outbox, at) for outbox, at in watch.joining.items() if at < began]
+                if any(at >= began for at in watch.joining.values()):
+                    self._joined[pk] = began
+        self._fanout.push_round(filter(None, changes), admitted)
+
+
+class _Hints(changed.ChangeSource):
+    """Follows a table's counter, four times a second at most. Its first hint closes the gap after the first read."""
+
+    def __init__(self, rows: Rows, table: Table) -> None:
+        super().__init__(changed.PREFIX + table.counter.name, backends.get_backend(table.counter.using))
+        self._rows = rows
+
+    def tell(self, version: int, cause: int) -> None:
+        self._rows.hint(version, cause)

@@ -1,0 +1,86 @@
+"""Django's template filters on a live value. The server applies them once for all pages of a language and time zone.
+
+A tag signs its filters into the watched name, so a page can choose neither filters nor their arguments.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime, timedelta
+from datetime import timezone as fixed_zone
+from functools import lru_cache
+from typing import Any, Final
+
+from django.contrib.humanize.templatetags import humanize
+from django.core import signing
+from django.template import Context, defaultfilters
+from django.templatetags import l10n, tz
+from django.utils import timezone, translation
+from django.utils.formats import localize
+from django.utils.html import strip_tags
+from django.utils.safestring import SafeData
+from django.utils.timezone import template_localtime  # type: ignore[attr-defined]
+
+from dref_django.exceptions import InvalidValue
+from dref_django.live.protocol.json_view import view_of
+
+_DJANGOS: Final = (
+    defaultfilters.register.filters | humanize.register.filters | l10n.register.filters | tz.register.filters
+)
+NOT_FOR_TEXT: Final = frozenset(
+    "apnumber date filesizeformat floatformat intcomma intword localtime ordinal time timezone utc".split()  # noqa: SIM905
+)
+_OTHERS: Final = """add addslashes capfirst center cut default default_if_none divisibleby first get_digit join last
+length ljust localize lower phone2numeric pluralize rjust slice slugify stringformat striptags title truncatechars
+truncatewords unlocalize upper wordcount wordwrap yesno"""
+PLAIN: Final[dict[str, Callable[..., Any]]] = {name: _DJANGOS[name] for name in (*NOT_FOR_TEXT, *_OTHERS.split())}
+"""The filters whose result is not HTML, and depends on neither the clock nor a database."""
+LABEL: Final = "label"
+"""The step that `get_status_display` stands for. Its arguments are the pairs of value and label."""
+
+Step = Sequence[Any]
+"""The name of a filter, and its arguments."""
+
+
+def signed(steps: Sequence[Step], context: Context | None) -> str:
+    """The steps, with all else that their result depends on, as a text without a colon."""
+    zone = timezone.get_current_timezone()
+    where = (
+        getattr(zone, "key", None) or (datetime.now(UTC).astimezone(zone).utcoffset() or timedelta()).total_seconds()
+    )
+    switches = [getattr(context, "use_l10n", None), getattr(context, "use_tz", None)]
+    return _signer().sign_object([translation.get_language(), where, *switches, *steps], compress=True)
+
+
+def _signer() -> signing.Signer:
+    return signing.Signer(salt="dref_django.live.filters", sep="~")
+
+
+@lru_cache(1_000)
+def _unsigned(text: str) -> Any:
+    try:
+        return _signer().unsign_object(text)
+    except signing.BadSignature:
+        raise InvalidValue("its filters were not signed with SECRET_KEY or one of SECRET_KEY_FALLBACKS") from None
+
+
+def apply(text: str, value: Any) -> str:
+    """What `{{ value|... }}` prints, before it is escaped. `text` is a result of `signed`."""
+    language, where, use_l10n, use_tz, *steps = _unsigned(text)
+    zone = where if isinstance(where, str) else fixed_zone(timedelta(seconds=where))
+    with translation.override(language), timezone.override(zone):
+        for name, *arguments in steps:
+            value = _step(name, arguments, value, use_tz)
+        return str(localize(template_localtime(value, use_tz), use_l10n=use_l10n))
+
+
+def _step(name: str, arguments: list[Any], value: Any, use_tz: bool | None) -> Any:
+    if name == LABEL:
+        return next((label for each, label in arguments if each == view_of(value)), value)
+    function = PLAIN[name]
+    if getattr(function, "expects_localtime", False):
+        value = template_localtime(value, use_tz)
+    if getattr(function, "needs_autoescape", False):
+        return function(value, *arguments, autoescape=False)  # the page inserts the result as text
+    result = function(value, *arguments)
+    return strip_tags(result) if name == "ordinal" and isinstance(result, SafeData) else result  # "1<sup>er</sup>"

@@ -1,0 +1,120 @@
+"""Columns of rows, watched like refs under the name "dref.column:shop.ticket.7.status".
+
+Another database or a tenant's schema stands before the model: "dref.column:archive@acme/shop.ticket.7.status".
+`delivery/column_reader.py` reads the values.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final, NamedTuple
+from urllib.parse import quote, unquote
+
+from django.core.exceptions import ValidationError
+from django.db import DEFAULT_DB_ALIAS, connections
+from django.db.models import BigIntegerField
+from django.utils.crypto import salted_hmac
+
+from dref_django.exceptions import InvalidValue
+from dref_django.fields.names import key_fields, pk_of_text, pk_text
+from dref_django.live.protocol.json_view import to_json, view_of
+from dref_django.refs.counter import Counter
+from dref_django.tracking import columns
+
+from . import changed
+
+PREFIX: Final = "dref.column:"
+
+_NAME: Final = re.compile(
+    r"(?:(?P<alias>[\w%~-]*)(?:@(?P<schema>[\w%~-]+))?/)?(?P<label>\w+\.\w+)\.(?P<pk>.*)\.(?P<column>\w+)", re.DOTALL
+)
+_NOT_STORABLE: Final = re.compile("[\x00\ud800-\udfff]")
+
+
+class Table(NamedTuple):
+    """Rows that one query can read."""
+
+    model: Any
+    alias: str
+    schema: str
+    counter: Counter
+
+    def __str__(self) -> str:
+        alias = "" if self.alias == DEFAULT_DB_ALIAS else _escaped(self.alias)
+        place = f"{alias}@{_escaped(self.schema)}" if self.schema else alias
+        label = str(self.model._meta.label_lower)
+        return f"{place}/{label}" if place else label
+
+
+class Cell(NamedTuple):
+    """One column of one row."""
+
+    table: Table
+    pk: Any
+    column: str
+
+    @property
+    def name(self) -> str:
+        return f"{PREFIX}{self.table}.{pk_text(self.table.model, self.pk)}.{self.column}"
+
+
+def _escaped(text: str) -> str:
+    return quote(text, safe="").replace(".", "%2E")
+
+
+def schema_now(alias: str) -> str:
+    """The schema that django-tenants has set on this thread's connection; "" without that package."""
+    return str(getattr(connections[alias], "schema_name", ""))
+
+
+def column_of(name: str) -> str | None:
+    """Returns "shop.ticket.7.status" for the name of a column, or of its changes; None for any other name."""
+    name = name.removeprefix(changed.PREFIX)
+    return name[len(PREFIX) :] if name.startswith(PREFIX) else None
+
+
+def cell_of(name: str) -> Cell | None:
+    """None unless the name is that of a listed column, spelled as a tag spells it: a policy sees no other spelling."""
+    found = _NAME.fullmatch(column_of(name) or "")
+    if found is None or found["label"] not in columns.listed:
+        return None
+    model, counters = columns.listed[found["label"]]
+    alias = unquote(found["alias"] or "") or DEFAULT_DB_ALIAS
+    column = found["column"]
+    if alias not in connections or column not in counters or columns.why_not_live(model, column):
+        return None
+    table = Table(model, alias, unquote(found["schema"] or ""), counters[column])
+    pk = pk_of_text(model, found["pk"])
+    if pk is None or not found[0].startswith(f"{table}.") or not _can_be_queried(model, pk):
+        return None
+    return Cell(table, pk, column)
+
+
+def _can_be_queried(model: Any, pk: Any) -> bool:
+    """All pages share the query, so a key that the database refuses would stop them all."""
+    parts = pk if isinstance(pk, tuple) else [pk]
+    for field, part in zip(key_fields(model), parts, strict=False):
+        if isinstance(part, int) and abs(part) > BigIntegerField.MAX_BIGINT:
+            return False
+        if isinstance(part, str) and _NOT_STORABLE.search(part):
+            return False
+        try:
+            for validator in field.default_validators if field.get_internal_type() == "GenericIPAddressField" else ():
+                validator(part)
+        except ValidationError:
+            return False
+    return True
+
+
+def showable(value: Any) -> Any:
+    """The value, or its text if it is of a class that has no JSON view."""
+    try:
+        view_of(value)
+    except InvalidValue:
+        return str(value)
+    return value
+
+
+def digest_of(name: str, value: Any) -> str:
+    """Lets a block compare values. It is keyed, since a block's right does not give the value."""
+    return salted_hmac(PREFIX, to_json([column_of(name), view_of(value)]), algorithm="sha256").hexdigest()[:16]

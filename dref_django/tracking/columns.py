@@ -1,0 +1,71 @@
+"""The allow-list of `track(Model, live=[...])`: which columns pages may show, and why others cannot be live."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from inspect import getattr_static
+from typing import Any, Final, NamedTuple
+
+from django.core import checks
+from django.db.models import Model
+from django.db.models.query_utils import DeferredAttribute
+
+from dref_django.refs.counter import Counter
+
+BLOCK: Final = "Show it with {{ }} in a dref_block on the counter that track() returns."
+
+
+class LiveModel(NamedTuple):
+    model: Any
+    """Never a proxy."""
+    counters: dict[str, Counter]
+    """By the name of each listed column: the counter that rises when it may have changed."""
+
+
+listed: Final[dict[str, LiveModel]] = {}
+"""By the model's label, in lower case."""
+
+
+def add(model: type[Model], names: Iterable[str], counter: Counter) -> None:
+    """Wrong names are left to the system check: other packages may still add fields and descriptors to the model."""
+    concrete: Any = model._meta.concrete_model
+    for name in names:
+        listed.setdefault(concrete._meta.label_lower, LiveModel(concrete, {})).counters[name] = counter
+
+
+def listed_for(model: type[Model]) -> list[LiveModel]:
+    """The lists that apply to a model's rows: its own, and those of its parents."""
+    concrete: Any = model._meta.concrete_model
+    labels = (each._meta.label_lower for each in (concrete, *concrete._meta.all_parents))
+    return [listed[label] for label in labels if label in listed]
+
+
+def why_not_live(model: type[Model], name: str) -> str:
+    """Returns "" for an attribute whose value is that of a column of the model."""
+    field = next((each for each in model._meta.concrete_fields if name in (each.name, each.attname)), None)
+    if field is None:
+        return "it is not a column"
+    if field.is_relation:
+        return "it is a relation"
+    # The reader sees only the column. A descriptor may add a currency to it, or choose another column by language.
+    descriptor = type(getattr_static(model, name, None))
+    if descriptor is not DeferredAttribute:
+        return f"its value comes from a {descriptor.__name__}, not straight from the column"
+    return ""
+
+
+def check_columns(**_: Any) -> list[checks.CheckMessage]:
+    messages: list[checks.CheckMessage] = []
+    for model, counters in listed.values():
+        for name in counters:
+            if problem := why_not_live(model, name):
+                usable = [each.name for each in model._meta.concrete_fields if not why_not_live(model, each.name)]
+                messages.append(
+                    checks.Error(
+                        f"track(live=...) lists {name!r}, which cannot be live: {problem}.",
+                        hint=f"These can: {', '.join(usable)}. For anything else, use dref_block.",
+                        obj=model,
+                        id="dref.E170",  # docs: `track(live=...)` lists a name that is not a plain column of the model
+                    )
+                )
+    return messages

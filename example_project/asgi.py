@@ -17,9 +17,11 @@ application = ASGIStaticFilesHandler(get_asgi_application("example_project.rooms
 from dref_django import start_schedules  # noqa: E402
 from dref_django.fields import start_mirrors  # noqa: E402
 
-from .settings import NAME  # noqa: E402
+from . import stopping  # noqa: E402
+from .settings import DIRECTORY, NAME  # noqa: E402
 from .work import Worker  # noqa: E402
 
+stopping.keep_quiet(DIRECTORY)
 start_mirrors()  # of the articles' scores
 
 # A server process, and no other command, takes part in the work.

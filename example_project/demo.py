@@ -24,7 +24,7 @@ from typing import Any, Final, Self
 from urllib.error import URLError
 from urllib.parse import urlencode
 
-from . import people
+from . import people, stopping
 from .servers import programs
 from .servers.base import ServerError, free_port
 from .servers.postgres import PostgresServer
@@ -158,6 +158,8 @@ class Demo:
 
     def close(self) -> None:
         """Ends the processes, then their server, by their process ids."""
+        if self._processes:
+            stopping.announce(Path(self._environments[0]["DREF_DEMO_DIR"]))
         for process in self._processes:
             process.terminate()
         for process in self._processes:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from example_project.demo import PROCESSES, Demo, Visitor
+from example_project.demo import PROCESSES, Demo, Visitor, check
 from tests.support.patience import PATIENCE
 from tests.support.processes import children, running, wait_until
 
@@ -27,6 +27,14 @@ def test_change_goes_from_one_process_to_a_websocket_of_the_other(backend: str) 
     assert done.returncode == 0, done.stderr
     ports = re.findall(r"http://127\.0\.0\.1:(\d+)/", done.stdout)
     assert len(set(ports)) == min(2, PROCESSES[backend])  # from the first to the last
+
+
+def test_three_nodes_stop_without_a_word(tmp_path: Path) -> None:
+    log = tmp_path / "log"
+    with Demo("raft", log=log) as demo:
+        check(demo)
+        while_running = log.read_text()
+    assert log.read_text() == while_running
 
 
 @pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGTERM])

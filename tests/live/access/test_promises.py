@@ -1,0 +1,47 @@
+"""Promises of SECURITY.md about who may open a websocket and who holds a right."""
+
+import pytest
+from django.contrib.auth.models import User
+
+from dref_django.asgi import get_asgi_application
+from dref_django.live.access.signed_rights import HeldRights, holder_of, issue
+from dref_django.live.policy import AsRendered
+from tests.live.client import Client, Refused
+
+
+def with_tls(application):
+    async def served(scope, receive, send):
+        await application({**scope, "scheme": "wss"}, receive, send)
+
+    return served
+
+
+async def test_page_without_tls_is_refused_by_a_site_with_tls():
+    """Anybody on the network could have forged that page."""
+    application = with_tls(get_asgi_application())
+    async with Client(application=application, origin="https://testserver") as client:
+        await client.expect("hello")
+    with pytest.raises(Refused):
+        async with Client(application=application, origin="http://testserver"):
+            pass
+
+
+def holding(user):
+    """The rights of a page that was rendered for the user of a token, who has no session."""
+    rights = HeldRights(AsRendered(), "default", None)
+    rights.add({"test.views": issue("test.views", "default", holder_of(user, None))})
+    return rights
+
+
+def test_deactivated_user_of_a_token_holds_no_right():
+    rights = holding(User(pk=1))
+    assert rights.valid(User(pk=1), ["test.views"]) == {"test.views"}
+    assert not rights.valid(User(pk=1, is_active=False), ["test.views"])
+
+
+def test_right_is_accepted_with_a_fallback_of_the_secret_key_only(settings):
+    rights = holding(User(pk=1))
+    former, settings.SECRET_KEY = settings.SECRET_KEY, "the next one"
+    assert not rights.valid(User(pk=1), ["test.views"])
+    settings.SECRET_KEY_FALLBACKS = [former]
+    assert rights.valid(User(pk=1), ["test.views"]) == {"test.views"}

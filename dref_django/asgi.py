@@ -9,7 +9,7 @@ from typing import Any, TypeAlias
 import django
 from django.apps import apps
 from django.conf import settings
-from django.core.handlers.asgi import ASGIHandler
+from django.core.handlers.asgi import ASGIHandler, get_script_prefix
 from django.http import HttpRequest, HttpResponseBase
 from django.urls import re_path
 
@@ -30,7 +30,7 @@ def get_asgi_application(websocket_urlpatterns: Iterable[Any] | str = ()) -> App
 
         application = get_asgi_application("chat.routing.websocket_urlpatterns")
 
-    These routes come before ours. Like ours they get `scope["session"]` and `scope["user"]`, and accept only pages of
+    These routes come before ours. They get `scope["session"]` and `scope["user"]`, and accept only pages of
     the site's own origins. A websocket on any other path is refused with 403.
     """
     django.setup(set_prefix=False)
@@ -51,14 +51,22 @@ def get_asgi_application(websocket_urlpatterns: Iterable[Any] | str = ()) -> App
 class _Handler(ASGIHandler):
     """Lets tags find the request without a template context, and keeps personal pages out of shared caches."""
 
+    protects_refreshes = True
+
     async def get_response_async(self, request: HttpRequest) -> HttpResponseBase:
+        from .core.hooks import no_trace
+        from .core.hooks.current_request import is_refresh
         from .rollouts.caches import current_request, keep_private
 
+        if is_refresh():
+            no_trace.protect(request)
         before = current_request.set(request)
         try:
             response = await super().get_response_async(request)
         finally:
             current_request.reset(before)
+        if is_refresh():
+            no_trace.drop_session_cookie(response)
         keep_private(request, response)
         if settings.DEBUG and _lacks_script(getattr(response, "content", b"")):
             logger.warning("dref: the page %r has live tags, but no {%% dref_script %%}", request.path)
@@ -74,23 +82,47 @@ def _lacks_script(content: bytes) -> bool:
 def _websocket_application(own_routes: Iterable[Any] | str) -> Application:
     from .live import routing  # first: without Channels it says what to install
     from .live.access import origin
+    from .live.access.sessions import user_in
+    from .live.access.sync_calls import in_thread
     from .live.settings import configured
 
     # isort: split
-    from channels.auth import AuthMiddlewareStack
     from channels.routing import URLRouter
+    from channels.sessions import SessionMiddlewareStack
     from django.utils.module_loading import import_string
 
-    routes = import_string(own_routes) if isinstance(own_routes, str) else own_routes
-    router = AuthMiddlewareStack(URLRouter([*routes, *routing.websocket_urlpatterns, re_path("", _no_route)]))  # type: ignore[arg-type]
+    routes = list(import_string(own_routes) if isinstance(own_routes, str) else own_routes)
+    router = URLRouter([*routes, *routing.websocket_urlpatterns, re_path("", _no_route)])  # type: ignore[arg-type]
+
+    def is_own(scope: Any) -> bool:
+        path = scope["path"].removeprefix(scope.get("root_path", "")).lstrip("/")
+        return any(route.pattern.match(path) for route in routes)
+
+    async def routed(scope: Any, receive: Any, send: Any) -> None:
+        is_routable = scope["path"].startswith(scope.get("root_path", ""))
+        if not (is_routable and is_own(scope)):  # a project's route may spell the prefix out
+            scope = _with_prefix(scope)
+        if is_own(scope):
+            # Not by Channels' AuthMiddleware: it deletes a session that it cannot verify, as after a key rotation.
+            scope["user"] = await in_thread(user_in, scope["session"])
+        await router(scope, receive, send)
+
+    with_session = SessionMiddlewareStack(routed)
 
     async def checked(scope: Any, receive: Any, send: Any) -> None:
         if reason := origin.refusal(origin.request_of(scope), configured().origins):
             await _refuse(reason, receive, send)
         else:
-            await router(scope, receive, send)
+            await with_session(scope, receive, send)
 
     return checked
+
+
+def _with_prefix(scope: Any) -> Any:
+    """As for HTTP, a proxy may or may not have removed the site's prefix. Channels demands it, and in `root_path`."""
+    root = get_script_prefix(scope).removesuffix("/")
+    path = scope["path"] if scope["path"].startswith(f"{root}/") else root + scope["path"]
+    return {**scope, "root_path": root, "path": path}
 
 
 async def _no_route(scope: Any, receive: Any, send: Any) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 from dref_django.backends import settings as conf
 
 from . import policy, settings
-from .access import origin
+from .access import origin, tenants
 from .access.sessions import UserSession, login_of
 from .page.connection import PageConnection
 from .protocol import wire
@@ -25,7 +25,7 @@ logger = logging.getLogger("dref_django")
 
 
 class DRefConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
-    """Serves the protocol of docs/internals/protocol.md to one websocket. Put it behind `AuthMiddlewareStack`.
+    """Serves the protocol of docs/internals/protocol.md to one websocket. Put it behind `SessionMiddlewareStack`.
 
     `DRefConsumer.as_asgi(using="fast")` serves the refs of another alias.
     """
@@ -61,10 +61,10 @@ class DRefConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             await self.send(wire.error("unsupported-protocol", text[:200]))
             await self.close(wire.UNSUPPORTED)
             return
-        session = self.scope.get("session")
-        login, user = await login_of(session, self.scope.get("user"))
+        login, user = await login_of(self.scope.get("session"), self.scope.get("user"), self.scope)
+        tenants.current.set(login.tenant)
         self._connection = PageConnection(
-            self.using, bounds, policy.configured(), user, self.send, self.close, self.scope, session
+            self.using, bounds, policy.configured(), user, self.send, self.close, self.scope, login.session
         )
         self._session = UserSession.join(self._connection, login, bounds.recheck)
         await self._connection.open()

@@ -28,6 +28,7 @@ from dref_django.streams.change import Change
 from dref_django.streams.stream import Stream
 
 from . import policy
+from .access import tenants
 from .access.sessions import login_of
 from .policy import WATCH
 from .protocol.json_view import view_of
@@ -76,8 +77,12 @@ class DRefConsumerMixin:
 
     async def dref_allows(self, ref_name: str, action: str = WATCH) -> bool:
         """Reloads the connection's user, and returns whether `DREF_POLICY` allows the action."""
-        _, user = await login_of(self.scope.get("session"), self.scope.get("user"))
-        return ref_name in await policy.allowed(policy.configured().allows, user, [ref_name], action)
+        login, user = await login_of(self.scope.get("session"), self.scope.get("user"), self.scope)
+        before = tenants.current.set(login.tenant)
+        try:
+            return ref_name in await policy.allowed(policy.configured().allows, user, [ref_name], action)
+        finally:
+            tenants.current.reset(before)
 
     async def _dref_listen(self, stream: Stream[Any]) -> None:
         this = asyncio.current_task()

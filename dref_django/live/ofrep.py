@@ -25,6 +25,7 @@ from django.views.decorators.csrf import csrf_exempt
 from django.views.decorators.http import require_http_methods, require_POST
 
 from dref_django.backends import settings as conf
+from dref_django.core.addresses import removed_prefix
 from dref_django.refs.declared import declared_names, known_ref
 from dref_django.refs.ref import DRef
 from dref_django.rollouts.flag import Flag
@@ -97,7 +98,8 @@ async def evaluate_all(request: HttpRequest, using: str = conf.DEFAULT_ALIAS) ->
         return JsonResponse(refused.answer, status=400)
     answer: dict[str, Any] = {"flags": [result for ref in refs if (result := await _result(ref, visitor))]}
     if refs and isinstance(request, ASGIRequest) and await _is_known_to_stream(request, caller):
-        answer["eventStreams"] = [{"type": "sse", "endpoint": {"requestUri": request.path}}]
+        address = removed_prefix(request) + request.path
+        answer["eventStreams"] = [{"type": "sse", "endpoint": {"requestUri": address}}]
     response: HttpResponse = JsonResponse(answer)
     etag = f'"{sha256(response.content).hexdigest()[:32]}"'
     if {etag, f"W/{etag}"} & {*parse_etags(request.headers.get("If-None-Match", ""))}:  # gzip makes an ETag weak

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
+from django.conf import settings as django_settings
 from django.urls import path
 
 from . import settings
 from .consumers import DRefConsumer
 
-websocket_urlpatterns: list[Any] = [path(settings.configured().url.removeprefix("/"), DRefConsumer.as_asgi())]
+_url = settings.configured().url
+websocket_urlpatterns: list[Any] = [path(_url.removeprefix("/"), DRefConsumer.as_asgi())]
+if _prefix := (django_settings.FORCE_SCRIPT_NAME or "").strip("/"):  # which Channels' router does not know
+    websocket_urlpatterns.append(path(_prefix + _url, DRefConsumer.as_asgi()))

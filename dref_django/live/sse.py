@@ -21,7 +21,7 @@ from dref_django.backends import settings as conf
 from dref_django.core.hooks.view_exemptions import V, endpoint
 
 from . import policy, settings
-from .access import origin
+from .access import origin, tenants
 from .access.sessions import UserSession, login_of
 from .delivery.event_stream import event_stream
 from .page.connection import PageConnection
@@ -84,7 +84,9 @@ class _Stream:
         """The page's positions in logs, by key."""
 
     async def run(self) -> AsyncIterator[str]:
-        login, user = await login_of(getattr(self._request, "session", None), getattr(self._request, "user", None))
+        request = self._request
+        tenants.current.set(tenants.tenant_of(request))
+        login, user = await login_of(getattr(request, "session", None), getattr(request, "user", None), request.scope)
         connection = PageConnection(
             self._using,
             self._bounds,
@@ -92,8 +94,8 @@ class _Stream:
             user,
             self._texts.put,
             self._close,
-            self._request.scope,
-            getattr(self._request, "session", None),
+            request.scope,
+            login.session,
         )
         session = UserSession.join(connection, login, self._bounds.recheck)
         try:

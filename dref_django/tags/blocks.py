@@ -18,6 +18,7 @@ from django.template.base import FilterExpression, Parser, Token, token_kwargs
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
+from dref_django.core.addresses import full_path
 from dref_django.core.clock import clock
 from dref_django.core.hooks.current_request import CurrentRequest, served
 from dref_django.live.sources import changed
@@ -29,7 +30,7 @@ from dref_django.refs.internal import hub_of
 from dref_django.refs.ref import DRef
 
 from .elements import RefArgument, as_ref, carried, warn_once
-from .rights import keep_messages, showing
+from .rights import showing
 
 CLOCK_SKEW: Final = 60.0
 """Seconds by which the back end's clock may be behind this host's."""
@@ -130,7 +131,6 @@ def _watched(given: object) -> DRef[Any]:
 def _prepare(request: Any) -> None:
     """A tag does not see the response, so it speaks to Django's middleware through the request."""
     request._cache_update_cache = False  # a cached page would answer every refresh with the same rows
-    keep_messages(request)
 
 
 def _rows_of_loops(context: Context) -> Iterator[object]:
@@ -150,7 +150,7 @@ def _checked(url: object) -> str:
 def _url_of(request: Any, serving: CurrentRequest | None) -> str | None:
     """None for the answer to a POST: it must not be sent again, and a GET may show something else."""
     if hasattr(request, "get_full_path"):
-        return str(request.get_full_path()) if request.method in {"GET", "HEAD"} else None
+        return full_path(request) if request.method in {"GET", "HEAD"} else None
     return "" if serving is None or serving.is_get else None
 
 

@@ -12,9 +12,9 @@ from django.core.exceptions import SynchronousOnlyOperation
 from django.template import Context
 from django.templatetags.cache import CacheNode
 
-from dref_django.core.hooks.current_request import is_refresh
+from dref_django.core.addresses import full_path
 from dref_django.live import policy
-from dref_django.live.access import signed_rights
+from dref_django.live.access import signed_rights, tenants
 from dref_django.live.rendering.parts import Part
 from dref_django.rollouts.caches import current_request, mark_personal
 from dref_django.rollouts.facts import wait_for_thread
@@ -45,23 +45,19 @@ def granted(part: Part, alias: str, view: str | None = None) -> dict[str, str]:
     holder = _holder_of(request)
     if holder != signed_rights.ANYBODY:
         mark_personal(request)
-    keep_messages(request)
     found = {"name": part.name, "data-right": signed_rights.issue(part.name, alias, holder)}
     # Not for HTML that was rendered without the request: it may be sent to others, and a path may be a secret.
     if view is None and own_request is not None and request.method == "GET":
-        view = request.get_full_path()
+        view = full_path(request)
     return {**found, "data-view": view} if view else found
-
-
-def keep_messages(request: Any) -> None:
-    """In a refresh, Django's messages wait for a page that the visitor sees."""
-    if is_refresh() and hasattr(request, "_messages"):
-        request._messages.update = lambda response: None
 
 
 def _holder_of(request: Any) -> str:
     def load() -> str:
-        return signed_rights.holder_of(getattr(request, "user", None), getattr(request, "session", None))
+        session: Any = getattr(request, "session", None)
+        if getattr(session, "session_key", None):
+            session.keys()  # forgets a key that has expired, as the websocket does
+        return signed_rights.holder_of(getattr(request, "user", None), session, tenants.tenant_of(request))
 
     try:
         return load()

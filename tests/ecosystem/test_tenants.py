@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import json
+
+import psycopg
 import pytest
 
 from tests.support.processes import run_python
@@ -34,3 +37,27 @@ for tenant in tenants:
 def test_refs_are_apart_and_columns_follow() -> None:
     shown = run_python(PROGRAM).splitlines()[-2:]
     assert shown == ["acme/tenants.article.1.score 10 10", "globex/tenants.article.1.score 11 11"]
+
+
+VISITS = """
+import os
+os.environ["DJANGO_SETTINGS_MODULE"] = "tests.ecosystem.tenants.live_settings"
+import django
+django.setup()
+from tests.ecosystem.tenants.visits import main
+main()
+"""
+
+
+@pytest.mark.usefixtures("redis_server")
+def test_users_of_tenants_are_live_on_their_own_pages_only(postgres_server) -> None:
+    with psycopg.connect(postgres_server.url, autocommit=True) as server:
+        server.execute("CREATE DATABASE live_tenants")
+        try:
+            found = json.loads(run_python(VISITS).splitlines()[-1])
+        finally:
+            server.execute("DROP DATABASE live_tenants WITH (FORCE)")
+    assert found["holders"] == {name: [name] for name in ("north", "north by token", "south", "south by token")}
+    assert found["permitted"] == ["north", "north by token"]
+    assert found["sessions"] == 2
+    assert found["shared schema"] == "public"

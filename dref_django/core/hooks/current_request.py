@@ -10,6 +10,7 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from asgiref.sync import SyncToAsync
+from django.conf import settings
 from django.core.signals import request_finished, request_started
 
 from dref_django.core.clock import clock
@@ -23,7 +24,7 @@ class CurrentRequest:
     """When the request began, by `clock`."""
     is_get: bool
     refresh: str
-    """The header DRef-Refresh, with which a page asks for its blocks again. Empty for any other request."""
+    """The header DRef-Refresh, or another word for what a page requests by itself. Empty for any other request."""
 
 
 # Under ASGI a receiver of `request_started` runs in a task of its own, so the view would not see a context variable
@@ -38,14 +39,15 @@ def served() -> CurrentRequest | None:
 
 
 def is_refresh() -> bool:
-    """Whether the current request is made by an open page that renders its blocks again, not by a visit::
+    """Whether the current request is one that an open page makes by itself, as for its blocks, and not a visit::
 
         def article(request):
             if not is_refresh():
                 Counter("article-views").increment()
             return HttpResponse("The article")
 
-    Any client can send the header that says so: use it for statistics, never for permissions or limits.
+    Such a request stores no change of the session or of messages. Any client can send the header that says so: use it
+    for statistics, never for permissions or limits.
     """
     request = served()
     return request is not None and bool(request.refresh)
@@ -56,14 +58,42 @@ def install() -> None:
     request_finished.connect(end, dispatch_uid="dref_django.requests")
 
 
-def begin(*, environ: Mapping[str, Any] | None = None, scope: Mapping[str, Any] | None = None, **_: object) -> None:
+def begin(
+    *,
+    sender: object = None,
+    environ: Mapping[str, Any] | None = None,
+    scope: Mapping[str, Any] | None = None,
+    **_: object,
+) -> None:
     """The receiver of `request_started`."""
     if scope is None:
         given = environ or {}
-        _under_wsgi.set(_served(given.get("REQUEST_METHOD"), given.get("HTTP_DREF_REFRESH", "")))
+        request = _served(given.get("REQUEST_METHOD"), given.get("HTTP_DREF_REFRESH", ""))
+        _under_wsgi.set(request)
     elif (context := SyncToAsync.thread_sensitive_context.get(None)) is not None:
-        header = next((value for name, value in scope.get("headers", ()) if name == b"dref-refresh"), b"")
-        _under_asgi[context] = _served(scope.get("method"), header.decode("latin-1"))
+        request = _under_asgi[context] = _served(scope.get("method"), _header_of(scope))
+    else:
+        return
+    if request.refresh and not getattr(sender, "protects_refreshes", False):
+        from . import no_trace
+
+        no_trace.wrap_handlers(is_refresh)
+
+
+def _header_of(scope: Mapping[str, Any]) -> str:
+    """A browser's `EventSource` cannot send the header, so our stream is known by its path."""
+    live = getattr(settings, "DREF_LIVE", None)
+    stream = live.get("EVENTS_URL") if isinstance(live, Mapping) else None
+    prefix = settings.FORCE_SCRIPT_NAME or scope.get("root_path") or ""
+    if stream and scope.get("path") in (stream, f"{prefix}{stream}"):
+        return "stream"
+    header = next((value for name, value in scope.get("headers", ()) if name == b"dref-refresh"), b"")
+    return header.decode("latin-1")
+
+
+def begin_refresh(token: str) -> None:
+    """For a request that no server has started. It lasts as long as the caller's context."""
+    _under_wsgi.set(_served("GET", token))
 
 
 def end(**_: object) -> None:

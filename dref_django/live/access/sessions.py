@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import logging
+from collections.abc import Mapping
 from importlib import import_module
 from typing import Any, NamedTuple, TypeAlias
 
@@ -18,8 +20,10 @@ from django.contrib.auth.signals import user_logged_out
 from django.http import HttpRequest
 from django.utils.functional import LazyObject, empty
 
+from dref_django.core.hooks.no_trace import read_only
 from dref_django.live.page.connection import PageConnection
 
+from . import project_middleware, tenants
 from .sync_calls import in_thread
 
 logger = logging.getLogger("dref_django")
@@ -29,7 +33,12 @@ class Login(NamedTuple):
     key: str
     """The session whose end takes the rights away; "" for none."""
     user: Any
-    """The user whom a middleware has set in place of the session's, by a token for example; else None."""
+    """The user whom a middleware has set, by a token for example; None where only the session says who it is."""
+    session: Any = None
+    """The session as it was when the page connected. Rights are signed for it."""
+    scope: Mapping[str, Any] | None = None
+    """The handshake, if the project's `MIDDLEWARE` has found the user in it. It can be asked again."""
+    tenant: Any = None
 
 
 class UserSession:
@@ -39,6 +48,7 @@ class UserSession:
         self._login, self._place = login, _place_of(login)
         self._loop = asyncio.get_running_loop()
         self._pages: set[PageConnection] = set()
+        self._context = contextvars.copy_context()  # with the tenant
         self._task = self._loop.create_task(self._recheck(recheck))
 
     @classmethod
@@ -63,7 +73,7 @@ class UserSession:
     def log_out(self) -> None:
         """Makes the session's pages anonymous. May be called from any thread."""
         with contextlib.suppress(RuntimeError):  # the loop is closed, and its pages with it
-            self._loop.call_soon_threadsafe(self._change_user, AnonymousUser(), True)
+            self._loop.call_soon_threadsafe(self._change_user, AnonymousUser(), True, context=self._context)
 
     def _change_user(self, user: Any, is_logout: bool = False) -> None:
         for page in self._pages:
@@ -87,33 +97,54 @@ _sessions: dict[_Place, UserSession] = {}
 
 
 def _place_of(login: Login) -> _Place:
-    """Pages share a `UserSession` if they have the same session key, user and event loop."""
+    """Pages share a `UserSession` if they have the same session key, user, tenant and event loop."""
     user = None if login.user is None else (login.user.__class__, getattr(login.user, "pk", id(login.user)))
-    return login.key, user, asyncio.get_running_loop()
+    return login.key, (user, login.scope is None, tenants.schema_of(login.tenant)), asyncio.get_running_loop()
 
 
 def session_key(session: Any) -> str:
     return getattr(session, "session_key", None) or ""
 
 
-async def login_of(session: Any, user: Any) -> tuple[Login, Any]:
-    """Returns how a connection is authenticated, and its user. As in a view, a middleware's `user` comes first."""
-    key = session_key(session)
+async def login_of(session: Any, user: Any, scope: Mapping[str, Any] | None = None) -> tuple[Login, Any]:
+    """Returns how a connection is authenticated, and its user.
+
+    First comes a `user` whom the caller's middleware has set in place of the session's. Then comes the user whom the
+    project's `MIDDLEWARE` finds in the handshake `scope`, and last the session's.
+    """
+    if not project_middleware.is_needed():
+        scope = None
     is_unloaded = issubclass(type(user), LazyObject) and user._wrapped is empty
-    if not key and not is_unloaded and getattr(user, "pk", None) is None:
-        return Login("", user), AnonymousUser() if user is None else user
-    return await in_thread(_read_login, session, user)
+    if scope is None and not session_key(session) and not is_unloaded and getattr(user, "pk", None) is None:
+        return Login("", user, session), AnonymousUser() if user is None else user
+    return await in_thread(_read_login, session, user, scope)
 
 
-def _read_login(session: Any, user: Any) -> tuple[Login, Any]:
-    if key := session_key(session):
-        of_session = _session_user(key)
-        # `session` has its data from the handshake. So a user who has logged out since is not taken for a token's.
-        if user is None or user == of_session or session.get(SESSION_KEY) == str(getattr(user, "pk", None)):
-            return Login(key, None), of_session
-        if not of_session.is_authenticated:
-            key = ""
-    return Login(key, user), _stored_user(user)
+def _read_login(session: Any, user: Any, scope: Mapping[str, Any] | None) -> tuple[Login, Any]:
+    key = session_key(session)
+    own_tenant = tenants.current.get()
+    given = _given_login(session, user)
+    visit = None if scope is None else project_middleware.ask(scope)
+    if visit and visit.user is not None and (given is None or visit.user == user):
+        return Login(session_key(visit.session), visit.user, visit.session, scope, visit.tenant), visit.user
+    if given:
+        return given._replace(tenant=own_tenant), _stored_user(user)
+    tenant = visit.tenant if visit else own_tenant
+    with tenants.entered(tenant):
+        stored = _stored_session(key)
+        return Login(key, None, stored, None, tenant), _verified_user(stored)
+
+
+def _given_login(session: Any, user: Any) -> Login | None:
+    """None if `user` is only the session's."""
+    key = session_key(session)
+    # `session` has its data from the handshake. So a user who has logged out since is not taken for a token's.
+    if user is None or (key and session.get(SESSION_KEY) == str(getattr(user, "pk", None))):
+        return None
+    of_session = _session_user(key)
+    if user == of_session:
+        return None
+    return Login(key if of_session.is_authenticated else "", user, session)
 
 
 async def user_of(login: Login) -> Any:
@@ -124,16 +155,37 @@ async def user_of(login: Login) -> Any:
 
 
 def _read_user(login: Login) -> Any:
-    if login.key:
-        of_session = _session_user(login.key)
-        if login.user is None or not of_session.is_authenticated:
-            return of_session
+    of_session = _session_user(login.key)
+    if login.user is None or login.user == of_session:
+        return of_session
+    if login.scope is not None:
+        visit = project_middleware.ask(login.scope)
+        return visit.user if visit and visit.user is not None else AnonymousUser()
+    if login.key and not of_session.is_authenticated:
+        return of_session
     return _stored_user(login.user)
 
 
+def user_in(session: Any) -> Any:
+    """The user of a session that others will use and may save. Loads it, so that async code can read it. Blocks."""
+    session.keys()
+    return _session_user(session_key(session))
+
+
 def _session_user(key: str) -> Any:
+    return _verified_user(_stored_session(key))
+
+
+def _stored_session(key: str) -> Any:
+    """Read-only, since `get_user` ends a session that it cannot verify, and gives a new key after a key rotation."""
+    return read_only(import_module(settings.SESSION_ENGINE).SessionStore(key)) if key else None
+
+
+def _verified_user(session: Any) -> Any:
+    if session is None:
+        return AnonymousUser()
     request = HttpRequest()
-    request.session = import_module(settings.SESSION_ENGINE).SessionStore(key)
+    request.session = session
     return get_user(request)
 
 

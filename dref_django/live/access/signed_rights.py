@@ -16,20 +16,30 @@ from django.core import signing
 from dref_django.live.policy import AsRendered, EitherPolicy
 from dref_django.live.protocol.wire import split_key
 
+from . import tenants
+
 ANYBODY: Final = ""
 """The holder for a visitor with neither a sign-in nor a session: whoever has the page, which may be cached."""
 
 
-def holder_of(user: Any, session: Any) -> str:
+def holder_of(user: Any, session: Any, tenant: Any = None) -> str:
     """Identifies a visitor until they sign in or out. May load a lazy user."""
+    return _holders_of(user, session, tenant)[0]
+
+
+def _holders_of(user: Any, session: Any, tenant: Any) -> list[str]:
+    """The holder, and then the one that release 0.3.0 signed for, if that differs. Its pages may still be open."""
     is_signed_in = getattr(user, "is_authenticated", False) and getattr(user, "is_active", True)
-    if isinstance(session, signed_cookies.SessionStore):  # its key changes with its content
-        sign_in = getattr(user, "last_login", None)
-    else:
-        sign_in = getattr(session, "session_key", None)
-    if is_signed_in:
-        return f"user {getattr(user, 'pk', user)} {sign_in}"
-    return f"guest {sign_in}" if sign_in else ANYBODY
+    is_in_cookie = isinstance(session, signed_cookies.SessionStore)  # its key changes with its content
+    key = None if is_in_cookie else getattr(session, "session_key", None)
+    if not is_signed_in:
+        return [f"guest {key}" if key else ANYBODY]
+    sign_in = getattr(user, "last_login", None) if is_in_cookie else key
+    holder = f"user {getattr(user, 'pk', user)} {sign_in}"
+    if key:
+        return [holder]
+    # Without a session's key, this tells the user from one with the same primary key in another tenant's table.
+    return [f"{holder} {tenants.schema_of(tenant)} {getattr(user, 'password', '')}", holder]
 
 
 def issue(name: str, alias: str, holder: str) -> str:
@@ -46,6 +56,7 @@ class HeldRights:
     def __init__(self, policy: EitherPolicy, alias: str, session: Any) -> None:
         self._max_age = policy.max_age if isinstance(policy, AsRendered) else None
         self._alias, self._session = alias, session
+        self._tenant = tenants.current.get()
         self._rights: dict[str, str] = {}
 
     def add(self, rights: Mapping[str, str]) -> None:
@@ -67,7 +78,7 @@ class HeldRights:
         if key not in self._rights:
             return False
         name, alias = split_key(key)
-        for holder in {holder_of(user, self._session), ANYBODY}:
+        for holder in {*_holders_of(user, self._session, self._tenant), ANYBODY}:
             try:
                 _signer(name, alias or self._alias, holder).unsign(self._rights[key], max_age)
             except signing.BadSignature:

@@ -16,6 +16,8 @@ from typing import Any, Final, NamedTuple, TypeVar
 from asgiref.sync import sync_to_async
 from django.db import close_old_connections
 
+from . import tenants
+
 R = TypeVar("R")
 
 BATCH: Final = 100  # consecutive calls, after which other code may use the thread
@@ -67,7 +69,7 @@ def _make(batch: list[_Call]) -> list[tuple[Any, Exception | None]]:
     try:
         for call in batch:
             try:
-                results.append((call.context.run(call.make), None))
+                results.append((call.context.run(_in_tenant, call.make), None))
             except StopIteration as error:  # a future refuses this exception
                 results.append((None, RuntimeError(f"{error!r} was raised")))
             except Exception as error:
@@ -75,6 +77,11 @@ def _make(batch: list[_Call]) -> list[tuple[Any, Exception | None]]:
     finally:
         close_old_connections()
     return results
+
+
+def _in_tenant(make: Callable[[], R]) -> R:
+    with tenants.entered(tenants.current.get()):
+        return make()
 
 
 _loops: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Calls] = weakref.WeakKeyDictionary()

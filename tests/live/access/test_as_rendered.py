@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 
 import pytest
 from asgiref.testing import ApplicationCommunicator
-from django.contrib.auth.models import User
+from django.contrib.auth.models import AnonymousUser, User
 from django.core.cache import cache
 from django.http import HttpResponse
 from django.template import engines
@@ -70,6 +70,15 @@ class Visitor:
             session = await visitor.browser.asession()
             await session.aset("cart", name)
             await session.asave()
+        elif name.endswith("by token"):
+            await User.objects.aget_or_create(username=name.split()[0])
+            visitor.browser.cookies["token"] = name.split()[0]
+        elif name.endswith("as bob"):
+            await visitor.sign_in(name.split()[0])
+            await User.objects.aget_or_create(username="bob")
+            session = await visitor.browser.asession()
+            await session.aset("impersonates", "bob")
+            await session.asave()
         elif not name.startswith("anonymous"):
             await visitor.sign_in(name.split()[0])
         return visitor
@@ -82,8 +91,8 @@ class Visitor:
     def cookie(self):
         return "; ".join(f"{name}={each.value}" for name, each in self.browser.cookies.items())
 
-    async def request(self, address, query=""):
-        headers = [(b"host", b"testserver"), (b"cookie", self.cookie.encode())]
+    async def request(self, address, query="", headers=()):
+        headers = [(b"host", b"testserver"), (b"cookie", self.cookie.encode()), *headers]
         scope = {"type": "http", "method": "GET", "path": address, "query_string": query.encode(), "headers": headers}
         server = ApplicationCommunicator(get_asgi_application(), scope)
         await server.send_input({"type": "http.request"})
@@ -113,15 +122,41 @@ class Visitor:
         return message["names"]
 
 
+def other_sign_ins(get_response):
+    """A middleware for a token in a cookie, and for impersonation."""
+
+    def middleware(request):
+        if name := request.COOKIES.get("token") or request.session.get("impersonates"):
+            request.user = User.objects.filter(username=name).first() or AnonymousUser()
+        return get_response(request)
+
+    return middleware
+
+
+@pytest.fixture
+def with_other_sign_ins(settings):
+    settings.MIDDLEWARE = [*settings.MIDDLEWARE, f"{__name__}.other_sign_ins"]
+
+
+def rotate_key(settings):
+    settings.SECRET_KEY_FALLBACKS = [settings.SECRET_KEY]
+    settings.SECRET_KEY = "another key"
+
+
 HOLDERS = ["ann", "ann in another browser", "bob", "guest", "guest in another browser", "anonymous", "anonymous too"]
-MAY_USE_THE_PAGE_OF = {"ann": ["ann"], "guest": ["guest"], "anonymous": HOLDERS}
+HOLDERS += ["ann by token", "bob by token", "ann as bob"]
+MAY_USE_THE_PAGE_OF = {owner: [owner] for owner in ["ann", "bob", "guest", "bob by token", "ann as bob"]}
+MAY_USE_THE_PAGE_OF["anonymous"] = HOLDERS
 
 
+@pytest.mark.usefixtures("with_other_sign_ins")
 @pytest.mark.parametrize("owner", MAY_USE_THE_PAGE_OF)
-async def test_who_holds_whose_page(owner):
+async def test_who_holds_whose_page(owner, settings):
     visitors = {name: await Visitor.named(name) for name in HOLDERS}
     assert await visitors[owner].may_watch({}, "test.views") == []
     rights = await visitors[owner].open()
+    assert [name for name, each in visitors.items() if await each.may_watch(rights)] == MAY_USE_THE_PAGE_OF[owner]
+    rotate_key(settings)
     assert [name for name, each in visitors.items() if await each.may_watch(rights)] == MAY_USE_THE_PAGE_OF[owner]
 
 

@@ -1,0 +1,82 @@
+"""The URLs of `live_settings`, and a program in which two tenants' users with the key 1 swap their pages."""
+
+import asyncio
+import json
+import re
+
+from asgiref.sync import sync_to_async
+from channels.testing import HttpCommunicator
+from django.contrib import auth
+from django.contrib.auth.models import Permission, User
+from django.contrib.sessions.models import Session
+from django.core.management import call_command
+from django.db import connection
+from django.http import HttpResponse
+from django.template import engines
+from django.urls import path
+from django_tenants.utils import schema_context, tenant_context
+
+from dref_django.asgi import get_asgi_application
+from tests.ecosystem.customers.models import Client as Tenant
+from tests.live.client import TIMEOUT, Client
+
+
+def page(request):
+    if "token" not in request.COOKIES and not request.user.is_authenticated:
+        auth.login(request, User.objects.get())
+    return HttpResponse(engines["django"].from_string('{% load dref %}{% dref "sales" %}').render({}, request))
+
+
+urlpatterns = [path("", page)]
+
+
+async def visit(host, cookie):
+    """Returns the visitor, and the right in their page."""
+    headers = [(b"host", host.encode()), (b"cookie", cookie.encode())]
+    request = HttpCommunicator(get_asgi_application(), "GET", "/", headers=headers)
+    answer = await request.get_response(TIMEOUT)
+    await request.wait(TIMEOUT)
+    cookie = dict(answer["headers"]).get(b"Set-Cookie", cookie.encode()).decode().split(";")[0].strip()
+    return (host, cookie), re.findall('data-right="(.*?)"', answer["body"].decode())[0]
+
+
+async def may_watch(host, cookie, name, right=None):
+    async with Client(application=get_asgi_application(), host=host, origin=f"http://{host}", cookie=cookie) as client:
+        await client.expect("hello")
+        await client.say("watch", names=[name], rights={name: right} if right else {})
+        return (await client.hear())["type"] == "watching"
+
+
+def permit_north():
+    with schema_context("north"):
+        User.objects.get().user_permissions.add(Permission.objects.get(codename="view_ref"))
+
+
+async def table():
+    pages = {}
+    for tenant in ("north", "south"):
+        pages[tenant] = await visit(f"{tenant}.example", "")
+        pages[f"{tenant} by token"] = await visit(f"{tenant}.example", "token=ann")
+    holders = {
+        owner: [name for name, (visitor, _) in pages.items() if await may_watch(*visitor, "sales", right)]
+        for owner, (_, right) in pages.items()
+    }
+    await sync_to_async(permit_north)()
+    return {
+        "holders": holders,
+        "permitted": [name for name, (visitor, _) in pages.items() if await may_watch(*visitor, "payroll")],
+        "shared schema": await sync_to_async(lambda: connection.schema_name)(),
+    }
+
+
+def main():
+    call_command("migrate_schemas", "--shared", verbosity=0)
+    User.objects.create(pk=1, username="platform", password="other", is_staff=True, is_superuser=True)
+    for name in ("north", "south"):
+        tenant = Tenant(schema_name=name, name=name)
+        tenant.save(verbosity=0)
+        tenant.domains.create(domain=f"{name}.example")
+        with tenant_context(tenant):
+            User.objects.create(pk=1, username="ann", is_staff=True)
+    print(json.dumps({**asyncio.run(table()), "sessions": Session.objects.count()}))
+    connection.close()

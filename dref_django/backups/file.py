@@ -6,7 +6,7 @@ import hashlib
 import os
 import shutil
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple, cast
@@ -142,8 +142,8 @@ def _footer(record: object) -> Footer:
 
 
 @contextmanager
-def replacing(path: Path) -> Iterator[IO[bytes]]:
-    """A new file, which takes the place of `path` only when the block has ended well and all is on the disk."""
+def replacing(path: Path, final_path: Callable[[], Path]) -> Iterator[IO[bytes]]:
+    """A new file beside `path`. When the block has ended well and all is on the disk, it moves to `final_path()`."""
     path = path.resolve()
     if path.exists() and not _is_backup(path):
         raise TransferRefused(f"{path} exists and is not a backup. Choose another name.")
@@ -156,7 +156,7 @@ def replacing(path: Path) -> Iterator[IO[bytes]]:
             os.fsync(descriptor)
         with suppress(OSError):  # there is no earlier file, or the file system has no permissions
             shutil.copymode(path, partial)
-        partial.replace(path)
+        partial.replace(final_path())
     finally:
         partial.unlink(missing_ok=True)
     _sync_folder(path.parent)

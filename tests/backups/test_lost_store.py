@@ -6,7 +6,7 @@ import pytest
 import redis
 
 from dref_django import DRef
-from tests.backends.identity.site import Site
+from tests.backends.identity.site import Site, evict
 from tests.management.conftest import dref
 from tests.support.patience import PATIENCE
 from tests.support.servers import RedisServer
@@ -24,14 +24,39 @@ def test_lost_store_replaces_no_backup_and_neither_restore_nor_move_leaves_an_al
 
         client.flushall()
         assert worker("views.increment()", "views.peek() == 1 and until(is_lost)")
-        with pytest.raises(AssertionError, match="No backup was made"):
-            shell(backup)
+        whole = file.read_bytes()
+        for name in ("refs.dref.after-loss", "refs.dref.after-loss-2"):
+            with pytest.raises(AssertionError, match=f"incomplete: 1 saved in .*{name};"):
+                shell(backup)
+            assert "intact: 1 saved" in shell(f"manage('dref', 'restore', {str(file.with_name(name))!r}, '--check')")
+        assert file.read_bytes() == whole
         assert "1 restored" in shell(f"manage('dref', 'restore', {str(file)!r}, '--replace')")
         assert worker("until(lambda: views.peek() == 41 and not is_lost())")
 
         shell("manage(*'dref copy --from default --to other --once'.split())")
         site.settings["DREF_BACKEND"] = other
         assert site.start()("views.get(), is_lost()") == [41, False]
+
+
+@pytest.mark.trial
+@pytest.mark.parametrize("evicted", ["{dref:gone}", "*store*"], ids=["a value", "the id"])
+def test_a_store_that_evicts_is_left_for_an_empty_one_which_reports_the_gaps(tmp_path, evicted):
+    with RedisServer(appendonly=False) as server, RedisServer(appendonly=False) as new, Site(tmp_path) as site:
+        site.use("redis", {"URL": server.url})
+        site.running().end()
+        site.once("Counter('gone').set(7)")
+        evict(server, evicted, "{dref:}names")
+        shell = site.start()
+        copy = f"failure('dref', 'copy', '--from', 'default', '--to', {new.url!r}, *%r.split())"
+        assert "Only --once into an empty target" in shell(copy % "")
+        assert "The copy is incomplete" in shell(copy % "--once")
+        assert "Only --once into an empty target" in shell("views.set(1)", copy % "--once --overwrite")
+
+        site.use("redis", {"URL": new.url})
+        moved = site.start()
+        assert moved("views.get()") == 41
+        assert "dref accept" in moved("reasons()")
+        assert not moved("manage('dref', 'accept')", "reasons()")
 
 
 @pytest.mark.trial

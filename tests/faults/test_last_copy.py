@@ -126,6 +126,7 @@ LOSSES = {  # the copies that must survive, and the probe that must speak
 def outcome(request, healthy):
     site, server, spare, kept = healthy
     shutil.copytree(kept, site.folder, dirs_exist_ok=True)
+    (site.folder / "refs.dref.after-loss").unlink(missing_ok=True)
     load(server, kept / "new.rdb")
     crash(spare)
     settings = request.param(site, server) or {}
@@ -143,6 +144,12 @@ def test_the_last_copy_survives_and_a_probe_speaks(outcome, writer):
     if probe == "store" and writer in ("backup", "copy", "dumpdata"):
         assert "FAILED" in cell["said"]
         assert "dref accept" in cell["said"]
+
+
+def test_what_is_left_after_a_loss_is_saved(outcome, healthy):
+    folder = healthy[0].folder
+    assert json.loads((folder / "new.json").read_text())[0]["fields"].keys() >= {"score", "views"}
+    assert (folder / "refs.dref.after-loss").exists() == (LOSSES[outcome[0]][1] == "store")
 
 
 def test_restarts_and_deploys_raise_no_alarm(tmp_path):

@@ -56,7 +56,8 @@ class Loss(NamedTuple):
             Cause.EXCHANGED: "Point the settings (server, DATA_DIR, KEY_PREFIX) at the store that has the values, "
             "restore a backup, or go on",
             Cause.SET_BACK: "Restore a newer backup, or go on",
-            Cause.EVICTED: "Set maxmemory-policy noeviction, run `manage.py dref restore FILE --missing`, then go on",
+            Cause.EVICTED: "Set maxmemory-policy noeviction, or leave the server with `manage.py dref copy --once`. "
+            "Run `manage.py dref restore FILE --missing`, then go on",
         }
         way = ways[Cause.EVICTED if self.has_evictions else self.cause]
         return f"{way} with this store: {self.accept_command}"

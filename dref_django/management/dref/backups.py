@@ -7,18 +7,19 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from django.core.management.base import CommandParser
+from django.core.management.base import CommandError, CommandParser
 
 from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.identity import comparison
 from dref_django.backups import clocks, restore
-from dref_django.backups.backup import back_up
+from dref_django.backups.backup import IncompleteBackup, back_up
 from dref_django.backups.entries import TransferRefused
 from dref_django.backups.file import BackupReader, Header
 from dref_django.exceptions import DRefError
 from dref_django.fields.databases import ownership
 
+from .console import exits
 from .console.arguments import add_using, duration_from
 from .console.transfer import TransferCommand
 
@@ -34,7 +35,10 @@ class BackupCommand(TransferCommand):
 
     def transfer(self, options: dict[str, Any]) -> None:
         backend, path = backends.get_backend(options["using"]), options["file"]
-        header, footer = back_up(backend, path, self.progress, self.warn, allow_empty=options["allow_empty"])
+        try:
+            header, footer = back_up(backend, path, self.progress, self.warn, allow_empty=options["allow_empty"])
+        except IncompleteBackup as error:
+            raise CommandError(str(error), returncode=exits.USAGE) from error
         self.stdout.write(f"{footer.entries:,} saved in {path}, {_origin(header)}")
         if others := [repr(alias) for alias in conf.aliases() if alias != options["using"]]:
             self.stdout.write(f"Not in this file: {', '.join(others)}. Save each with --using.")

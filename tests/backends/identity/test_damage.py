@@ -117,3 +117,16 @@ def test_evictions_that_cannot_have_hit_a_lasting_value_are_no_loss(site, server
     command(server, "CONFIG", "SET", "maxmemory-policy", "volatile-lru")
     assert not worker("reasons()")
     assert "may vanish early" in worker("manage('dref', 'status')")
+    command(server, "CONFIG", "SET", "maxmemory-policy", "noeviction")
+    assert not worker("reasons()")
+    assert "may vanish early" not in worker("manage('dref', 'status')")
+
+
+def test_noeviction_hides_no_loss_that_nobody_has_seen_yet(site, server):
+    command(server, "CONFIG", "SET", "maxmemory-policy", "volatile-lru")
+    site.running().end()
+    command(server, "CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+    assert not site.once("reasons()")
+    evict(server, "{dref:views}")
+    command(server, "CONFIG", "SET", "maxmemory-policy", "noeviction")
+    assert EVICTED in site.once("reasons()")

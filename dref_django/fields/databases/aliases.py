@@ -1,6 +1,6 @@
 """Decides which aliases of DATABASES are one database, so that a row has the same refs through each of them.
 
-Only the settings decide, never a query: all processes must come to the same names, also while a replica is down.
+Only the settings decide that, never a query: all processes must come to the same names, also while a replica is down.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from django.conf import settings
 from django.core.signals import setting_changed
-from django.db import DEFAULT_DB_ALIAS, connections, models, router
+from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections, models, router
 
 SETTING: Final = "DREF_SAME_DATABASE"
 _OF_THE_CONNECTION: Final = frozenset({
@@ -21,6 +21,11 @@ _OF_THE_CONNECTION: Final = frozenset({
     "server_side_binding", "sslmode", "timeout", "transaction_mode",
 })  # fmt: skip
 """Settings and OPTIONS that cannot lead to other tables. USER can: it selects a schema on PostgreSQL and Oracle."""
+_RUNNING_INSTANCE: Final = (
+    "SELECT concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), current_database(), "
+    "coalesce(to_regclass('django_migrations')::oid::text, current_schema()))"
+)
+"""The table stands for the schema, whichever `search_path` leads to it."""
 
 
 def declared() -> Mapping[str, str]:
@@ -85,6 +90,21 @@ def address(alias: str) -> str:
     options = given["OPTIONS"]
     schemas = [word for word in str(options.get("options", "")).split() if "search_path" in word]
     return " ".join([f"{given['HOST']}:{given['PORT']}/{given['NAME'] or options.get('service', '')}", *schemas])
+
+
+def running_instance(alias: str) -> str | None:
+    """The same text by every address of a PostgreSQL database, until its server restarts. No copy has it.
+
+    None for other databases, and while this one does not answer.
+    """
+    if connections[alias].vendor != "postgresql":
+        return None
+    try:
+        with connections[alias].cursor() as cursor:
+            cursor.execute(_RUNNING_INSTANCE)
+            return str(cursor.fetchone()[0])
+    except DatabaseError:
+        return None
 
 
 def _name(alias: str) -> str:

@@ -23,6 +23,7 @@ from django.db.migrations.state import ProjectState
 from django.db.models.expressions import RawSQL
 
 from dref_django import backends
+from dref_django.backends.identity import damage, store_id
 from dref_django.backends.identity.comparison import find_loss
 
 from .definitions import DRefField
@@ -124,11 +125,37 @@ class PlannedMigrations:
         column = labels[0]._replace(field=operation.column)
         if not self.backwards and any(_copies(column, *each) for each in earlier):
             return
-        if (loss := find_loss(backends.get_backend(field.ref_using))) is not None:
-            raise CommandError(f"{migration} was not begun: the column {column} may be the last copy. {loss}")
-        if (stored := self._stored(present, operation.column, earlier)) is not None:
-            _refuse_vanished_refs(
-                migration, column, [operation.destination, Destination(field, present, False)], *stored
+        stored = self._stored(present, operation.column, earlier)
+        self._check_store(migration, operation, column, Destination(field, present, was_empty=False), stored)
+
+    def _check_store(
+        self,
+        migration: migrations.Migration,
+        operation: Any,
+        label: Label,
+        present: Destination,
+        stored: tuple[models.QuerySet[Any], str] | None,
+    ) -> None:
+        """Raises `CommandError` unless the store has the column's values, or is a new one that can be given them."""
+        backend = backends.get_backend(present.field.ref_using)
+        loss = find_loss(backend)
+        if loss is not None:
+            # The settings may name an empty store by mistake. That is harmless if the right one has all of the column.
+            is_copied = not self.backwards and stored is not None and not _has_late_changes(label, *stored)
+            if not is_copied or store_id.holds_values(backend):
+                raise CommandError(f"{migration} was not begun: the column {label} may be the last copy. {loss}")
+        if stored is None:
+            return
+        vanished, has_refs = _find_copied_refs(label, [operation.destination, present], *stored)
+        # In a store that was always this database's, missing refs may have been deleted on purpose.
+        is_new = not damage.tally(backend).number or len(store_id.lineage(backend)) > 1
+        if loss is not None or (vanished and is_new and not has_refs):
+            operation.destination = operation.destination._replace(lacks_copy=True)
+        elif vanished:
+            raise CommandError(
+                f"{migration} was not begun: the column {label} has the last copy of a value whose ref is gone, as in "
+                f"the row {vanished[0]!r}. Was the database restored? set() such refs to their column, or to the "
+                "default. A copy of the database can also be migrated on an empty store of its own."
             )
 
     def _check_drop(self, migration: migrations.Migration, operation: Any, earlier: list[tuple[str, Any]]) -> None:
@@ -224,23 +251,29 @@ def _copied_values(label: Label, rows: models.QuerySet[Any], column: str) -> Raw
     return RawSQL(name, [], output_field=rows.model._meta.get_field(column))  # noqa: S611 -- a quoted name
 
 
-def _refuse_vanished_refs(
-    migration: migrations.Migration, label: Label, places: list[Destination], rows: models.QuerySet[Any], column: str
-) -> None:
-    """A deleted row that came back from a dump has its column, but no ref."""
+def _find_copied_refs(
+    label: Label, places: list[Destination], rows: models.QuerySet[Any], column: str
+) -> tuple[list[Any], bool]:
+    """Returns some keys of rows whose copied value has no ref any more, and whether any other still has one."""
+    vanished: list[Any] = []
+    has_refs = False
     if (copied := _copied_values(label, rows, column)) is None:
-        return
+        return vanished, has_refs
     default = places[0].field.decode(None)
     for page in pages(rows.annotate(dref_copied=copied), "dref_copied"):
         keys = [pk for pk, value in page if value not in (None, default)]
         for place in places:
             found = place.existing(keys, rows.db)
             keys = [pk for pk in keys if pk not in found]
-        if keys:
-            raise CommandError(
-                f"{migration} was not begun: the column {label} has the last copy of a value whose ref is gone, as in "
-                f"the row {keys[0]!r}. Was the database restored? set() such refs to their column, or to the default."
-            )
+            has_refs = has_refs or bool(found)
+        vanished = vanished or keys
+    return vanished, has_refs
+
+
+def _has_late_changes(label: Label, rows: models.QuerySet[Any], column: str) -> bool:
+    """Whether the column may have values that `CopyToRefs` has not copied."""
+    copied = _copied_values(label, rows, column)
+    return copied is None or any(late_changes(rows, column, copied))
 
 
 def _refuse_late_changes(

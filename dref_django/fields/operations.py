@@ -78,6 +78,8 @@ class Destination(NamedTuple):
     label: names.Label
     was_empty: bool
     """The table had no rows when `migrate` began, so those that it has now come from migrations."""
+    lacks_copy: bool = False
+    """The database is a copy with a new store, which has none of the values that `CopyToRefs` has written."""
 
     def name(self, pk: Any, alias: str) -> str:
         pattern = names.namespace(self.field.owner, alias) + self.field.pattern.under(self.label)
@@ -188,7 +190,7 @@ class _CopyOperation(Operation):
     ) -> None:
         """Writes the refs' values into the column, where they differ."""
         rows = self._rows(app_label, schema_editor, to_state)
-        if rows is None:
+        if rows is None or (self.destination is not None and self.destination.lacks_copy):
             return
         for page in _pages(rows, self.column):
             destination = self._destination(rows)
@@ -273,6 +275,10 @@ class FinishCopyToRefs(_CopyOperation):
         if rows is None:  # it had finished before
             return
         if self._may_write(rows):
+            if (destination := self._destination(rows)).lacks_copy:
+                logger.warning("dref: the store has no values of %s, so its column is copied again", destination.field)
+                for page in _pages(rows.exclude(**{self.copied: None}), self.copied):
+                    self._write(rows, page)
             for pk, value, copied in late_changes(rows, self.column, models.F(self.copied)):
                 self._finish_row(rows, pk, value, copied)
         schema_editor.remove_field(rows.model, rows.model._meta.get_field(self.copied))

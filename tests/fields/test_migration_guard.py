@@ -114,6 +114,31 @@ def test_column_outlives_late_changes_and_a_lost_store(site):
 
 
 @pytest.mark.trial
+def test_a_copy_made_between_the_two_releases_is_migrated_on_an_empty_store(site):
+    def on_copy(name, program, **store):
+        shutil.copy(site.folder / "live.db", site.folder / name)
+        own = site.settings["DREF_BACKENDS"]["default"] | {"KEY_PREFIX": site.folder.name + name}
+        site.run(
+            TOOLS + "        " + program, DATABASES={"default": sqlite(name)}, DREF_BACKENDS={"default": store or own}
+        )
+
+    site.migration("shop.0002", "shop.0001_initial", COPY, atomic=False)
+    site.run('manage("migrate")')
+    site.models(REF.replace("views", "hits"))
+    site.migration("shop.0003", "shop.0002", f"{FINISH}, {DROP}", atomic=False)
+    site.migration("shop.0004", "shop.0003", 'RenameRefField("Article", "views", "hits")')
+    has = 'succeeds("migrate"); assert Article.hits.at(1).get() == %d'
+    on_copy("ci", has % 41)
+
+    site.run('django.db.connection.cursor().execute("UPDATE shop_article SET views = 43")')
+    on_copy("review", 'refused("migrate", "dref accept"), succeeds("dref accept"); ' + has % 43)
+    on_copy("laptop", has % 43, BACKEND="memory")
+    back = 'succeeds("migrate shop 0001"); assert sql("SELECT views FROM shop_article") == [(43,)]'
+    on_copy("back", 'succeeds("dref accept"), ' + back)
+    site.run(TOOLS + '        Counter("shop.article.1.views").delete(), refused("migrate", "whose ref is gone")')
+
+
+@pytest.mark.trial
 def test_old_copy_follows_later_renames_and_overwrites_no_live_value(site):
     site.models(REF.replace("Article", "Post").replace("views", "hits"))
     seed = 'RunSQL("INSERT INTO shop_article (views) VALUES (7)", "")'

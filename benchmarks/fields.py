@@ -71,7 +71,7 @@ def main() -> None:
         servers,
         {
             "plain queryset with a column": lambda: plain.render(Context({"rows": rows.all()})),
-            "with_refs, redis": lambda: live.render(Context({"rows": rows.with_refs("views")})),
+            "plain queryset with a ref field, redis": lambda: live.render(Context({"rows": rows.all()})),
         },
         count=5,
     )
@@ -82,6 +82,7 @@ def main() -> None:
         servers,
         {
             "plain queryset with columns": lambda: plain.render(Context({"rows": rows.all()})),
+            "plain queryset with ref fields, redis": lambda: live.render(Context({"rows": rows.all()})),
             "with_refs, redis": lambda: live.render(Context({"rows": rows.with_refs("views", "likes", "shares")})),
         },
         count=5,

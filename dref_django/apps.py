@@ -18,7 +18,7 @@ from django.utils.translation import gettext_lazy
 class DrefDjangoConfig(AppConfig):
     name = "dref_django"
     label = "dref_django"
-    verbose_name = gettext_lazy("Distributed refs")
+    verbose_name = gettext_lazy("Settings and flags")
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 from django.contrib import admin
@@ -11,8 +11,10 @@ from django.db import models
 from django.http import HttpRequest
 
 from .definitions import DRefField, DRefFlagField
+from .forms import RefFormField
 from .querysets import prefetch_refs
 from .registry import ref_fields
+from .themes import theme
 
 if TYPE_CHECKING:
     from django.contrib.admin.views.main import ChangeList
@@ -26,7 +28,7 @@ class _RefColumns(_Admin):
     """`class ArticleAdmin(DRefAdminMixin, admin.ModelAdmin)`, for ref fields in `list_display`.
 
     They cost one round trip per page, look as Django's own fields do, and offer sorting only where they have a column.
-    Forms need no mixin.
+    In forms they get the widgets that the admin's theme has for columns.
     """
 
     def get_list_display(self, request: HttpRequest) -> Any:
@@ -41,6 +43,12 @@ class _RefColumns(_Admin):
     def get_sortable_by(self, request: HttpRequest) -> Any:
         without_column = {field.name for field in ref_fields(self.model) if field.columns is None}
         return [item for item in super().get_sortable_by(request) if item not in without_column]
+
+    def formfield_for_dbfield(self, db_field: Any, request: HttpRequest, **kwargs: Any) -> Any:
+        field = super().formfield_for_dbfield(db_field, request, **kwargs)
+        if isinstance(field, RefFormField) and "widget" not in kwargs:
+            theme(field, partial(super().formfield_for_dbfield, request=request))
+        return field
 
     def get_changelist_instance(self, request: HttpRequest) -> ChangeList:
         changes = super().get_changelist_instance(request)

@@ -9,7 +9,7 @@ from django.db.models import signals
 
 from dref_django.refs import in_templates
 
-from . import serializers
+from . import peers, serializers
 from .integrations import reversion
 from .lifecycle import early_writes, inserts, saving
 from .querysets import DRefManager
@@ -18,6 +18,7 @@ from .querysets import DRefManager
 def connect(model: type[models.Model]) -> None:
     """Connects the signals. The `post_delete` receiver also turns off Django's fast delete, which loads no rows."""
     inserts.install(model)
+    peers.install(model)
     serializers.install()
     reversion.install()
     in_templates.prepare()  # now, since a row makes its ref while a template looks it up

@@ -10,18 +10,17 @@ from django.db import models, router
 from django.utils.html import escape
 
 from dref_django.backends.base import Backend
-from dref_django.backends.recipes import Executor, Flow
+from dref_django.backends.recipes import Executor, Flow, is_in_loop
 from dref_django.core.codecs import Schema
 from dref_django.core.commands import Add, Data, Delete, Read, Reply, Write
-from dref_django.exceptions import DRefError
-from dref_django.refs.base import BaseRef
+from dref_django.refs.base import UNSET, BaseRef, Unset
 from dref_django.refs.counter import Counter
-from dref_django.refs.in_templates import Called, last_called, takes_refs
+from dref_django.refs.in_templates import peek_briefly, takes_refs
 from dref_django.refs.on_commit import CounterOnCommit, FlagOnCommit, OnCommit
 from dref_django.refs.ref import DRef
 from dref_django.rollouts.flag import Flag
 
-from . import row_state
+from . import peers, row_state
 from .integrations import snapshots
 from .lifecycle import early_writes, saving
 from .lifecycle.uncommitted import Uncommitted
@@ -38,19 +37,20 @@ R_co = TypeVar("R_co", covariant=True)
 class RowRef(DRef[T]):
     """A ref that belongs to a field of one row.
 
-    With an instance, templates and f-strings show its value: the staged one, else the one that `with_refs` has loaded,
-    else one that is read now. `get()` and the other operations always use the back end. They raise `UnsavedRow` while
-    the row is not in the database.
+    With an instance, templates and f-strings show its value: the assigned one, else one that is read together with
+    those of the other rows of its query. `get()` and the other operations always use the back end. They raise
+    `UnsavedRow` while the row is not in the database.
     """
 
     def __init__(self, field: DRefField[T], alias: str | None, pk: Any, row: models.Model | None = None) -> None:
+        # Not super(): Counter and Flag take other arguments, and the field has checked the options.
         BaseRef.__init__(
             self, None, field.ref_default, type=field.ref_type, using=field.ref_using, codec=field.ref_codec
         )
         self._field = field
         self._alias = alias
         self._pk = pk
-        self._row = row
+        self._row: Any = row
 
     @property
     def name(self) -> str:
@@ -82,6 +82,16 @@ class RowRef(DRef[T]):
 
     __hash__ = DRef.__hash__
 
+    if not TYPE_CHECKING:  # type checkers go on reporting comparisons
+
+        def __lt__(self, other):
+            """Refs of rows sort by their values, as `|dictsort:"likes"` needs. It would hide a `TypeError`."""
+            if not isinstance(other, RowRef) or self._row is None or other._row is None:
+                self._no_comparison(other)
+            if is_in_loop():  # an async view renders a template
+                return self._value_for_page() < other._value_for_page()
+            return self.loaded < other.loaded
+
     def __reduce__(self) -> Any:
         raise TypeError(f"{self!r} cannot be pickled: take its value, or its row.")
 
@@ -99,23 +109,13 @@ class RowRef(DRef[T]):
 
     def __call__(self) -> T | None:
         """Returns `loaded`, for packages that call each callable attribute of a row. Templates see a normal ref."""
-        if not self._in_template:
-            return self.loaded
-        note = self._note_of_row()
-        if type(note) is Loaded:  # fast path: a list shows this for every row
-            try:
-                value = self._field.decode(note.data)
-            except DRefError:
-                return super().__call__()  # logs it
-            last_called.set(Called(self, value))
-            return value
-        return super().__call__()
+        return super().__call__() if self._in_template else self.loaded
 
     # --- what the instance shows --------------------------------------------------------------------------------
 
     @property
     def is_loaded(self) -> bool:
-        """Whether `loaded` needs no round trip."""
+        """Whether the row itself holds the value, so that `loaded` never needs a round trip."""
         return self._note_of_row() is not None or self._is_unsaved()
 
     @property
@@ -125,20 +125,53 @@ class RowRef(DRef[T]):
 
     @property
     def loaded(self) -> T:
-        """The value that is staged, else the one that `with_refs` has loaded, else the one that is read now.
+        """The value that is assigned, else the one that `with_refs` has loaded, else one that is read.
 
-        The default (None without one) where there is no value, also for a row that is not saved yet.
+        Rows of one query read it together, and use it for a second, or until this process changes it. It is the default
+        (None without one) where there is no value, also for a row that is not saved yet.
         """
+        value = self._at_hand()
+        return self._run(self._read()) if isinstance(value, Unset) else value
+
+    async def aloaded(self) -> T:
+        """`loaded`, reading asynchronously."""
+        value = self._at_hand()
+        return await self._arun(self._read()) if isinstance(value, Unset) else value
+
+    def _at_hand(self) -> T | Unset:
+        """Returns `loaded` if that needs no round trip."""
         note = self._note_of_row()
         if isinstance(note, Loaded):
             return self._field.decode(note.data)
         if note is not None:
             return cast("T", note.value)
-        return self._field.decode(None) if self._is_unsaved() else self._run(self._now())
+        if self._is_unsaved():
+            return self._field.decode(None)
+        if (shared := self._shared()) is not None and (value := shared.current(self._row)) is not None:
+            return self._field.decode(value.data)
+        return UNSET
 
-    async def aloaded(self) -> T:
-        """`loaded`, reading asynchronously."""
-        return self.loaded if self.is_loaded else await self._arun(self._now())
+    def _shared(self) -> peers.SharedValues | None:
+        """The values that the row reads with its peers. None if it reads alone."""
+        if self._row is None or self._waiting() is not None:
+            return None
+        return peers.shared_values(self._row, self._field)
+
+    def _read(self) -> Flow[T]:
+        shared = self._shared()
+        if shared is None:
+            return (yield from self._now())
+        return self._field.decode((yield from shared.read(self._row, self.name)))
+
+    def _value_for_page(self) -> T:
+        """For `in_templates.value_of`. A row that was loaded alone uses the near cache, as a ref without a row does."""
+        value = self._at_hand()
+        if not isinstance(value, Unset):
+            return value
+        shared = self._shared()
+        if shared is None:
+            return cast("T", peek_briefly(self))
+        return self._field.decode(shared.read_for_page(self._row, self.name))
 
     def __str__(self) -> str:
         value = self.loaded
@@ -212,6 +245,7 @@ class RowRef(DRef[T]):
 
     def _note(self, version: int, data: Data | None, left: int | None) -> None:
         """Also replaces the row's loaded value with the one that was read or written, unless the row's is newer."""
+        self._bind().hub.recent.note(self.name)  # also in a transaction: afterwards, a list must read it again
         if self._waiting():
             return  # uncommitted values must not enter the near cache
         super()._note(version, data, left)

@@ -1,8 +1,8 @@
 """Keeps on a model instance the ref values that `save()` has to write, and those that were loaded with the row.
 
 They are kept in Django's cache of prefetched objects and live as long: `refresh_from_db()` removes all of them,
-`refresh_from_db(fields=["views"])` removes one, and a pickled instance includes them. The mapping is replaced, never
-changed, because copies of an instance share it.
+`refresh_from_db(fields=["views"])` removes one, and a pickled instance includes the unwritten ones. The mapping is
+replaced, never changed, because copies of an instance share it.
 """
 
 from __future__ import annotations
@@ -65,6 +65,10 @@ class Loaded(NamedTuple):
     """A copy of the row with another primary key or database must not show this value."""
     version: int
     data: Data | None
+
+    def __reduce__(self) -> Any:
+        """It is not pickled: a cache of rows is not told when a ref changes, and would show the value for ever."""
+        return tuple, ()
 
 
 Note: TypeAlias = Staged | Edited | Loaded

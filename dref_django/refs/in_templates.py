@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import cache
@@ -44,15 +44,26 @@ def refs_as_they_are() -> Iterator[None]:
 
 
 def value_of(ref: Any) -> Any:
-    """Returns a row's loaded value, else the result of `peek`, else None. Also works in a running event loop.
+    """Returns what a row has loaded or reads with its peers, else the result of `peek`, else None.
 
-    A page must neither fail nor hang when the back end is down: the first call waits a second at most, and later calls
-    return defaults at once.
+    It also works in a running event loop. A page must neither fail nor hang when the back end is down: the first call
+    waits a second at most, and later calls return defaults at once.
     """
+    return _or_none(ref, getattr(type(ref), "_value_for_page", peek_briefly))
+
+
+def watch(ref: Any) -> None:
+    """Brings the ref into the near cache, also a row's, which `value_of` may read without that. Does not fail."""
+    _or_none(ref, peek_briefly)
+
+
+def peek_briefly(ref: Any) -> Any:
+    return ref._run_briefly(ref._peek(in_loop=True))
+
+
+def _or_none(ref: Any, read: Callable[[Any], Any]) -> Any:
     try:
-        if getattr(ref, "is_loaded", False):
-            return ref.loaded
-        return ref._run_briefly(ref._peek(in_loop=True))
+        return read(ref)
     except DRefError as error:
         logger.warning("dref: a page shows %r without its value: %s", ref, error)
         return None

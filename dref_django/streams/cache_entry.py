@@ -49,8 +49,8 @@ class Recheck(NamedTuple):
 class CacheEntry:
     """What this process knows of one watched name.
 
-    Only the background loop uses the fields, except `near`, which `peek` reads from any thread. `near` may be ahead of
-    `version` (after a write by this process whose notification has not arrived yet), but never behind it.
+    Only the background loop uses the fields, except `near` and `read_at`, which `peek` uses from any thread. `near` may
+    be ahead of `version` (after a write by this process whose notification has not arrived yet), but never behind it.
     """
 
     name: str
@@ -64,6 +64,8 @@ class CacheEntry:
     near: NearValue | None = None
     readers: list[Reader] = field(default_factory=list)
     peeked: bool = False
+    read_at: int = 0
+    """The hub's `arrivals` at the last `peek`."""
     waiting: list[asyncio.Future[None]] = field(default_factory=list)
     """Done when the entry has moved, or is forgotten."""
     early: dict[int, Notice] = field(default_factory=dict)

@@ -4,7 +4,8 @@ A callback (`on_change`, a signal receiver) that is registered during an import 
 with the first ref operation, request or Celery task of the process, or with `dref_django.start()`.
 
 Listening begins with a snapshot, which is no change. If the snapshot arrives after `on_change` has returned, it may
-contain one: the callback then gets those values that are newer than what it can know, with `gap` set.
+contain one: the callback then gets those values that are newer than what it can know, with `gap` set. If an
+outage has delayed the snapshot, it gets all of them: `peek` has returned defaults meanwhile.
 """
 
 from __future__ import annotations
@@ -77,6 +78,7 @@ class Subscription(Generic[T]):
         self._scheduled = False
         self._closed = False
         self._registered_at = clock()
+        self._bound_at = math.inf
         self._handled = 0  # the highest version that the callback has got, or did not need
         self._known: float | None = math.inf  # a snapshot up to this version is no change; None: not found out yet
         _register(self)
@@ -111,6 +113,7 @@ class Subscription(Generic[T]):
             if self.started is not None:  # it has listened before, in a parent process or on another back end
                 self._known = self._handled or None
             self._hub = hub
+            self._bound_at = clock()
             self._scheduled = False  # a fork has emptied the queue of the callback thread
             self._buffer = self._new_buffer()
             self.started = hub.add(self._buffer, name=self._name, prefix=self._prefix)
@@ -148,10 +151,12 @@ class Subscription(Generic[T]):
         self._schedule()
 
     def _was_missed(self, raw: RawChange) -> bool:
-        """Whether this part of a snapshot was written while the callback was registered, but did not listen."""
+        """Whether the callback needs this part of a snapshot: it follows an outage, or the registration."""
         hub, known = self._hub, self._known
         if not raw.version or hub is None:
             return False
+        if hub.was_away_since(self._bound_at):
+            return True
         if known is None:
             known = self._known = _version_at(hub.backend, self._registered_at)
         return raw.version > known

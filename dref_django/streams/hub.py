@@ -3,8 +3,16 @@
     feed -> notification -> near cache, if it continues what is known -> RawChange -> every reader
                          -> otherwise the name is read again (`resync.py`)
 
-All state belongs to the background loop; other threads enter through `call_soon_threadsafe`. The one exception is
-`CacheEntry.near`, which `peek` reads from any thread, and a writer may move forward (`note`).
+The *feed* is the connection on which notifications arrive. A *reader* is the queue of one callback, stream or page.
+It first gets a *snapshot*, the current values, and then each change. A name is *watched* while it has a reader, or
+while `peek` uses it. Watching takes three steps, in an order that misses no change:
+
+1. The name gets an entry, and the feed is asked to subscribe to it (`_watch`).
+2. The server confirms the subscription, so every later change is announced (`_on_confirmed`).
+3. The value is read. The entry is *known* from then on, and its readers get their snapshot.
+
+All state belongs to the background loop; other threads enter through `call_soon_threadsafe`. The exception is what
+`peek` needs: it reads `CacheEntry.near` from any thread, and a writer may move that forward (`note`).
 """
 
 from __future__ import annotations
@@ -13,7 +21,6 @@ import asyncio
 import logging
 import math
 import time
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
 from enum import StrEnum
 from functools import partial
@@ -22,6 +29,7 @@ from typing import Final
 from dref_django.backends.base import Backend
 from dref_django.backends.identity import store_id
 from dref_django.core import event_loop
+from dref_django.core.clock import clock
 from dref_django.core.commands import Notice, Read, Wake
 from dref_django.core.concurrency.backoff import RETRY
 from dref_django.core.concurrency.futures import Future
@@ -39,7 +47,7 @@ from .subscriptions import FeedSubscriptions, Topic, listen
 logger = logging.getLogger("dref_django")
 
 NEAR_LIMIT: Final = 10_000
-"""Names that stay in the near cache only because of `peek`; the oldest are dropped first."""
+"""Names that stay in the near cache only because of `peek`; the least recently read are dropped first."""
 RECENT: Final = 1.0
 """Seconds for which the answer to a `probe` shows that the server is there."""
 
@@ -56,33 +64,47 @@ status_callbacks: Final[list[Callable[[str, FeedStatus], object]]] = []
 
 
 class Hub:
+    """Connects the feed of one back end with the near cache, the readers, and those who wait for a lease."""
+
     def __init__(self, backend: Backend) -> None:
         self.backend = backend
         self.status = FeedStatus.STALE
-        self.on_other_wake: Callable[[str, str], None] | None = None
-        """Called with (lease, owner) for a wake-up that has no waiter here, as when an operator breaks the lease."""
-        self._resync = Resync(backend, self._on_settled)
-        self._cache = self._resync.cache
-        self.note = self._cache.note
-        self.entries = self._cache.entries
-        """What is watched, by name."""
-        self.prefixes = self._cache.prefixes
-        self._entries_of: dict[Reader, list[CacheEntry]] = {}
-        self._prefixes_of: dict[Reader, list[str]] = {}
-        self._wakers: dict[str, Waker] = {}
-        self._peeked: OrderedDict[str, None] = OrderedDict()  # a dict gets slower at removing its first items
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tasks: list[asyncio.Task[None]] = []
         self._closed = False
-        self._down_since = 0.0
+
+        # What is watched, and for whom.
+        self._resync = Resync(backend, self._on_settled)
+        self._cache = self._resync.cache
+        self.note = self._cache.note
+        self.advance = self._cache.advance
+        self.recent = self._cache.recent
+        self.entries = self._cache.entries
+        """What is watched, by name."""
+        self.prefixes = self._cache.prefixes
+        """The readers of each watched prefix."""
+        self._entries_of: dict[Reader, list[CacheEntry]] = {}
+        self._prefixes_of: dict[Reader, list[str]] = {}
+        self._peeked: dict[str, CacheEntry] = {}
+        self.arrivals = 0
+        """How often a name was added for `peek`. It serves as the clock of `CacheEntry.read_at`."""
+
+        # Who waits for a lease.
+        self._wakers: dict[str, Waker] = {}
+        self.on_other_wake: Callable[[str, str], None] | None = None
+        """Called with (lease, owner) for a wake-up that has no waiter here, as when an operator breaks the lease."""
+        backend.clock.on_move(self._wake_all)
+
+        # Outages.
         self.trouble = ""
         """Why the listener is disconnected; "" while it is connected or was never needed."""
         self.reconnects = 0
+        self._down_since: float | None = None
+        self._recovered_at = -math.inf
         self._unreachable: set[object] = set()
         """The shards for whose unread values `peek` returns the default at once. Reset when the back end responds."""
         self._probed_at: dict[object, float] = {}
         """By shard: when it has last answered a `probe`."""
-        backend.clock.on_move(self._wake_all)
 
     @property
     def listens(self) -> bool:
@@ -91,6 +113,7 @@ class Hub:
 
     @property
     def is_unreachable(self) -> bool:
+        """Whether a read for `peek` has failed, and the back end has not responded since."""
         return bool(self._unreachable)
 
     @property
@@ -98,10 +121,10 @@ class Hub:
         """How many gaps were reported to readers."""
         return self._cache.gaps
 
-    # --- from any thread ----------------------------------------------------------------------------------------
+    # --- from any thread: readers ---------------------------------------------------------------------------------
 
     def start(self) -> asyncio.AbstractEventLoop:
-        """Starts listening unless it does already. Does not wait."""
+        """Starts listening unless it does already. Does not wait. Returns the background loop."""
         if self._loop is None:
             loop = event_loop.get_loop()
             loop.call_soon_threadsafe(self._begin)  # runs twice if two threads race here
@@ -114,33 +137,51 @@ class Hub:
         If the reader is removed or the hub closed before that, it is done without a snapshot.
         """
         loop = self.start()
+        # Joining is apart from waiting, so that a caller who cancels the wait is still subscribed.
         if name is None:
             loop.call_soon_threadsafe(self._join_prefix, reader, prefix)
             return event_loop.submit(self._send_prefix_snapshot(reader, prefix))
         loop.call_soon_threadsafe(self._join_name, reader, name)
-        return event_loop.submit(self._ready(name))
+        return event_loop.submit(self._wait_until_known(name))
 
     def catch_up(self, name: str) -> Future[None] | None:
         """Done when a snapshot is as new as what this process has read or written. Returns None if it is already."""
         entry = self.entries.get(name)
-        near = None if entry is None else entry.near
-        if entry is None or near is None or near.version <= entry.version:
+        if entry is None:
+            return None
+        near = entry.near
+        if near is None or near.version <= entry.version:
             return None
         return event_loop.submit(self._catch_up(entry, near.version))
 
     def subscribed(self, prefix: str) -> Future[None]:
         """After `add`: done when the feed is subscribed to the prefix, so that reading its snapshot begins."""
-        return event_loop.submit(self._subscribed(prefix))
+        return event_loop.submit(self._wait_until_subscribed(prefix))
 
     def remove(self, reader: Reader) -> None:
         """Ends a reader's subscriptions. Changes that are under way may still reach it."""
+        self._call_if_started(partial(self._remove, reader))
+
+    def refresh(self, moved: bool) -> None:
+        """Reads all watched values again. `moved`: from another store, so older versions count, too."""
+        self._call_if_started(partial(self._resync.recheck_all, missed=True, moved=moved))
+
+    def close(self) -> None:
+        """Ends all readers and stops listening."""
+        self._closed = True
+        self._call_if_started(self._end)
+
+    def _call_if_started(self, function: Callable[[], None]) -> None:
+        """Calls the function on the loop. A hub that has never started has nothing to do."""
         if self._loop is not None and not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(self._remove, reader)
+            self._loop.call_soon_threadsafe(function)
+
+    # --- from any thread: peek ------------------------------------------------------------------------------------
 
     def keep_near(self, name: str) -> Future[None]:
         """Watches a name for `peek`. Done when its value is known."""
         self.start().call_soon_threadsafe(self._join_near, name)
-        return event_loop.submit(self._ready(name))
+        return event_loop.submit(self._wait_until_known(name))
 
     def copy_of(self, name: str) -> NearValue | None:
         """Returns the cached value for `peek`, or None. Starts watching the name if it is not watched yet."""
@@ -148,50 +189,63 @@ class Hub:
         if entry is None:
             self.start().call_soon_threadsafe(self._join_near, name)
             return None
+        entry.read_at = self.arrivals
         return entry.near
 
+    # --- from any thread: outages ---------------------------------------------------------------------------------
+
     def has_given_up(self, name: str) -> bool:
-        return self.is_unreachable and not self._unreachable.isdisjoint((None, self.backend.shard(name)))
+        """Whether `give_up` was called for this name's shard, or for a back end whose shards were not known."""
+        if not self._unreachable:
+            return False
+        return None in self._unreachable or self.backend.shard(name) in self._unreachable
 
     def give_up(self, name: str, error: DRefError) -> None:
-        """Records that a read for `peek` failed. Until the back end responds, `peek` does not wait for that shard."""
-        if not self.has_given_up(name):
-            self._unreachable.add(self.backend.shard(name))
-            alias = self.backend.params.alias
-            extra = {"dref_event": "unreachable", "dref_alias": alias}
-            text = "dref: back end %r cannot be reached; peek() returns defaults for what was never read: %s"
-            logger.warning(text, alias, error, extra=extra)
+        """Records that a read for a page or `peek` failed. Until the back end responds, they do not wait for it."""
+        if self.has_given_up(name):
+            return
+        self._unreachable.add(self.backend.shard(name))
+        # The read of this name is retried in the background, and its answer ends the outage (`_on_settled`).
+        self.start().call_soon_threadsafe(self._read_until_answered, name)
+        alias = self.backend.params.alias
+        extra = {"dref_event": "unreachable", "dref_alias": alias}
+        text = "dref: back end %r cannot be reached; peek() returns defaults for what was never read: %s"
+        logger.warning(text, alias, error, extra=extra)
+
+    def was_away_since(self, moment: float) -> bool:
+        """Whether the back end is out of reach, or has been after this `clock()` time."""
+        return bool(self.trouble) or self.is_unreachable or self._recovered_at > moment
 
     def probe(self, name: str | None) -> Future[None] | None:
         """Asks the server of a name (None: any server) whether it is there. Returns None if it has just answered."""
         name = name or store_id.ID
-        if time.monotonic() - self._probed_at.get(self.backend.shard(name), -math.inf) < RECENT:
+        answered_at = self._probed_at.get(self.backend.shard(name), -math.inf)
+        if time.monotonic() - answered_at < RECENT:
             return None
         return event_loop.submit(self._probe(name))
 
+    # --- from any thread: leases ----------------------------------------------------------------------------------
+
     def expect_wake(self, owner: str) -> Waker:
-        """A waker for `owner`, who waits for a lease. Call `forget_wake` afterwards."""
-        waker = self._wakers[owner] = Waker()  # before the start, so that `up` finds it
+        """Returns a waker for `owner`, who waits for a lease. Call `forget_wake` afterwards."""
+        waker = Waker()
+        self._wakers[owner] = waker  # before the start, so that `up` finds it
         self.start()
         return waker
 
     def forget_wake(self, owner: str) -> None:
+        """Records that `owner` waits no longer."""
         self._wakers.pop(owner, None)
 
-    def refresh(self, moved: bool) -> None:
-        """Reads all watched values again. `moved`: from another store, so older versions count, too."""
-        if self._loop is not None and not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(lambda: self._resync.recheck_all(missed=True, moved=moved))
+    def _wake_all(self) -> None:
+        """Wakes all lease waiters, so that they retry."""
+        for waker in list(self._wakers.values()):
+            waker.set()
 
-    def close(self) -> None:
-        """Ends all readers and stops listening."""
-        self._closed = True
-        if self._loop is not None and not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(self._end)
-
-    # --- on the loop: readers ------------------------------------------------------------------------------------
+    # --- on the loop: start and end -------------------------------------------------------------------------------
 
     def _begin(self) -> None:
+        """Makes the feed and starts the hub's tasks. A supervisor restarts each of them after a failure."""
         if self._tasks:
             return
         feed = self.backend.feed(self)
@@ -207,58 +261,93 @@ class Hub:
         }
         for part, (what, run) in work.items():
             supervisor = Supervisor(what, self.backend.params.alias)
-            self._tasks.append(asyncio.create_task(supervisor.arun(run), name=f"dref-{part}"))
+            task = asyncio.create_task(supervisor.arun(run), name=f"dref-{part}")
+            self._tasks.append(task)
 
     def _end(self) -> None:
+        """Stops the tasks, forgets all that is watched, and releases everybody who waits."""
         for task in self._tasks:
             task.cancel()
         self._resync.close()
-        readers = {reader for prefix in self.prefixes.values() for reader in prefix} | self._entries_of.keys()
+
+        readers = set(self._entries_of)
+        for of_prefix in self.prefixes.values():
+            readers.update(of_prefix)
+
+        # Dropping a topic also releases those who wait for its confirmation.
         for entry in list(self.entries.values()):
             self._cache.forget(entry)
             self._subscriptions.drop(Topic(entry.name))
         for prefix in list(self.prefixes):
-            self._subscriptions.drop(Topic(prefix, True))
+            self._subscriptions.drop(Topic(prefix, is_prefix=True))
         self.prefixes.clear()
         self._prefixes_of.clear()
+
         for reader in readers:
             reader.end()
         self._wake_all()
 
+    # --- on the loop: watching a name -----------------------------------------------------------------------------
+
     def _join_name(self, reader: Reader, name: str) -> None:
-        """Registers the reader before its snapshot is there, so that `remove` finds it."""
+        """Registers a reader of one name. It does not wait for the snapshot, so that `remove` finds the reader."""
         if self._closed:
             reader.end()
             return
-        entry = self._watched(name)
-        if entry.known:
+        entry = self._watch(name)
+        if entry.known:  # otherwise the first read sends the snapshot to all readers
             reader.push(self._cache.raw(entry, 0, first=True))
         entry.readers.append(reader)
         self._entries_of.setdefault(reader, []).append(entry)
 
     def _join_near(self, name: str) -> None:
+        """Watches a name for `peek`, and makes room for it if the near cache is full."""
         if self._closed:
             return
-        self._watched(name).peeked = True
-        self._peeked[name] = None
-        while len(self._peeked) > NEAR_LIMIT:
-            oldest = next(iter(self._peeked))
-            del self._peeked[oldest]
-            if (old := self.entries.get(oldest)) is not None:
-                old.peeked = False
-                self._drop_if_unused(old)
+        entry = self._watch(name)
+        entry.peeked = True
+        if name not in self._peeked:
+            if len(self._peeked) >= NEAR_LIMIT:
+                self._make_room()
+            self.arrivals += 1
+        self._peeked[name] = entry
+        entry.read_at = self.arrivals
 
-    def _watched(self, name: str) -> CacheEntry:
+    def _make_room(self) -> None:
+        """Stops keeping some names for `peek`. It drops many at once, so that sorting them is rare."""
+        # Names without a value go first: in an outage, new names must not replace the last values that were seen.
+        by_worth = sorted(self._peeked.values(), key=lambda entry: (entry.known, entry.read_at))
+        count = max(NEAR_LIMIT // 20, 1)
+        for entry in by_worth[:count]:
+            del self._peeked[entry.name]
+            entry.peeked = False
+            self._drop_if_unused(entry)
+
+    def _watch(self, name: str) -> CacheEntry:
         """Returns a name's entry, with its own subscription: a covering prefix may be unsubscribed later."""
         entry = self.entries.get(name)
         if entry is None:
-            entry = self.entries[name] = CacheEntry(name)
-        self._subscriptions.add(topic := Topic(name))
+            entry = CacheEntry(name)
+            self.entries[name] = entry
+        topic = Topic(name)
+        self._subscriptions.add(topic)
+        # The feed may still be subscribed for an earlier entry of this name. No new confirmation comes then.
         if not entry.subscribed and self._subscriptions.is_confirmed(topic):
             self._on_confirmed(topic)
         return entry
 
-    async def _ready(self, name: str) -> None:
+    def _on_confirmed(self, topic: Topic) -> None:
+        """Has a name read now that the feed is subscribed to it. A prefix is read by `_send_prefix_snapshot`."""
+        if topic.is_prefix:
+            return
+        entry = self.entries.get(topic.text)
+        if entry is None:
+            return
+        entry.subscribed = True
+        if self._subscriptions.is_up:  # otherwise the next `up` reads it
+            self._resync.recheck(entry.name, Recheck())
+
+    async def _wait_until_known(self, name: str) -> None:
         """Returns when the value is known, or nobody watches it any more."""
         entry = self.entries.get(name)
         if entry is None:
@@ -268,28 +357,22 @@ class Hub:
             await entry.settled()
 
     async def _catch_up(self, entry: CacheEntry, version: int) -> None:
-        """Prefers the notification: a read would skip changes that other readers want."""
+        """Returns when the entry has reached `version`, or is forgotten."""
+        # A read would skip changes that other readers want. So it comes only if the notification seems lost.
         delay = min(RETRY, self.backend.params.timeout / 2)
         lost = Recheck(gap=True, audit=True)
         reading = asyncio.get_running_loop().call_later(delay, self._resync.recheck, entry.name, lost)
         try:
+            # `near` goes back if the store has lost that version, which then never comes.
             while entry.near is not None and entry.version < min(version, entry.near.version):
                 await entry.settled()
         finally:
             reading.cancel()
 
-    async def _probe(self, name: str) -> None:
-        known = self.entries[name].version if name in self.entries else None  # so that the value is not sent again
-        await self.backend.aexecute([Read(name, known)])
-        self._probed_at[self.backend.shard(name)] = time.monotonic()
-
-    def _on_confirmed(self, topic: Topic) -> None:
-        if not topic.is_prefix and (entry := self.entries.get(topic.text)) is not None:
-            entry.subscribed = True
-            if self._subscriptions.is_up:  # else the next `up` does it
-                self._resync.recheck(entry.name, Recheck())
+    # --- on the loop: watching a prefix ---------------------------------------------------------------------------
 
     def _join_prefix(self, reader: Reader, prefix: str) -> None:
+        """Registers a reader of a prefix, and gives it the values that are known already."""
         if self._closed:
             reader.end()
             return
@@ -298,70 +381,130 @@ class Hub:
                 reader.push(self._cache.raw(entry, 0, first=True))
         self.prefixes.setdefault(prefix, []).append(reader)
         self._prefixes_of.setdefault(reader, []).append(prefix)
+        # While the reader is starting, a name that is seen for the first time belongs to its snapshot.
         self._cache.starting.append(reader)
-        self._subscriptions.add(Topic(prefix, True))
+        self._subscriptions.add(Topic(prefix, is_prefix=True))
 
-    async def _subscribed(self, prefix: str) -> None:
-        await self._subscriptions.confirmed(Topic(prefix, True))
+    async def _wait_until_subscribed(self, prefix: str) -> None:
+        """Returns when the feed is connected and subscribed to the prefix, or nobody watches it any more."""
+        await self._subscriptions.confirmed(Topic(prefix, is_prefix=True))
 
     async def _send_prefix_snapshot(self, reader: Reader, prefix: str) -> None:
+        """Reads all names of the prefix, which gives the reader the rest of its snapshot."""
         if reader not in self.prefixes.get(prefix, ()):
             return
         try:
-            await self._subscribed(prefix)
-            if reader in self.prefixes.get(prefix, ()):
+            await self._wait_until_subscribed(prefix)
+            if reader in self.prefixes.get(prefix, ()):  # it may have been removed meanwhile
                 await self._resync.scan(prefix)
         finally:
             if reader in self._cache.starting:
                 self._cache.starting.remove(reader)
 
+    # --- on the loop: no longer watching --------------------------------------------------------------------------
+
     def _remove(self, reader: Reader) -> None:
+        """Takes a reader off its prefixes and names, and stops watching what only it has needed."""
         for prefix in self._prefixes_of.pop(reader, ()):
             readers = self.prefixes[prefix]
             readers.remove(reader)
             if not readers:
-                del self.prefixes[prefix]
-                self._subscriptions.drop(Topic(prefix, True))
-                for entry in self.entries.under(prefix):
-                    self._drop_if_unused(entry)
+                self._drop_prefix(prefix)
         for entry in self._entries_of.pop(reader, ()):
             if reader in entry.readers:
                 entry.readers.remove(reader)
             self._drop_if_unused(entry)
 
+    def _drop_prefix(self, prefix: str) -> None:
+        """Stops watching a prefix, and the names that were watched only through it."""
+        del self.prefixes[prefix]
+        self._subscriptions.drop(Topic(prefix, is_prefix=True))
+        for entry in self.entries.under(prefix):
+            self._drop_if_unused(entry)
+
     def _drop_if_unused(self, entry: CacheEntry) -> None:
-        if entry.readers or entry.peeked or self.entries.get(entry.name) is not entry:
+        """Ends the subscription of a name that neither a reader nor `peek` needs."""
+        if entry.readers or entry.peeked:
+            return
+        if self.entries.get(entry.name) is not entry:  # it was dropped before, and the name may have a new entry
             return
         self._subscriptions.drop(Topic(entry.name))
-        if not self._cache.has_prefix(entry.name):
+        if not self._cache.has_prefix(entry.name):  # readers of a prefix still need the entry
             self._cache.forget(entry)
 
-    # --- on the loop: the sink of the feed ----------------------------------------------------------------------
+    # --- on the loop: outages -------------------------------------------------------------------------------------
 
-    def up(self, epoch: str) -> None:
-        began = self._cache.epoch == ""
-        moved = not began and self._cache.epoch != epoch
-        if self._down_since:
-            away = time.monotonic() - self._down_since
-            effect = "watchers are notified of missed changes"
-            if moved:
-                effect = "the server has restarted or is another one, so watched values are read again"
-            alias = self.backend.params.alias
-            extra = {"dref_event": "reconnected", "dref_alias": alias, "dref_seconds": round(away, 3)}
-            logger.warning("dref: back end %r reconnected after %.1f s: %s", alias, away, effect, extra=extra)
-            self._down_since = 0.0
-            self.reconnects += 1
+    def _read_until_answered(self, name: str) -> None:
+        """Has a name read, whether or not it is watched already."""
+        if name in self.entries:
+            self._resync.recheck(name, Recheck())
+        else:
+            self._join_near(name)
+
+    async def _probe(self, name: str) -> None:
+        """Reads a name only to see that its server answers."""
+        known_version = None
+        if name in self.entries:  # with its version, the value is not sent again
+            known_version = self.entries[name].version
+        await self.backend.aexecute([Read(name, known_version)])
+        self._probed_at[self.backend.shard(name)] = time.monotonic()
+
+    def _on_settled(self) -> None:
+        """Called when no read is pending. If the feed is connected as well, all copies are up to date."""
+        if self._subscriptions.is_up:
+            self._end_outage()
+            self._change_status(FeedStatus.READY)
+
+    def _end_outage(self) -> None:
+        """Records that the back end responds."""
+        if self.trouble or self._unreachable:
+            self._recovered_at = clock()
         self.trouble = ""
         self._unreachable.clear()
+
+    def _change_status(self, status: FeedStatus) -> None:
+        """Sets the status, and calls `status_callbacks` if it is new."""
+        if status is not self.status:
+            self.status = status
+            for callback in status_callbacks:
+                callback(self.backend.params.alias, status)
+
+    # --- on the loop: called by the feed --------------------------------------------------------------------------
+
+    def up(self, epoch: str) -> None:
+        """The feed has connected. Another `epoch` than before means that the server may have lost writes."""
+        is_first = self._cache.epoch == ""
+        has_moved = not is_first and self._cache.epoch != epoch
+        self._report_reconnect(has_moved)
+        self._end_outage()
         self._cache.epoch = epoch
-        self._resync.recheck_all(missed=True, moved=moved, prefixes=not began)  # at first, readers scan for snapshots
+
+        # Changes were missed while the feed was down. At the first connect, readers scan their prefixes themselves.
+        self._resync.recheck_all(missed=True, moved=has_moved, prefixes=not is_first)
         self._subscriptions.up()
-        self._wake_all()  # their wake-ups may have been sent while we were disconnected
-        if not began:
+        self._wake_all()  # the wake-ups of waiters may have been missed, too
+
+        # After an interruption, the server may have forgotten our leases, or be another store.
+        if not is_first:
             self.backend.verify_leases()
             self._check_store()
 
+    def _report_reconnect(self, has_moved: bool) -> None:
+        """Logs and counts a reconnect, if the feed was connected before."""
+        if self._down_since is None:
+            return
+        away = time.monotonic() - self._down_since
+        self._down_since = None
+        self.reconnects += 1
+        effect = "watchers are notified of missed changes"
+        if has_moved:
+            effect = "the server has restarted or is another one, so watched values are read again"
+        alias = self.backend.params.alias
+        extra = {"dref_event": "reconnected", "dref_alias": alias, "dref_seconds": round(away, 3)}
+        logger.warning("dref: back end %r reconnected after %.1f s: %s", alias, away, effect, extra=extra)
+
     def down(self, reason: str) -> None:
+        """The feed has lost its connection, or has failed to connect. Only the former is logged."""
         if self._subscriptions.is_up:
             self._down_since = time.monotonic()
             alias = self.backend.params.alias
@@ -371,37 +514,25 @@ class Hub:
         self._change_status(FeedStatus.STALE)
         self._subscriptions.down()
 
-    def _on_settled(self) -> None:
-        if self._subscriptions.is_up:
-            self._unreachable.clear()
-            self._change_status(FeedStatus.READY)
-
-    def _change_status(self, status: FeedStatus) -> None:
-        if status is not self.status:
-            self.status = status
-            for callback in status_callbacks:
-                callback(self.backend.params.alias, status)
-
     def notice(self, notices: Sequence[Notice]) -> None:
+        """The feed has received notifications of changes."""
         for notice in notices:
-            if notice.name == store_id.ID:
+            if notice.name == store_id.ID:  # another process has seen a loss, or has accepted one
                 self._check_store()
             self._cache.notice(notice)
 
-    def _check_store(self) -> None:
-        if self.backend.guard is not None:
-            self.backend.guard.check_soon()
-
     def wake(self, wake: Wake) -> None:
-        if (waker := self._wakers.get(wake.owner)) is not None:
+        """The feed has received a wake-up for the owner of a lease, or for somebody who waits for one."""
+        waker = self._wakers.get(wake.owner)
+        if waker is not None:
             waker.set()
         elif self.on_other_wake is not None:
             self.on_other_wake(wake.name, wake.owner)
 
-    def _wake_all(self) -> None:
-        """Wakes all lease waiters, so that they retry."""
-        for waker in list(self._wakers.values()):
-            waker.set()
+    def _check_store(self) -> None:
+        """Has the guard check in the background whether the store has lost values."""
+        if self.backend.guard is not None:
+            self.backend.guard.check_soon()
 
 
 get_hub: Final = lifecycle.PerBackend(lifecycle.Stage.STREAMS, Hub, on_discard=Hub.close)

@@ -20,6 +20,7 @@ from dref_django.core.splices import apply_splice
 
 from .cache_entry import CacheEntry, NearValue, Recheck
 from .change import RawChange, Reader
+from .recent import RecentNames
 
 EARLY_WAIT: Final = 0.1
 """Seconds that a notification waits for the one before it, on back ends that do not keep their order."""
@@ -28,7 +29,7 @@ EXPIRY_SLACK: Final = 0.002
 
 
 class NearCache:
-    """Used on the background loop only, except `note`."""
+    """Used on the background loop only, except `note` and `advance`."""
 
     def __init__(self, clock: Clock, ordered: bool, recheck: Callable[[str, Recheck], None]) -> None:
         self.entries: NameMap[CacheEntry] = NameMap()
@@ -39,6 +40,7 @@ class NearCache:
         self._setbacks = 0
         self.gaps = 0
         """How many gaps were reported to readers."""
+        self.recent = RecentNames()
         self._clock = clock
         self._ordered = ordered
         self._recheck = recheck
@@ -163,6 +165,7 @@ class NearCache:
         if entry.announced <= version or backwards:
             entry.announced = 0
         self.set_near(entry, left, force=backwards)
+        self.recent.note(entry.name)
         raw = self.raw(entry, base, gap=gap, first=first)
         change = raw._replace(first=False)
         named = len(entry.readers)
@@ -198,7 +201,13 @@ class NearCache:
                 entry.near = NearValue.of(entry.version, entry.data, left, self._clock.monotonic())
 
     def note(self, name: str, version: int, data: Data | None, left: int | None) -> None:
-        """From any thread: a read or write of this process saw this version, so `peek` must not return an older one."""
+        """From any thread: a read or write of this process saw this version, so no copy may show an older one."""
+        self.recent.note(name)
+        if name in self.entries:
+            self.advance(name, version, data, left)
+
+    def advance(self, name: str, version: int, data: Data | None, left: int | None) -> None:
+        """From any thread: moves what `peek` returns forward to this version, if the name is watched."""
         entry = self.entries.get(name)
         if entry is None:
             return

@@ -184,6 +184,19 @@ class TestRules:
             line.confirming.open()
             assert heard.next().value == 5
 
+    def test_callback_from_an_outage_gets_the_value_when_the_server_is_back(self, line, heard: Heard) -> None:
+        line.send([Write("n", 7)], time.time_ns() // 1000 - int(FOR_EVER * 1e6), PATIENCE)
+        Counter("other").peek()
+        line.cut()
+        settle()
+        with Counter("n").on_change(heard):
+            line.restore()
+            change = heard.next()
+        assert (change.value, change.gap) == (7, True)
+        with Counter("n").on_change(heard):
+            drained()
+            assert heard.changes.empty()
+
     def test_change_right_after_the_start_is_not_taken_for_the_start(self, line: ScriptedBackend, heard: Heard) -> None:
         """The callback's thread is busy while snapshot and change arrive: they conflate, and it is a change."""
         counter = Counter("n")

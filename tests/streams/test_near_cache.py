@@ -185,6 +185,26 @@ class TestStaleness:
             counter.increment()
         assert [counter.peek() for counter in counters] == [1, 2, 3, 4, 5, 6]
 
+    def test_name_that_is_read_often_outlasts_any_number_of_others(self, line, monkeypatch) -> None:
+        monkeypatch.setattr(hub, "NEAR_LIMIT", 4)
+        is_open = Flag("is_open")
+        is_open.set(True)
+        for number in range(12):
+            assert Flag("is_open").peek()
+            assert Counter(f"n{number}").peek() == Counter(f"n{number}").peek() == 0
+            assert "is_open" in hub.get_hub(line).entries
+
+    def test_names_that_cannot_be_read_in_an_outage_replace_no_known_value(self, line, monkeypatch) -> None:
+        monkeypatch.setattr(hub, "NEAR_LIMIT", 4)
+        is_open = Flag("is_open")
+        is_open.set(True)
+        assert is_open.peek()
+        line.cut()
+        for number in range(12):
+            hub.get_hub(line).copy_of(f"n{number}")
+        settle()
+        assert "is_open" in hub.get_hub(line).entries
+
     def test_write_whose_notice_is_on_its_way_is_not_taken_back_by_an_older_one(self, line: ScriptedBackend) -> None:
         counter = Counter("n")
         counter.peek()

@@ -1,0 +1,205 @@
+"""Lets the rows of one query, called peers, read a ref field together when the first of them shows it.
+
+Django passes the same list of column names to `from_db` for all rows of a query, so that list tells which rows belong
+together: with any manager, `select_related`, `prefetch_related` and `raw`. Their values are not watched. They are used
+for `FRESH` seconds, and only until this process knows better, so rows that live long still show current values.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cache, partial, wraps
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from django.db import models
+
+from dref_django import backends
+from dref_django.backends.recipes import Await, Flow, drive, is_in_loop, run
+from dref_django.core import event_loop
+from dref_django.core.commands import Data, Read, Reply
+from dref_django.core.process.lifecycle import same_process
+from dref_django.exceptions import DRefError, InvalidName, Unavailable
+from dref_django.refs import unit_of_work
+from dref_django.refs.base import LONGEST_BLOCK
+from dref_django.streams.hub import get_hub
+
+from .row_state import Key, key_of
+
+if TYPE_CHECKING:
+    from .definitions import DRefField
+
+MOST: Final = 250
+"""Rows that read together. A longer query has several groups, so that `iterator()` keeps its memory flat."""
+FRESH: Final = 1.0
+"""Seconds for which a value is used."""
+
+
+class Peers:
+    """Up to `MOST` rows of one query. The rows keep this object alive, but it keeps no row alive."""
+
+    __slots__ = ("__weakref__", "columns", "fields", "is_list", "rows")
+
+    def __init__(self, columns: object, *, is_list: bool) -> None:
+        self.columns = columns  # keeps its id from being reused
+        self.is_list = is_list
+        """Whether the query has returned more than one row."""
+        self.rows: list[weakref.ref[models.Model]] = []
+        self.fields: dict[str, SharedValues] = {}
+
+    def __reduce__(self) -> Any:
+        """A row that is pickled or deep-copied has no peers, and so carries no values."""
+        return tuple, ()
+
+
+class Value(NamedTuple):
+    name: str
+    data: Data | None
+    read: int
+    """The number of the read; see `RecentNames`."""
+    until: float
+    """On the back end's monotonic clock."""
+
+
+class SharedValues:
+    """The values of one field for a group of peers."""
+
+    def __init__(self, field: DRefField[Any], rows: list[weakref.ref[models.Model]]) -> None:
+        self.generation = backends.generation
+        self.backend = backends.get_backend(field.ref_using)
+        self.values: dict[Key, Value] = {}
+        self._hub = get_hub(self.backend)
+        self._field = field
+        self._rows = rows
+        self._reads_singly = False
+
+    def current(self, row: models.Model) -> Value | None:
+        """Returns the row's value, unless it has to be read."""
+        value = self.values.get(key_of(row))
+        if value is None or self._hub.recent.outdates(value.name, value.read):
+            return None
+        return value if self.backend.clock.monotonic() < value.until else None
+
+    def read(self, row: models.Model, name: str) -> Flow[Data | None]:
+        """Reads the row's ref, whose name is given, with those of all peers that have no current value."""
+        key = key_of(row)
+        if not self._reads_singly:
+            # Tasks that ask while this read is under way, as in `gather()`, must not each read all rows.
+            self._reads_singly = True
+            is_damaged = False
+            try:
+                return (yield from self._fetch({**self._lacking(), key: name}))[key]
+            except Unavailable:
+                raise
+            except DRefError:  # one damaged value must not fail the other rows
+                is_damaged = True
+            finally:
+                self._reads_singly = is_damaged
+        return (yield from self._fetch({key: name}))[key]
+
+    def read_for_page(self, row: models.Model, name: str) -> Data | None:
+        """Like `read`, but waits only briefly. While the back end is away, returns the last data seen, or None."""
+        if not self._hub.has_given_up(name):
+            try:
+                return run(self.read(row, name), self._send_briefly)
+            except Unavailable as error:
+                self._hub.give_up(name, error)
+        entry = self._hub.entries.get(name)
+        last = (entry and entry.near) or self.values.get(key_of(row))
+        return None if last is None else last.data
+
+    def _send_briefly(self, reads: Any) -> Any:
+        limit = min(LONGEST_BLOCK, self.backend.params.timeout / 2)
+        if not is_in_loop():
+            return self.backend.execute(reads, timeout=limit)
+
+        def wait() -> Flow[Any]:  # the blocking client cannot connect on an event loop
+            return (yield Await(event_loop.submit(self.backend.aexecute(reads)), "reading the values of rows", limit))
+
+        return drive(self.backend, wait(), in_loop=True)
+
+    def _lacking(self) -> dict[Key, str]:
+        """Returns the names of the refs of those peers that are still in use and have no current value."""
+        names = {}
+        namer = cache(self._field.pattern.namer)
+        for reference in self._rows:
+            row = reference()
+            if row is not None and row.pk is not None and self.current(row) is None:
+                with suppress(InvalidName):  # that row raises it when it is asked
+                    names[key_of(row)] = namer(self._field.database_of(row))(row.pk)
+        return names
+
+    def _fetch(self, names: dict[Key, str]) -> Flow[dict[Key, Data | None]]:
+        number = self._hub.recent.begin_read()
+        replies: list[Reply] = yield [Read(name) for name in names.values()]
+        now = self.backend.clock.monotonic()
+        found = {}
+        for (key, name), reply in zip(names.items(), replies, strict=True):
+            seconds = FRESH if reply.left is None else min(FRESH, reply.left / 1e6)
+            self.values[key] = Value(name, reply.data, number, now + seconds)
+            self._hub.advance(name, reply.version, reply.data, reply.left)
+            found[key] = reply.data
+        return found
+
+
+def shared_values(row: models.Model, field: DRefField[Any]) -> SharedValues | None:
+    """Returns None for a row that was loaded alone, and in a transaction of refs, which must see each read."""
+    peers: Peers | None = getattr(row._state, "ref_peers", None)
+    if not peers or not peers.is_list or unit_of_work.current.get() is not None:
+        return None
+    shared = peers.fields.get(field.name)
+    if shared is None or shared.generation != backends.generation or not same_process[0]:
+        shared = SharedValues(field, peers.rows)
+        peers.fields[field.name] = shared
+    return None if shared.backend.supports_join and shared.backend.is_joined() else shared
+
+
+# --- what a model with ref fields gets ----------------------------------------------------------------------------
+
+_newest: Final[weakref.WeakValueDictionary[int, Peers]] = weakref.WeakValueDictionary()
+"""The newest group of each query, by the id of its list of column names."""
+_installed: Final[weakref.WeakSet[type[models.Model]]] = weakref.WeakSet()
+
+
+def install(model: Any) -> None:
+    """Extends the model's `from_db` and `refresh_from_db`, as a mixin would. Called for each ref field."""
+    if _installed.isdisjoint(model.__mro__):
+        _installed.add(model)
+        model.from_db = classmethod(_joining(model))
+        model.refresh_from_db = _forgetting(model)
+
+
+def _joining(model: Any) -> Callable[..., Any]:
+    own = vars(model).get("from_db")
+
+    def from_db(cls: Any, db: str, field_names: Any, *args: Any, **kwargs: Any) -> Any:
+        make = super(model, cls).from_db if own is None else own.__get__(None, cls)
+        row = make(db, field_names, *args, **kwargs)
+        peers = _newest.get(id(field_names))
+        if peers is None or len(peers.rows) >= MOST:
+            peers = Peers(field_names, is_list=peers is not None)
+            _newest[id(field_names)] = peers
+        else:
+            peers.is_list = True
+        peers.rows.append(weakref.ref(row))
+        row._state.ref_peers = peers
+        return row
+
+    return from_db
+
+
+def _forgetting(model: Any) -> Callable[..., Any]:
+    own = vars(model).get("refresh_from_db")
+
+    @wraps(model.refresh_from_db)
+    def refresh_from_db(self: Any, *args: Any, **kwargs: Any) -> Any:
+        refresh = super(model, self).refresh_from_db if own is None else partial(own, self)
+        result = refresh(*args, **kwargs)
+        # Whichever fields were named: to forget a value costs one read at most.
+        if peers := getattr(self._state, "ref_peers", None):
+            for shared in list(peers.fields.values()):
+                shared.values.pop(key_of(self), None)
+        return result
+
+    return refresh_from_db

@@ -263,7 +263,7 @@ class TestSorting:
 @pytest.mark.trial
 def test_in_an_outage_lists_show_what_is_known_and_leave_the_flags_alone(request, monkeypatch):
     monkeypatch.setattr(peers, "LONGEST_BLOCK", 1)
-    with RedisServer() as server, installed(make("redis", request, options={"URL": server.url})) as backend:
+    with RedisServer() as server, installed(make("redis", request, options={"URL": server.url}, timeout=2)) as backend:
         is_open, rows = Flag("is_open"), made(5)
         is_open.set(True)
         assert is_open.peek()

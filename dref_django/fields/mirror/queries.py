@@ -1,0 +1,79 @@
+"""What the name of a ref field stands for in a query: its mirrored column, or an error that says what to do."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Any
+
+from django.core.exceptions import FieldError
+from django.db.models.expressions import Col
+
+from dref_django import backends
+from dref_django.backends import settings as conf
+
+if TYPE_CHECKING:
+    from dref_django.fields.definitions import DRefField
+
+    from .columns import Columns
+
+
+def column_of(field: DRefField[Any], alias: str, output_field: Any = None) -> Col:
+    """The result of the field's `get_col`."""
+    if field.columns is not None:
+        if conf.is_replaced_in_tests():
+            return _CurrentColumn(alias, field.columns.value)
+        return field.columns.value.get_col(alias)
+    if output_field is not None:  # a filter
+        raise _no_column(field)
+    return _MissingColumn(alias, field)
+
+
+def _no_column(field: Any) -> FieldError:
+    cure = f"Load the rows and use row.{field.name}.get()"
+    if field.column_class is not None:
+        cure += ", or declare the field with mirror=True"
+    return FieldError(f"{field} has no column: the database cannot filter, sort or select by it. {cure}.")
+
+
+class _MissingColumn(Col):
+    """Raises when the query runs. `values()` would replace an earlier error by a list of choices that has this name."""
+
+    def as_sql(self, compiler: Any, connection: Any) -> Any:
+        raise _no_column(self.target)
+
+
+class _CurrentColumn(Col):
+    """In a project's tests no flusher runs, since its thread would not see their rows. Each query does its work."""
+
+    def as_sql(self, compiler: Any, connection: Any) -> Any:
+        if self._is_compared(compiler):
+            target: Any = self.target
+            _bring_up_to_date(target.columns, connection)
+        return super().as_sql(compiler, connection)
+
+    def _is_compared(self, compiler: Any) -> bool:
+        return True
+
+
+class ColumnByOwnName(_CurrentColumn):
+    """`score_mirror` in tests, as django-filter names it. Loading or saving a row must not compare the whole table."""
+
+    def _is_compared(self, compiler: Any) -> bool:
+        return compiler.select is not None  # the SELECT list is done, so this is a filter or an ordering
+
+
+def _bring_up_to_date(columns: Columns, connection: Any) -> None:
+    from .comparison import Comparison, MirrorSource  # they import this module
+    from .writer import ColumnWriter
+
+    backend = backends.get_backend(columns.field.ref_using)
+    source = MirrorSource(columns, [connection.alias])
+    comparison = Comparison(backend, source, connection.alias, reset_missing=True)
+    # The site would not make these queries, so assertNumQueries() must not count them.
+    log = connection.queries_log
+    connection.queries_log = deque(maxlen=log.maxlen)
+    try:
+        for found in iter(comparison.next_page, None):
+            ColumnWriter(columns).update(connection.alias, found.targets)
+    finally:
+        connection.queries_log = log

@@ -70,7 +70,9 @@ class KeptLocks:
                 [call for user in (scope, *users) for call in list(user.calls)], partial(release, may_block)
             )
 
-        transactions.in_own_thread(partial(transaction_end.after_all, transactions.connections, ended))
+        # Hooks from inside the block find the lock free: they may start a task that needs it, or wait for one.
+        hook = partial(transaction_end.after_all, transactions.connections, ended, behind=scope.earlier_hooks)
+        transactions.in_own_thread(hook)
         for key, held in kept:
             if not held.released:  # it is, if the connection was closed during the block
                 self.handles[key] = (*self.handles.get(key, ()), held)

@@ -19,6 +19,7 @@ from django.db import transaction
 
 from dref_django.backends.recipes import Flow
 from dref_django.core.clock import Duration
+from dref_django.core.hooks.transaction_end import mark_as_change
 from dref_django.exceptions import Conflict, OutcomeUnknown, Unavailable
 
 from . import unit_of_work
@@ -112,6 +113,7 @@ def after_commit(ref: Runs, method: str, flow: Flow[Any], using: str | None, rob
             ref._run(flow)
 
     apply.__qualname__ = title  # Django logs this name if the hook raises
+    mark_as_change(apply)
     transaction.on_commit(apply, using=using, robust=robust)
 
 
@@ -153,11 +155,20 @@ class OnCommit(Generic[T]):
 class CounterOnCommit(OnCommit[int]):
     _ref: Counter | BufferedCounter
 
-    def increment(self, amount: int = 1) -> None:
-        self._later("increment", self._ref._add(amount))
+    def increment(self, amount: int = 1, *, ttl: Duration | None = None, ceiling: None = None) -> None:
+        self._refuse_bound("increment", "ceiling", ceiling)
+        self._later("increment", self._ref._add(amount, ttl=ttl))
 
-    def decrement(self, amount: int = 1) -> None:
-        self._later("decrement", self._ref._add(-checked_amount(self._ref.name, amount)))
+    def decrement(self, amount: int = 1, *, ttl: Duration | None = None, floor: None = None) -> None:
+        self._refuse_bound("decrement", "floor", floor)
+        self._later("decrement", self._ref._add(-checked_amount(self._ref.name, amount), ttl=ttl))
+
+    def _refuse_bound(self, method: str, option: str, bound: object) -> None:
+        if bound is not None:
+            raise TypeError(
+                f"on_commit().{method}() cannot take {option}=: the database would have committed before the counter "
+                f"could refuse. Call {method}({option}={bound!r}) itself, as the last step inside atomic()."
+            )
 
 
 class FlagOnCommit(OnCommit[bool]):

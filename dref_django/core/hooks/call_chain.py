@@ -20,51 +20,72 @@ from typing import Any, Final, TypeAlias
 
 from asgiref.sync import AsyncToSync, SyncToAsync
 from django.conf import settings
+from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
-from .transaction_end import before_every_commit, open_transactions
+from . import transaction_end
 
 Place: TypeAlias = "tuple[threading.Thread, asyncio.Task[Any] | None]"
+"""Where code runs: a thread and, on an event loop, the task."""
 
 
 # --- who waits for whom ---------------------------------------------------------------------------------------------
 
 _callers: Final[dict[Place, tuple[Place, ...]]] = {}
+"""For each place that runs a call through asgiref, the `call_chain` of its caller."""
 
 
 def here() -> Place:
-    """The current thread and, inside a loop, the task. Not their ids, because ids are reused."""
+    """Returns the current thread and task. Not their ids, because ids are reused."""
     if asyncio._get_running_loop() is None:
         return threading.current_thread(), None
     return threading.current_thread(), asyncio.current_task()
 
 
 def call_chain() -> tuple[Place, ...]:
-    """This place, then those that have called it through `sync_to_async`, `async_to_sync` and `asyncio.wait_for`."""
+    """Returns this place, then those that have called it through asgiref or `asyncio.wait_for`, the nearest first."""
     chain = [here()]
     thread, task = chain[0]
-    while task is not None and (task := _waiting_for(task)) is not None and (thread, task) not in chain:
+    # Follow `wait_for` from task to task within this thread.
+    while task is not None:
+        task = _waiting_for(task)
+        if task is None or (thread, task) in chain:
+            break
         chain.append((thread, task))
+    # The last of these tasks may have been called from another thread.
     return (*chain, *_callers.get(chain[-1], ()))
 
 
 def _waiting_for(task: Any) -> asyncio.Task[Any] | None:
-    """The task that awaits `wait_for(task)`. From Python 3.12 on, `wait_for` runs a coroutine in the caller's task."""
+    """Returns the task that awaits `wait_for(task)`, if any."""
     if sys.version_info >= (3, 12):
-        return None
-    for callback, _ in getattr(task, "_callbacks", None) or ():
-        if isinstance(callback, partial) and callback.func is vars(asyncio.tasks)["_release_waiter"]:
-            for wake, _ in getattr(callback.args[0], "_callbacks", None) or ():
-                if isinstance(waiting := getattr(wake, "__self__", None), asyncio.Task):
-                    return waiting
+        return None  # there `wait_for` runs a coroutine in the caller's own task
+    # `wait_for` makes a future, the waiter, and gives the inner task a callback that completes it.
+    release_waiter = vars(asyncio.tasks)["_release_waiter"]
+    for callback in _done_callbacks(task):
+        if not isinstance(callback, partial) or callback.func is not release_waiter:
+            continue
+        # The task that awaits the waiter has given it a method of its own as a callback.
+        waiter = callback.args[0]
+        for wake_up in _done_callbacks(waiter):
+            owner = getattr(wake_up, "__self__", None)
+            if isinstance(owner, asyncio.Task):
+                return owner
     return None
+
+
+def _done_callbacks(future: object) -> list[Any]:
+    entries = getattr(future, "_callbacks", None) or ()
+    return [callback for callback, _context in entries]
 
 
 @contextmanager
 def _called_by(chain: tuple[Place, ...]) -> Iterator[None]:
+    """Records, for the length of the block, that `chain` waits for this place."""
     place = here()
-    before = _callers.get(place)  # a thread that waits in `async_to_sync` runs further calls meanwhile
+    # Calls can nest in one place: a thread that waits in `async_to_sync` runs further calls of `sync_to_async`.
+    before = _callers.get(place)
     _callers[place] = chain
     try:
         yield
@@ -86,8 +107,10 @@ class ThreadCall(Future[None]):
         self.task = asyncio.current_task()
         """The task that awaits it; None when that has given up."""
         self.place: Place | None = None
+        """Where its function runs; None until that has begun."""
 
     def is_abandoned(self) -> bool:
+        """Whether the task that made the call no longer waits for it, or is being cancelled."""
         task = self.task
         return task is None or task.cancelling() > 0
 
@@ -99,23 +122,37 @@ class Block:
         self.place = here()
         self.is_open = True
         self.calls: set[ThreadCall] = set()
+        """The calls that work for the block and are not done."""
+        self.earlier_hooks: transaction_end.Positions = {}
+        """Where the lists of commit hooks ended when the block began."""
 
     def open(self) -> None:
+        """Makes this the innermost block of the current context."""
         _follow_blocks()
         _blocks.set((*map(weakref.ref, blocks()), weakref.ref(self)))
-        _guard_commits()
+        if not settings.configured:
+            return
+        own = connections.all(initialized_only=True)
+        transaction_end.before_every_commit(own, _check_commit)
+        # Async code has no transactions of its own, but runs in those of the thread that waits for it.
+        lent = _lent.get()
+        if lent is not None and lent.is_lent:
+            own = [*own, *lent.connections]
+        self.earlier_hooks = transaction_end.positions(own)
 
     def close(self, error: BaseException | None) -> None:
-        """Removes the calls that no longer belong to this block.
+        """Ends the block, and removes the calls that no longer belong to it.
 
         After a normal end, that is each call that a task still awaits: the body has left that task running on purpose.
-        Nor is it when a generator is closed: such calls are those of the code that iterated over it.
+        They are also removed when a generator is closed, since the code that iterated over it has made them.
         """
         self.is_open = False
         # No `reset`: a generator may be closed in another context than the one that entered.
         _blocks.set(tuple(weakref.ref(block) for block in blocks() if block is not self))
         if self.calls and (error is None or isinstance(error, GeneratorExit)):
-            self.calls.difference_update([call for call in list(self.calls) if not call.is_abandoned()])
+            # Over a copy, because other threads remove their calls when they finish.
+            still_awaited = [call for call in list(self.calls) if not call.is_abandoned()]
+            self.calls.difference_update(still_awaited)
 
     def covers(self, chain: Sequence[Place]) -> bool:
         """Whether the code with this `call_chain` is the block's body, or was called by it."""
@@ -127,8 +164,10 @@ class Block:
 
     def is_running_elsewhere(self) -> bool:
         """Whether a thread other than the caller's may still work for the block."""
+        if self.calls:
+            return True
         thread = self.place[0]
-        return bool(self.calls) or (thread is not threading.current_thread() and thread.is_alive())
+        return thread is not threading.current_thread() and thread.is_alive()
 
     def check_commit(self) -> None:
         """Raises if the database transactions of the block's work must not commit any more."""
@@ -139,17 +178,26 @@ _blocks: Final[ContextVar[tuple[weakref.ref[Block], ...]]] = ContextVar("dref_bl
 
 
 def blocks() -> list[Block]:
-    """The blocks that the current code was started in and that still have work, the outermost first."""
-    return [block for each in _blocks.get() if (block := each()) is not None and (block.is_open or block.calls)]
+    """Returns the blocks that the current code was started in and that still have work, the outermost first."""
+    found = []
+    for reference in _blocks.get():
+        block = reference()
+        if block is not None and (block.is_open or block.calls):
+            found.append(block)
+    return found
 
 
 def _guard_commits(**_: object) -> None:
-    """Called where work for a block begins in a thread, and when a thread connects to a database."""
+    """Makes this thread's connections ask the blocks before they commit.
+
+    Called when a call of `sync_to_async` begins to work for a block, and when a thread connects to a database.
+    """
     if _blocks.get() and settings.configured:
-        before_every_commit(_check_commit)
+        transaction_end.before_every_commit(connections.all(initialized_only=True), _check_commit)
 
 
 def _check_commit() -> None:
+    """Raises if one of the blocks that the caller works for forbids the commit."""
     for block in blocks():
         if block.has_work_in(call_chain()):
             block.check_commit()
@@ -158,10 +206,12 @@ def _check_commit() -> None:
 def after(calls: Sequence[ThreadCall], callback: Callable[[], None]) -> None:
     """Calls `callback` when all calls are done: now, in the thread of the last one, or in the loop that cancels it."""
     running = [call for call in calls if not call.done()]
-    if running:
-        running.pop().add_done_callback(lambda _: after(running, callback))
-    else:
+    if not running:
         callback()
+        return
+    # Wait for one call, then look at the rest again.
+    one = running.pop()
+    one.add_done_callback(lambda _: after(running, callback))
 
 
 # --- the transactions around async code -----------------------------------------------------------------------------
@@ -170,8 +220,8 @@ def after(calls: Sequence[ThreadCall], callback: Callable[[], None]) -> None:
 class Transactions:
     """The open database transactions of one thread."""
 
-    def __init__(self, connections: list[BaseDatabaseWrapper]) -> None:
-        self.connections = connections
+    def __init__(self, in_transaction: list[BaseDatabaseWrapper]) -> None:
+        self.connections = in_transaction
         self.thread = threading.current_thread()
         self.is_lent = False
         """True while the thread waits in `async_to_sync`."""
@@ -185,26 +235,35 @@ class Transactions:
             function()
 
     def catch_up(self) -> None:
+        """Calls the functions that have waited for `async_to_sync` to return."""
         self.is_lent = False
         while self._later:
             self._later.pop(0)()
 
 
 _lent: Final[ContextVar[Transactions | None]] = ContextVar("dref_transactions", default=None)
+"""Within `async_to_sync`: the transactions of the thread that has called it."""
 
 
 def own_transactions() -> Transactions | None:
-    """The transactions that blocking code runs in."""
-    connections = open_transactions() if settings.configured else []
-    return Transactions(connections) if connections else None
+    """Returns the transactions that blocking code runs in, or None if there are none."""
+    if not settings.configured:
+        return None
+    in_transaction = transaction_end.open_transactions()
+    if not in_transaction:
+        return None
+    return Transactions(in_transaction)
 
 
 def lent_transactions() -> Transactions | None:
-    """The transactions of the thread that waits for this code in `async_to_sync`. The async ORM runs in them."""
+    """Returns the transactions of the thread that waits for this code in `async_to_sync`. The async ORM uses them."""
     lent = _lent.get()
     if lent is None or not lent.is_lent:
         return None
-    return lent if asyncio._get_running_loop() is not None or lent.thread is threading.current_thread() else None
+    if asyncio._get_running_loop() is not None or lent.thread is threading.current_thread():
+        return lent
+    # Any other thread has inherited the context, but has connections of its own.
+    return None
 
 
 # --- the wrappers ---------------------------------------------------------------------------------------------------
@@ -212,27 +271,32 @@ def lent_transactions() -> Transactions | None:
 
 @cache
 def install() -> None:
-    """Cannot wait for the first lock: by then a call inside `atomic()` may be under way, unnoticed."""
+    """Wraps `async_to_sync`. This cannot wait for the first lock: a call inside `atomic()` may be under way by then."""
     to_sync: Any = AsyncToSync
     to_sync.__call__ = _following_into_task(to_sync.__call__)
 
 
 @cache
 def _follow_blocks() -> None:
+    """Wraps `sync_to_async` and watches for new connections, from the first block on."""
     to_async: Any = SyncToAsync
     to_async.__call__ = _following_into_thread(to_async.__call__)
     connection_created.connect(_guard_commits)
 
 
 def _following_into_thread(original: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
+    """Returns a `SyncToAsync.__call__` that tells the open blocks of each call, and the thread who has called it."""
+
     @wraps(original)
     async def wrapper(self: Any, /, *args: Any, **kwargs: Any) -> Any:
         __traceback_hide__ = True
         if not _blocks.get():
             return await original(self, *args, **kwargs)
-        call, chain = ThreadCall(), call_chain()
+        call = ThreadCall()
+        chain = call_chain()
 
         def run(*args: Any, **kwargs: Any) -> Any:
+            """Runs in the worker thread, in place of the user's function."""
             if not call.set_running_or_notify_cancel():
                 return None  # cancelled in the executor's queue: nobody waits for it, and its locks may be free
             try:
@@ -243,6 +307,7 @@ def _following_into_thread(original: Callable[..., Awaitable[Any]]) -> Callable[
             finally:
                 call.set_result(None)
 
+        # The call refers to the sets only. A reference to a block would keep its locks alive.
         for calls in [block.calls for block in blocks() if block.is_open]:
             calls.add(call)
             call.add_done_callback(calls.discard)
@@ -256,15 +321,20 @@ def _following_into_thread(original: Callable[..., Awaitable[Any]]) -> Callable[
 
 
 def _following_into_task(original: Callable[..., Any]) -> Callable[..., Any]:
+    """Returns an `AsyncToSync.__call__` that tells the coroutine who waits for it, and in which transactions."""
+
     @wraps(original)
     def wrapper(self: Any, /, *args: Any, **kwargs: Any) -> Any:
         __traceback_hide__ = True
+        # In a commit hook, the coroutine may want a lock that this thread has yet to release.
+        transaction_end.end_early()
         transactions = own_transactions()
         if transactions is None and not _blocks.get() and _lent.get() is None:
             return original(self, *args, **kwargs)
         chain = call_chain()
 
         async def run(body: Awaitable[Any]) -> Any:
+            """Runs on the event loop, around the user's coroutine."""
             before = _lent.set(transactions)
             try:
                 with _called_by(chain):
@@ -289,7 +359,7 @@ def _following_into_task(original: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _copy(bridge: Any, **changes: Any) -> Any:
-    """One object of asgiref serves many calls at once, so it is not changed itself."""
+    """Returns a changed copy of a `SyncToAsync` or `AsyncToSync`. The original serves many calls at once."""
     other = object.__new__(type(bridge))
     vars(other).update(vars(bridge), **changes)
     return other

@@ -3,19 +3,34 @@
 Django has `on_commit`, but no hook before a commit and none for a rollback. Ours stand in its list of commit hooks, and
 `_Wrappers` look for them there. Only a connection object that gets a hook is wrapped, never its class. A hook that is
 dropped in any other way, as with the connection of a thread that has ended, is finalized.
+
+A commit has these steps:
+
+1. The checks of `before_every_commit` and `before_commit`. An error rolls the transaction back.
+2. The COMMIT, inside the block of `around_every_commit`.
+3. The callbacks of `first_at_commit`.
+4. Django's commit hooks and the callbacks of `after_all`, in the order of the list. But no callback of `after_all`
+   runs before a hook that was passed to `mark_as_change`.
 """
 
 from __future__ import annotations
 
+import threading
 import weakref
-from collections.abc import Callable, Iterator, Sequence
-from functools import partial
-from typing import Any, Final
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from functools import cache, partial
+from typing import Any, Final, TypeAlias
 
-from django.db import Error, connections
+from django.db import DatabaseError, Error, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from dref_django.core.concurrency.mutex import new_mutex
+from dref_django.exceptions import DRefError
+
+Positions: TypeAlias = Mapping[BaseDatabaseWrapper, object]
+"""For each connection, identifies a hook in its list; see `positions`."""
+AroundCommit: TypeAlias = Callable[[BaseDatabaseWrapper], AbstractContextManager[object]]
 
 _WRAPPED: Final = (
     "commit",
@@ -25,10 +40,14 @@ _WRAPPED: Final = (
     "savepoint_rollback",
     "run_and_clear_commit_hooks",
 )
+_CHANGE_MARK: Final = "dref_changes_refs"
+
+
+# --- which transactions are open ------------------------------------------------------------------------------------
 
 
 def open_transactions() -> list[BaseDatabaseWrapper]:
-    """This thread's connections that are inside `atomic()`. A `TestCase`'s own transaction does not count."""
+    """Returns this thread's connections that are inside `atomic()`. A `TestCase`'s own transaction does not count."""
     return [
         connection
         for connection in connections.all(initialized_only=True)
@@ -37,33 +56,99 @@ def open_transactions() -> list[BaseDatabaseWrapper]:
 
 
 def never_commits(connection: BaseDatabaseWrapper) -> bool:
-    """Whether a `TestCase` surrounds the caller, and only Django's own blocks (of `save()`, `delete()`) lie between."""
-    blocks: list[Any] = connection.atomic_blocks
-    return _belongs_to_test(connection) and not any(
-        block.savepoint and not getattr(block, "_from_testcase", False) for block in blocks
-    )
+    """Whether a `TestCase` surrounds the caller, and the tested code has no block open that it could roll back.
 
-
-def _belongs_to_test(connection: BaseDatabaseWrapper) -> bool:
+    The blocks of `save()` and `delete()` make no savepoint, so they do not count.
+    """
+    if not _belongs_to_test(connection):
+        return False
     blocks: list[Any] = connection.atomic_blocks
-    return bool(blocks) and bool(getattr(blocks[0], "_from_testcase", False))
+    return not any(block.savepoint and not _is_test_block(block) for block in blocks)
 
 
 def newest_first(connection: BaseDatabaseWrapper) -> Iterator[object]:
-    """The hooks that wait for the commit. In a `TestCase`, those of the blocks that the tested code still has open."""
+    """Returns the hooks that wait for the commit. In a `TestCase`, those of the tested code's open blocks."""
     hooks: list[Any] = connection.run_on_commit
     if not _belongs_to_test(connection):
-        return (hook[1] for hook in reversed(hooks))
+        return (callback for _, callback, _ in reversed(hooks))
+    # The outermost block has no savepoint.
     blocks = zip(connection.atomic_blocks[1:], connection.savepoint_ids, strict=False)
-    own = {savepoint for block, savepoint in blocks if savepoint and not getattr(block, "_from_testcase", False)}
-    return (hook[1] for hook in reversed(hooks) if own & hook[0])
+    still_open = {savepoint for block, savepoint in blocks if savepoint and not _is_test_block(block)}
+    return (callback for savepoints, callback, _ in reversed(hooks) if still_open & savepoints)
 
 
-def after_all(transactions: Sequence[BaseDatabaseWrapper], callback: Callable[[bool], None]) -> None:
+def _belongs_to_test(connection: BaseDatabaseWrapper) -> bool:
+    """Whether a `TestCase` has begun the connection's transaction."""
+    blocks = connection.atomic_blocks
+    return bool(blocks) and _is_test_block(blocks[0])
+
+
+def _is_test_block(block: object) -> bool:
+    return bool(getattr(block, "_from_testcase", False))
+
+
+# --- before and around the commit -----------------------------------------------------------------------------------
+
+
+def before_commit(transactions: Sequence[BaseDatabaseWrapper], check: Callable[[], None]) -> None:
+    """Calls `check` before each transaction commits. If it raises, the commit rolls back and raises that error.
+
+    Rolling back a savepoint that is open now cancels the call.
+    """
+    for connection in transactions:
+        _wrap(connection)
+        connection.run_on_commit.append((set(connection.savepoint_ids), _Check(check), True))
+
+
+def before_every_commit(own: Sequence[BaseDatabaseWrapper], check: Callable[[], None]) -> None:
+    """From now on, calls `check` before an `atomic()` of these connections commits, also an inner one.
+
+    If it raises, that block rolls back and raises the error. A connection has only one such check.
+    """
+    for connection in own:
+        _wrap(connection).check = check
+
+
+def around_every_commit(connection: BaseDatabaseWrapper, block: AroundCommit) -> None:
+    """From now on, sends each COMMIT inside `with block(connection)`. A connection has only one such block.
+
+    If entering it raises, the transaction rolls back. In a `TestCase`, the end of the tested code's outermost
+    `atomic()` stands for the COMMIT.
+    """
+    _wrap(connection).around = block
+
+
+@contextmanager
+def reopened(connection: BaseDatabaseWrapper) -> Iterator[None]:
+    """Lets code run just before the COMMIT as if it were still inside `atomic()`. Its commit hooks run first."""
+    hooks = connection.run_on_commit
+    count = len(hooks)
+    connection.in_atomic_block = True
+    try:
+        yield
+    finally:
+        connection.in_atomic_block = False
+    hooks[:] = [*hooks[count:], *hooks[:count]]
+
+
+# --- after the end --------------------------------------------------------------------------------------------------
+
+
+def positions(of: Sequence[BaseDatabaseWrapper]) -> Positions:
+    """Returns the present end of each connection's list of commit hooks, for `after_all`."""
+    # An index would shift. The set of savepoints is made anew for each hook, so it identifies one.
+    return {connection: connection.run_on_commit[-1][0] for connection in of if connection.run_on_commit}
+
+
+def after_all(
+    transactions: Sequence[BaseDatabaseWrapper], callback: Callable[[bool], None], behind: Positions | None = None
+) -> None:
     """Calls `callback(may_block)` once, when the outermost transactions of all these connections have ended.
 
-    `may_block` is false inside a finalizer. The hook belongs to no savepoint, because a savepoint that rolls back must
-    not end it.
+    After a commit it follows the hooks that are registered now, or were when `behind` was taken. A query cache
+    registers its hook as the transaction begins, so it has forgotten the changed rows by then.
+
+    `may_block` is false inside a finalizer. A savepoint that rolls back does not cancel the call.
     """
     transactions = [each for each in transactions if each.in_atomic_block and not each.closed_in_transaction]
     if not transactions:
@@ -72,35 +157,40 @@ def after_all(transactions: Sequence[BaseDatabaseWrapper], callback: Callable[[b
     countdown = _Countdown(len(transactions), callback)
     for connection in transactions:
         _wrap(connection)
-        hook = _Hook()
-        hook.finalizer = weakref.finalize(hook, countdown.ended, False)
-        hook.finalizer.atexit = False
-        hook.countdown = countdown
-        no_savepoints: set[str] = set()
-        # Ours runs as early as it can: a project's commit hook may be slow, or wait for somebody who needs the lock.
-        connection.run_on_commit.insert(0, (no_savepoints, hook, True))
+        hooks = connection.run_on_commit
+        index = len(hooks)
+        if behind is not None:
+            while index > 0 and hooks[index - 1][0] is not behind.get(connection):
+                index -= 1
+        hooks.insert(index, (set(), _End(countdown), True))
+
+
+def mark_as_change(hook: object) -> None:
+    """Makes a commit hook run before the callbacks of `after_all`: a lock's next holder must see what it changes."""
+    setattr(hook, _CHANGE_MARK, True)
+
+
+class _Ending(threading.local):
+    due: Sequence[_End] = ()
+    """While this thread runs commit hooks: the callbacks of `after_all` that wait for no change any more."""
+
+
+_ending: Final = _Ending()
+
+
+def end_early() -> None:
+    """Inside a commit hook, calls the callbacks of `after_all` now, so that the hook can take the kept locks."""
+    for end in _ending.due:
+        end()
 
 
 def first_at_commit(transactions: Sequence[BaseDatabaseWrapper], callback: Callable[[], None]) -> None:
-    """Calls `callback` when each transaction commits, before the callbacks of `after_all`. Rolling back a savepoint
-    that is open now cancels the call. The callback must not raise."""
+    """Calls `callback` when each transaction has committed, before all other hooks. It must not raise.
+
+    Rolling back a savepoint that is open now cancels the call.
+    """
     for connection in transactions:
         connection.run_on_commit.insert(0, (_First(connection.savepoint_ids), callback, True))
-
-
-def before_commit(transactions: Sequence[BaseDatabaseWrapper], check: Callable[[], None]) -> None:
-    """Calls `check` before each transaction commits. If it raises, the commit rolls back and raises that error.
-    Rolling back a savepoint that is open now cancels the call."""
-    for connection in transactions:
-        _wrap(connection)
-        connection.run_on_commit.append((set(connection.savepoint_ids), _Check(check), True))
-
-
-def before_every_commit(check: Callable[[], None]) -> None:
-    """From now on, calls `check` before an `atomic()` of this thread's connections commits, also an inner one. If it
-    raises, that block rolls back and raises the error. A connection has only one such check."""
-    for connection in connections.all(initialized_only=True):
-        _wrap(connection).check = check
 
 
 def after_manual_commit(connection: BaseDatabaseWrapper, callback: Callable[[], None]) -> None:
@@ -115,13 +205,18 @@ def is_due(transactions: Sequence[BaseDatabaseWrapper], callback: Callable[[], N
     return all(any(hook[1] == callback for hook in connection.run_on_commit) for connection in transactions)
 
 
+# --- the wrappers ---------------------------------------------------------------------------------------------------
+
+
 def _wrap(connection: BaseDatabaseWrapper) -> _Wrappers:
+    """Puts the methods of `_Wrappers` on the connection, unless they are there."""
     own = vars(connection)
     if "_dref_wrappers" not in own:
         own["_dref_wrappers"] = _Wrappers(connection)
     wrappers: _Wrappers = own["_dref_wrappers"]
+    # Each method is looked at each time, because the end of a `mock.patch.object` removes what was set during it.
     for name in _WRAPPED:
-        if type(own.get(name)) is not _Wrapped:  # each time: `mock.patch.object` removes what was set meanwhile
+        if type(own.get(name)) is not _Wrapped:
             original = own.get(name) or partial(_call_on_class, connection, name)
             own[name] = _Wrapped(getattr(wrappers, name), original)
     return wrappers
@@ -141,80 +236,159 @@ class _Wrappers:
 
     def __init__(self, connection: Any) -> None:
         self.check: Callable[[], None] = lambda: None
+        self.around: AroundCommit = nullcontext
         self._connection = connection
-        self._rolled_back = ""  # the latest such savepoint
+        self._rolled_back = ""
+        """The savepoint that was rolled back last."""
 
     def commit(self, commit: Callable[[], None]) -> None:
+        """Commits if the checks pass, and else rolls back."""
         connection = self._connection
-        if not connection.in_atomic_block:  # else Django refuses the call
-            try:
-                self.check()
-                for check in [hook[1].check for hook in connection.run_on_commit if isinstance(hook[1], _Check)]:
-                    check()
-            except BaseException:
-                try:
-                    connection.rollback()
-                except Error:  # as `atomic()` does
-                    connection.close()
-                raise
-        commit()
-        for hook in [hook for hook in connection.run_on_commit if isinstance(hook[0], _Manual)]:
-            connection.run_on_commit.remove(hook)
-            hook[1]()
+        if connection.in_atomic_block:
+            commit()  # Django refuses the call
+            return
+        is_sent = False
+        try:
+            self._run_checks()
+            with self.around(connection):
+                # Entering the block takes time, in which a lock may be lost.
+                self._run_checks()
+                is_sent = True
+                commit()
+        except BaseException as error:
+            if not is_sent:
+                self._roll_back_refused()
+                _raise_as_database_error(error)
+            raise
+        for hook in list(connection.run_on_commit):
+            savepoints, callback, _ = hook
+            if isinstance(savepoints, _Manual):
+                connection.run_on_commit.remove(hook)
+                callback()
+
+    def _run_checks(self) -> None:
+        self.check()
+        for _, callback, _ in self._connection.run_on_commit:
+            if isinstance(callback, _Check):
+                callback.check()
+
+    def _roll_back_refused(self) -> None:
+        """Rolls back as `atomic()` does after a failed commit."""
+        try:
+            self._connection.rollback()
+        except Error:
+            self._connection.close()
 
     def rollback(self, end: Callable[[], None]) -> None:
-        hooks = [hook[1] for hook in self._connection.run_on_commit if isinstance(hook[1], _Hook)]
+        """Rolls back or closes, and then calls the callbacks of `after_all`, which Django has dropped."""
+        ends = self._ends()
         try:
             end()
             if self._connection.run_on_commit:
                 return  # SQLite in memory ignores `close`, so the transaction goes on
-            while hooks:
-                hooks.pop()()
+            while ends:
+                ends.pop()()
         finally:
-            hooks.clear()  # a traceback must not delay their finalizers
+            ends.clear()  # a traceback must not delay their finalizers
 
     close = rollback
 
     def savepoint_commit(self, commit: Callable[[str], None], sid: str) -> None:
-        was_rolled_back = sid == self._rolled_back  # then `atomic()` only frees the savepoint
+        """Releases the savepoint if the check passes, and else rolls back to it."""
+        was_rolled_back = sid == self._rolled_back
         self._rolled_back = ""
-        if not was_rolled_back:
-            try:
-                self.check()
-            except BaseException:
-                try:
-                    self._connection.savepoint_rollback(sid)
-                    self._connection.savepoint_commit(sid)
-                except Error:  # as `atomic()` does
-                    self._connection.needs_rollback = True
-                raise
-        commit(sid)
+        if was_rolled_back:
+            commit(sid)  # `atomic()` only frees the savepoint
+            return
+        block: AbstractContextManager[object] = nullcontext()
+        if never_commits(self._connection):
+            block = self.around(self._connection)
+        try:
+            self.check()
+            with block:
+                commit(sid)
+        except BaseException as error:
+            # After a `DatabaseError`, `atomic()` itself rolls back to the savepoint.
+            _raise_as_database_error(error)
+            if not isinstance(error, DatabaseError):
+                self._roll_back_to(sid)
+            raise
+
+    def _roll_back_to(self, sid: str) -> None:
+        """Rolls back to the savepoint as `atomic()` does after a failed release."""
+        try:
+            self._connection.savepoint_rollback(sid)
+            self._connection.savepoint_commit(sid)
+        except Error:
+            self._connection.needs_rollback = True
 
     def savepoint_rollback(self, rollback: Callable[[str], None], sid: str) -> None:
+        """Rolls back to the savepoint, and remembers it for `savepoint_commit`."""
         rollback(sid)
         self._rolled_back = sid
 
     def run_and_clear_commit_hooks(self, run_hooks: Callable[[], None]) -> None:
-        """The next holder of a lock must see the changes of refs that waited for the commit, as it sees the rows."""
-        hooks = self._connection.run_on_commit
-        ends = [hook for hook in hooks if isinstance(hook[1], _Hook)]
+        """Runs the commit hooks, with the callbacks of `after_all` moved behind the last change of a ref."""
+        ends = self._ends()
         if not ends or self._connection.in_atomic_block:  # there Django refuses the call
             run_hooks()
             return
-        others = [hook for hook in hooks if not isinstance(hook[1], _Hook)]
-        due = [at for at, hook in enumerate(others, 1) if isinstance(hook[0], _First) or _is_change(hook[1])]
-        place = max(due, default=0)
-        hooks[:] = [*others[:place], *ends, *others[place:]]
+
+        # Split the list behind the last hook that must precede the ends.
+        hooks = self._connection.run_on_commit
+        split = len(hooks)
+        while split > 0 and not _precedes_ends(hooks[split - 1]):
+            split -= 1
+        early = [hook for hook in hooks[:split] if not isinstance(hook[1], _End)]
+        postponed = [hook for hook in hooks[:split] if isinstance(hook[1], _End)]
+
+        # From that point on, a hook that wants a lock may call the ends before their turn.
+        def allow_early_end() -> None:
+            _ending.due = ends
+
+        hooks[:] = [*early, (set(), allow_early_end, True), *postponed, *hooks[split:]]
+        outer_ends = _ending.due  # a commit hook may run a transaction of its own
         try:
             run_hooks()
         finally:
-            for hook in ends:  # a hook that raises drops all later ones
-                hook[1]()
+            _ending.due = outer_ends
+            for end in ends:  # a hook that raises drops all later ones
+                end()
+
+    def _ends(self) -> list[_End]:
+        return [callback for _, callback, _ in self._connection.run_on_commit if isinstance(callback, _End)]
 
 
-def _is_change(callback: object) -> bool:
-    """Whether a commit hook is one of this package that changes refs: that of `ref.on_commit()`, or of a saved row."""
-    return str(getattr(callback, "__module__", "")).startswith(("dref_django.refs.", "dref_django.fields."))
+def _precedes_ends(hook: tuple[set[str], object, bool]) -> bool:
+    savepoints, callback, _ = hook
+    # `is True`, because a project's hook may be a mock, which has every attribute.
+    return isinstance(savepoints, _First) or getattr(callback, _CHANGE_MARK, None) is True
+
+
+def _raise_as_database_error(error: BaseException) -> None:
+    """Raises an error of ours again, as a copy that is also a `DatabaseError`. Does nothing for other errors.
+
+    Packages that wrap `atomic()` know a failed commit by that class alone. After any other error, django-cacheops
+    would take the transaction for open, and never invalidate its cache from this thread again.
+    """
+    if isinstance(error, DRefError) and not isinstance(error, DatabaseError):
+        kind = _with_database_error(type(error))
+        copy = kind.__new__(kind, *error.args)
+        vars(copy).update(vars(error))
+        raise copy.with_traceback(error.__traceback__) from error.__cause__
+
+
+@cache
+def _with_database_error(kind: type[DRefError]) -> type[DRefError]:
+    """Returns a subclass of both. It has no importable name, so its errors are pickled as those of `kind`."""
+
+    def reduce(error: DRefError) -> tuple[object, ...]:
+        return kind, error.args, vars(error)
+
+    return type(kind.__name__, (kind, DatabaseError), {"__module__": kind.__module__, "__reduce__": reduce})
+
+
+# --- what stands in the list of hooks -------------------------------------------------------------------------------
 
 
 class _First(set[str]):
@@ -226,6 +400,8 @@ class _Manual(set[str]):
 
 
 class _Check:
+    """The hook of `before_commit`."""
+
     def __init__(self, check: Callable[[], None]) -> None:
         self.check = check
 
@@ -234,6 +410,8 @@ class _Check:
 
 
 class _Countdown:
+    """Calls the callback of `after_all` when the last of its transactions has ended."""
+
     def __init__(self, count: int, callback: Callable[[bool], None]) -> None:
         self._left = count
         self._callback = callback
@@ -242,18 +420,20 @@ class _Countdown:
     def ended(self, may_block: bool) -> None:
         with self._mutex:
             self._left -= 1
-            over = self._left == 0
-        if over:
+            is_over = self._left == 0
+        if is_over:
             self._callback(may_block)
 
 
-class _Hook:
-    finalizer: weakref.finalize[Any, Any]
-    countdown: _Countdown
+class _End:
+    """The hook of `after_all` in one transaction. It counts down once: when it is first called, or else collected."""
 
-    def __init__(self) -> None:
-        vars(self)["__qualname__"] = "dref_django.core.hooks.transaction_end.after_all"
+    def __init__(self, countdown: _Countdown) -> None:
+        vars(self)["__qualname__"] = "dref_django.core.hooks.transaction_end.after_all"  # Django logs it on an error
+        self._countdown = countdown
+        self._finalizer = weakref.finalize(self, countdown.ended, False)
+        self._finalizer.atexit = False
 
     def __call__(self) -> None:
-        if self.finalizer.detach() is not None:
-            self.countdown.ended(True)
+        if self._finalizer.detach() is not None:
+            self._countdown.ended(True)

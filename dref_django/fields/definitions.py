@@ -16,6 +16,7 @@ from django.core.exceptions import FieldError, ValidationError
 from django.core.validators import EMPTY_VALUES
 from django.db import models, router
 from django.db.models.expressions import Col
+from django.utils.functional import Promise
 
 from dref_django import backends
 from dref_django.backends import settings as conf
@@ -139,6 +140,8 @@ class DRefField(RefFieldMarker, models.Field, Generic[T]):
 
     def contribute_to_class(self, cls: type[models.Model], name: str, private_only: bool = True) -> None:
         """Adds the field to the model as a private field, with its mirrored columns if it has any."""
+        if self._is_overridden(cls, name):
+            return
         display = f"get_{name}_display"
         if self.choices is not None and display not in vars(cls):
             setattr(cls, display, partialmethod(_display, field=self))
@@ -158,6 +161,16 @@ class DRefField(RefFieldMarker, models.Field, Generic[T]):
                 column = self.column_class(default=self.get_default(), db_index=True, editable=False, serialize=False)
                 self.columns = Columns(self, cls, name, column)
         hooks.connect(cls)
+
+    def _is_overridden(self, cls: type[models.Model], name: str) -> bool:
+        """Whether a child of an abstract model has given the name to something else, as in `hits = None`.
+
+        Django then leaves a column out, but copies a private field all the same.
+        """
+        parent = vars(self).get("model")
+        if parent is None or not parent._meta.abstract or not issubclass(cls, parent):
+            return False
+        return not isinstance(inspect.getattr_static(cls, name, None), FieldRefs)
 
     def deconstruct(self) -> Any:
         """Returns Django's description of the field, with the ref's options added."""
@@ -179,6 +192,13 @@ class DRefField(RefFieldMarker, models.Field, Generic[T]):
             f"{self} is a ref, not a column, so QuerySet.update() cannot set it. Set the "
             f"refs of the rows: {self.owner.__name__}.{self.name}.at(pk).set(...)."
         )
+
+    def get_default(self) -> Any:
+        """Returns the default; a lazy translation as text in the active language."""
+        default = super().get_default()
+        if isinstance(default, Promise):
+            return str(default)
+        return default
 
     def get_internal_type(self) -> str:
         """Other packages choose their own field class by this name."""

@@ -1,17 +1,18 @@
-"""Takes part in Django's INSERTs of rows that have ref fields.
+"""Takes part in the statements with which Django saves rows that have ref fields.
 
 Signals do not suffice. `bulk_create` sends none, whatever the manager. `post_save` comes when other processes may
 already count on the row, and does not say which tables of a child model got a new row. So such a model gets a
-`_do_insert` of its own. `bulk_create` is wrapped for all querysets, as a manager may return any; for a model without
-ref fields it does what it did.
+`_save_table` and a `_do_insert` of its own. `bulk_create` is wrapped for all querysets, as a manager may return any;
+for a model without ref fields it does what it did.
 """
 
 from __future__ import annotations
 
 import inspect
 import weakref
-from collections.abc import Callable
-from functools import cache, wraps
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import cache, partial, wraps
 from typing import Any, Final
 
 from django.db import connections, models, transaction
@@ -32,6 +33,7 @@ def install(model: Any) -> None:
     _wrap_bulk_create()
     if model not in _installed:
         _installed.add(model)
+        model._save_table = _saving(model)
         model._do_insert = _inserting(model)
 
 
@@ -45,13 +47,71 @@ def _may_roll_back(alias: str) -> bool:
     return connections[alias] in open_transactions()
 
 
-def _inserting(model: Any) -> Callable[..., Any]:
-    own = vars(model).get("_do_insert")
+def _replaced(model: Any, name: str) -> Callable[..., Any]:
+    """Returns the method that the model would have without our wrapper."""
+    own: Callable[..., Any] | None = vars(model).get(name)
 
-    def do_insert(self: Any, *args: Any, **kwargs: Any) -> Any:
-        if own is not None:
-            return own(self, *args, **kwargs)
-        return super(model, self)._do_insert(*args, **kwargs)
+    def inherited(self: Any, *args: Any, **kwargs: Any) -> Any:
+        return getattr(super(model, self), name)(*args, **kwargs)
+
+    return own or inherited
+
+
+def _saving(model: Any) -> Callable[..., Any]:
+    """Puts the statement and the row's assigned values into one transaction.
+
+    It is not put around `save()`, because receivers of `post_save` rely on a committed row outside `atomic()`.
+    """
+    save_table = _replaced(model, "_save_table")
+
+    def wrapper(
+        self: Any,
+        raw: bool = False,
+        cls: Any = None,
+        force_insert: Any = False,
+        force_update: bool = False,
+        using: Any = None,
+        update_fields: Any = None,
+    ) -> Any:
+        save = partial(save_table, self, raw, cls, force_insert, force_update, using, update_fields)
+        # The row's own table is saved after those of its parents. Each subclass has this wrapper, too.
+        is_last = type(self) is model and cls is model._meta.concrete_model
+        if not is_last or not saving.writes_values(self, update_fields):
+            return save()
+        had_key = self._is_pk_set()
+        try:
+            with transaction.atomic(using, savepoint=False):
+                updated = save()
+                with _as_saved(self, using):
+                    saving.stage_edited(self)
+                    saving.write_staged(self, using, is_new=not updated)
+        except BaseException:
+            # The database may give the key to another row, which a second `save()` would then overwrite.
+            if not had_key and model._meta.concrete_model._meta.auto_field is not None:
+                self.pk = None
+            raise
+        return updated
+
+    return wrapper
+
+
+@contextmanager
+def _as_saved(row: models.Model, using: str) -> Iterator[None]:
+    """Gives the row the state that Django sets only after the save, since its refs are named by it."""
+    state = row._state
+    was_adding = state.adding
+    former_database = state.db
+    state.adding = False
+    state.db = using
+    try:
+        yield
+    finally:
+        state.adding = was_adding
+        state.db = former_database
+
+
+def _inserting(model: Any) -> Callable[..., Any]:
+    do_insert = _replaced(model, "_do_insert")
 
     def wrapper(
         self: Any, manager: Any, using: str, fields: Any, returning_fields: Any, raw: bool, *args: Any, **kwargs: Any
@@ -103,7 +163,7 @@ def _creating(bulk_create: Callable[..., Any]) -> Callable[..., Any]:
                         "this database does not return the primary keys of rows that bulk_create makes, so their refs "
                         "have no names. Save the rows one by one, or assign the values afterwards."
                     )
-                saving.write_staged(row, alias)
+                saving.write_staged(row, alias, is_new=upsert is None)
         return made
 
     return wrapper

@@ -87,7 +87,9 @@ class Upsert:
         self._absent = given - existing(self._table, given)
         self._keyless = [row for row in self._rows if not has_key(row)]
         if self._keyless and isinstance(key, models.AutoField):
-            self._above = models.Q(pk__gt=self._table.aggregate(last=models.Max("pk", default=0))["last"])
+            # Not `Max(default=0)`: MySQL refuses 0 as the value of an AutoField.
+            last = self._table.aggregate(last=models.Max("pk"))["last"]
+            self._above = models.Q(pk__gt=last or 0)
         elif self._keyless and self._staged and self._vendor != "postgresql":
             raise ValueError("bulk_create(): this database does not say which rows are new; give them primary keys")
 

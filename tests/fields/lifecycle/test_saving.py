@@ -129,19 +129,20 @@ class TestStaged:
             transaction.set_rollback(True, using=articles.db)
         assert article.views.get() == 5
 
-    def test_edit_in_a_form_that_comes_too_late_leaves_the_others(self, articles: Articles) -> None:
+    def test_edit_in_a_form_that_comes_too_late_saves_nothing(self, articles: Articles) -> None:
         article = articles.create(title="a", views=5, stock=1)
         row_state.put(article, "views", Edited(5, 6))
         row_state.put(article, "stock", Edited(1, 2))
 
         def save() -> None:
             with transaction.atomic(using=articles.db):
+                article.title = "b"
                 article.save()
                 Article.views.at(article.pk, using=articles.db).increment(10)
 
         with pytest.raises(Conflict, match=r"views.* edited in a form"):
             save()
-        assert (article.views.get(), article.stock.get()) == (15, 2)
+        assert (articles.get().title, article.views.get(), article.stock.get()) == ("a", 15, 1)
 
     def test_savepoint_that_rolls_back_drops_its_own_only(self, articles: Articles) -> None:
         with transaction.atomic(using=articles.db):
@@ -186,13 +187,12 @@ class TestStaged:
 
     def test_stays_when_the_back_end_is_away(self, articles: Articles, backend: Backend) -> None:
         article = articles.create(title="a")
-        article.views = 7
+        article.title, article.views = "b", 7
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(backend, "execute", _unavailable)
-            with pytest.raises(Unavailable, match="The database has committed, but") as raised:
+            with pytest.raises(Unavailable):
                 article.save()
-        assert f"was not made: saving the value of {article.views.name!r}." in str(raised.value)
-        assert (article.views.loaded, article.views.get()) == (7, 0)
+        assert (articles.get().title, article.views.loaded, article.views.get()) == ("a", 7, 0)
         article.save()
         assert article.views.get() == 7
 
@@ -355,11 +355,10 @@ class TestInheritance:
 
 
 @pytest.mark.usefixtures("any_backend")
-def test_kept_lock_is_free_only_when_the_saved_values_are_written() -> None:
+def test_kept_lock_is_free_only_when_the_values_of_deleted_rows_are_gone() -> None:
     article, seen = Article.objects.create(title="a"), []
     with transaction.atomic(), lock("stock"):
         transaction.on_commit(lambda: seen.append(is_free("stock")))
-        article.stock = 9
-        article.save()
+        article.delete()
         transaction.on_commit(lambda: seen.append(is_free("stock")))
     assert seen == [False, True]

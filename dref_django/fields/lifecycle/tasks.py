@@ -1,0 +1,105 @@
+"""Sends the commands for many refs of rows in few round trips."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+
+from django.db import models
+
+from dref_django import backends
+from dref_django.backends.recipes import refuse_running_loop
+from dref_django.core.commands import Add, Data, Delete, Reply, Status, Write, in_batches
+from dref_django.exceptions import DRefError
+from dref_django.streams.hub import get_hub
+
+if TYPE_CHECKING:
+    from dref_django.fields.databases.ownership import Ownership
+    from dref_django.fields.row_state import Staged
+
+BATCH: Final = 200
+"""Commands that are sent in one atomic step."""
+
+Key: TypeAlias = tuple[str, str]
+"""The alias of a backend, and the name of a ref there."""
+
+
+class Task(NamedTuple):
+    """One command, and why it is sent."""
+
+    using: str
+    """The alias in DREF_BACKENDS."""
+    command: Write | Delete | Add
+    row: models.Model | None = None
+    """The row that has this value after the commit; None if the row is deleted."""
+    field: str = ""
+    staged: Staged | None = None
+    """What was assigned to the field; None for a deletion."""
+    is_new: bool = False
+    """The row was just inserted, so it is not expected to have a value."""
+    leftover: bool = False
+    """It deletes a value that a new row has found under its key."""
+    guard: Ownership | None = None
+    """A deletion is left out if this says that the value belongs to another database."""
+    is_mirrored: bool = False
+    """It deletes the value of a row that had a mirrored column."""
+
+    @property
+    def key(self) -> Key:
+        return self.using, self.command.name
+
+    @property
+    def data(self) -> Data | None:
+        """What it writes."""
+        if isinstance(self.command, Write) and isinstance(self.command.data, int | bytes):
+            return self.command.data
+        return None
+
+
+def apply(tasks: Iterable[Task]) -> list[tuple[Task, Reply]]:
+    """Runs the commands, many in one round trip. Each batch is atomic; all of them together are not."""
+    return [result for batch in batches_applied(tasks) for result in batch]
+
+
+def batches_applied(tasks: Iterable[Task]) -> Iterator[list[tuple[Task, Reply]]]:
+    """Like `apply`, but yields the replies of each batch before it sends the next one."""
+    refuse_running_loop()
+    # Only the names of one slot of a Redis Cluster can share a batch.
+    by_slot: dict[tuple[str, object], list[Task]] = {}
+    for task in tasks:
+        slot = backends.get_backend(task.using).slot(task.command.name)
+        by_slot.setdefault((task.using, slot), []).append(task)
+
+    for (using, _), of_slot in by_slot.items():
+        backend = backends.get_backend(using)
+        for batch in in_batches(of_slot, BATCH, _size):
+            try:
+                replies = backend.execute([task.command for task in batch])
+            except DRefError as error:
+                slots = {backend.slot(task.command.name) for task in batch}
+                if type(error) is not DRefError or len(slots) == 1:
+                    raise
+                # The backend has only now found that it has slots, and has sent nothing.
+                yield from batches_applied(batch)
+                continue
+            results = list(zip(batch, replies, strict=True))
+            if not backend.is_joined():
+                show_in_process(results)
+            yield results
+
+
+def _size(task: Task) -> int:
+    if isinstance(task.data, bytes):
+        return len(task.data)
+    return 0
+
+
+def show_in_process(results: Iterable[tuple[Task, Reply]]) -> None:
+    """Tells this process's near cache and watchers of the changes, without waiting for the notifications."""
+    for task, reply in results:
+        if reply.status is not Status.APPLIED:
+            continue
+        data = task.data
+        if isinstance(task.command, Add):
+            data = reply.data
+        get_hub(backends.get_backend(task.using)).note(task.command.name, reply.version, data, reply.left)

@@ -1,0 +1,345 @@
+"""A row and its assigned values are saved together, or not at all."""
+
+import pickle
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pytest
+from django.db import DatabaseError, IntegrityError, OperationalError, connections, transaction
+from django.db.models.signals import post_save
+
+from dref_django import Conflict, Counter, LockLost, OutcomeUnknown, Unavailable, backends, lock
+from dref_django.core.commands import Read, Write
+from dref_django.fields import row_state
+from dref_django.fields.lifecycle import tasks
+from dref_django.fields.row_state import Edited
+from tests.fields.counted import sent
+from tests.fields.shop.models import Article, Author, Pinned, Review, Topic
+from tests.support.patience import PATIENCE
+
+pytestmark = pytest.mark.django_db(
+    databases=["default", "pg"], transaction=True, available_apps=["dref_django", "tests.fields.shop"]
+)
+
+
+def on(*pairs):
+    return pytest.mark.parametrize("pair", [tuple(each.split("-")) for each in pairs], indirect=True, ids=pairs)
+
+
+def stored(field, key, database):
+    """The value as another process sees it; -1 if there is none."""
+    (reply,) = backends.get_backend().execute([Read(field.at(key, using=database).name)])
+    return -1 if reply.data is None else reply.data
+
+
+@contextmanager
+def before_the_commit_statement(database, function):
+    connection = connections[database]
+    commit = connection._commit
+
+    def announced():
+        function()
+        commit()
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(connection, "_commit", announced)
+        yield
+
+
+@contextmanager
+def around_writes(backend, function):
+    """Calls `function(number, send)` in place of each batch of writes."""
+    execute, seen = backend.execute, []
+
+    def wrapped(commands, **options):
+        if not isinstance(commands[0], Write):
+            return execute(commands, **options)
+        seen.append(commands)
+        return function(len(seen), lambda: execute(commands, **options))
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(backend, "execute", wrapped)
+        yield
+
+
+def away(*_):
+    raise Unavailable("nobody is there")
+
+
+def refuse():
+    raise OperationalError("could not serialize access")
+
+
+@on("pg-redis", "pg-postgres", "pg-raft")
+def test_row_lock_protects_an_assignment(articles):
+    key = articles.create(stock=2).pk
+
+    def buy(afterwards=lambda: None):
+        with transaction.atomic("pg"):
+            article = articles.select_for_update().get(pk=key)
+            transaction.on_commit(afterwards, "pg")
+            article.stock = article.stock.get() - 1
+            article.save()
+
+    with ThreadPoolExecutor(1) as other:
+        buy(lambda: other.submit(buy).result(PATIENCE))
+        other.submit(connections.close_all).result()
+    assert articles.get().stock.get() == 0
+
+
+@on("default-memory", "pg-redis")
+class TestBeforeTheCommit:
+    @pytest.mark.parametrize("model", [Article, Pinned, Review])
+    def test_value_precedes_a_new_row_outside_atomic(self, model, database):
+        seen = []
+        with before_the_commit_statement(database, lambda: seen.append(stored(Article.views, 7, database))):
+            row = model.objects.using(database).create(pk=7, views=5)
+        assert seen == [5]
+        assert row.views.increment() == 6
+
+    def test_value_precedes_rows_in_bulk(self, articles):
+        seen = []
+        with before_the_commit_statement(articles.db, lambda: seen.append(stored(Article.views, 7, articles.db))):
+            articles.bulk_create([Article(pk=7, views=5)])
+        assert seen == [5]
+
+    def test_post_save_still_finds_a_committed_row(self, articles):
+        seen = []
+
+        def count(instance, **_):
+            seen.append((connections[articles.db].in_atomic_block, instance.views.increment()))
+
+        post_save.connect(count, sender=Article)
+        try:
+            articles.create(views=5)
+        finally:
+            post_save.disconnect(count, sender=Article)
+        assert seen == [(False, 6)]
+
+    def test_last_of_several_savepoints_wins(self, database):
+        topics = Topic.objects.using(database)
+        topics.create(slug="kept", hits=1)
+        with transaction.atomic(database):
+            with transaction.atomic(database):
+                topics.all().delete()
+                first = topics.create(slug="twice", hits=1)
+                topics.create(slug="gone", hits=1)
+            with transaction.atomic(database):
+                topics.create(slug="kept", hits=2)
+                topics.update_or_create(slug="twice", defaults={"hits": 2})
+                topics.filter(slug="gone").delete()
+            with transaction.atomic(database):
+                topics.update_or_create(slug="twice", defaults={"hits": 3})
+                topics.filter(slug="kept").delete()
+                transaction.set_rollback(True, database)
+        assert [stored(Topic.hits, slug, database) for slug in ("kept", "twice", "gone")] == [2, 2, -1]
+        assert first.hits.increment() == 3
+
+    def test_commit_hook_that_raises_loses_no_value(self, articles):
+        with pytest.raises(ZeroDivisionError), transaction.atomic(articles.db):  # noqa: PT012
+            transaction.on_commit(lambda: 1 / 0, articles.db)
+            articles.create(views=5)
+        assert articles.get().views.get() == 5
+
+    def test_counter_that_changes_all_the_time_is_assigned(self, articles, backend):
+        article = articles.create(views=5)
+        visitors = Counter(article.views.name)
+
+        def overtaken(_, send):
+            visitors.increment()
+            return send()
+
+        article.views = 0
+        with around_writes(backend, overtaken):
+            article.save()
+        assert visitors.get() == 0
+
+
+@on("pg-redis", "pg-postgres")
+def test_commit_by_hand_writes_and_deletes(articles):
+    gone = articles.create(views=1).pk
+    transaction.set_autocommit(False, "pg")
+    try:
+        dropped = articles.create(views=2)
+        transaction.rollback("pg")
+        kept = articles.create(views=3)
+        articles.filter(pk=gone).delete()
+        transaction.commit("pg")
+        assert [stored(Article.views, key, "pg") for key in (gone, dropped.pk, kept.pk)] == [-1, -1, 3]
+        assert kept.views.increment() == 4
+    finally:
+        transaction.rollback("pg")
+        transaction.set_autocommit(True, "pg")
+    assert kept.views.get() == 4
+
+
+def test_each_database_commits_its_own_values(memory):
+    with transaction.atomic():
+        Article.objects.create(pk=1, views=1)
+        with transaction.atomic("pg"):
+            Article.objects.using("pg").create(pk=1, views=2)
+        transaction.set_rollback(True)
+    assert (stored(Article.views, 1, "default"), stored(Article.views, 1, "pg")) == (-1, 2)
+
+
+class TestValueIsNotWritten:
+    def test_new_row_is_not_created_and_can_be_saved_again(self, articles, backend):
+        articles.create(title="first")
+        article = Article(title="new", views=5)
+        with around_writes(backend, away), pytest.raises(Unavailable):
+            article.save(using=articles.db)
+        assert (articles.count(), article.pk, article._state.adding) == (1, None, True)
+        articles.create(title="other")
+        article.save(using=articles.db)
+        assert {row.title: row.views.get() for row in articles} == {"first": 0, "other": 0, "new": 5}
+
+    @on("default-memory", "pg-redis", "pg-postgres")
+    def test_earlier_batches_are_set_back(self, articles, backend, monkeypatch):
+        articles.create(pk=9)
+        monkeypatch.setattr(tasks, "BATCH", 2)
+        rows = [Article(pk=key, views=5) for key in (1, 2, 3)]
+        with around_writes(backend, lambda number, send: send() if number == 1 else away()), pytest.raises(Unavailable):
+            articles.bulk_create(rows)
+        assert [stored(Article.views, key, articles.db) for key in (1, 2, 3)] == [-1] * 3
+        assert articles.count() == 1
+
+    @on("default-memory")
+    def test_form_that_conflicts_outside_atomic_saves_nothing(self, articles, backend):
+        article = articles.create(title="a", views=5)
+        row_state.put(article, "views", Edited(5, 6))
+        article.title = "b"
+
+        def overtaken(_, send):
+            Counter(article.views.name).increment(10)
+            return send()
+
+        with around_writes(backend, overtaken), pytest.raises(Conflict):
+            article.save()
+        assert (articles.get().title, articles.get().views.get()) == ("a", 15)
+
+    @on("default-memory")
+    def test_conflict_that_save_sees_leaves_the_transaction_usable(self, articles):
+        article = articles.create(title="a", views=5)
+        row_state.put(article, "views", Edited(4, 6))
+        article.title = "b"
+        with transaction.atomic():
+            with pytest.raises(Conflict):
+                article.save()
+            Author.objects.create()
+        assert (articles.get().title, Author.objects.count()) == ("a", 1)
+
+    @on("default-memory")
+    def test_lost_reply_is_logged(self, articles, backend, caplog):
+        def lost(_, send):
+            send()
+            raise OutcomeUnknown("no reply", name="x")
+
+        articles.create(pk=9)
+        with around_writes(backend, lost), pytest.raises(OutcomeUnknown) as raised:
+            articles.create(pk=1, views=5)
+        assert articles.count() == 1
+        assert "reply was lost. Check them: 'shop.article.1.views'" in caplog.text
+        assert isinstance(raised.value, DatabaseError)
+        again = pickle.loads(pickle.dumps(raised.value))  # noqa: S301
+        assert (type(again), str(again), again.name) == (OutcomeUnknown, "no reply", "x")
+
+
+class TestCommitFails:
+    def test_deferred_foreign_key_leaves_the_values(self, articles, backend):
+        article = articles.create(views=5)
+        article.views.expire("1h")
+        article.author_id, article.views, article.stock = 404, 6, 7
+        with pytest.raises(IntegrityError):
+            article.save()
+        again = articles.get()
+        assert (again.views.get(), again.views.peek(), stored(Article.stock, again.pk, articles.db)) == (5, 5, -1)
+        assert 3000e6 < backend.execute([Read(again.views.name)])[0].left <= 3600e6
+
+    @on("pg-redis")
+    def test_postgresql_refuses_a_deferred_key_before_anything_is_written(self, articles, backend):
+        articles.create()
+        with sent(backend) as batches, pytest.raises(IntegrityError):
+            articles.create(author_id=404, views=6)
+        assert {type(command) for batch in batches for command in batch} == {Read}
+
+    def test_refused_commit_leaves_the_value(self, articles):
+        article = articles.create(views=5)
+        article.views = 6
+        with before_the_commit_statement(articles.db, refuse), pytest.raises(OperationalError):
+            article.save()
+        assert articles.get().views.get() == 5
+
+    @on("default-memory", "pg-redis")
+    def test_change_just_before_the_write_is_kept(self, articles, backend):
+        article = articles.create(views=5)
+
+        def overtaken(number, send):
+            if number == 1:
+                Counter(article.views.name).increment()
+            return send()
+
+        article.views = 100
+        failing = before_the_commit_statement(articles.db, refuse)
+        with around_writes(backend, overtaken), failing, pytest.raises(OperationalError):
+            article.save()
+        assert articles.get().views.get() == 6
+
+    @on("default-memory", "pg-redis")
+    def test_change_after_the_write_is_kept_and_logged(self, articles, caplog):
+        article = articles.create(views=5, stock=5)
+
+        def overtake():
+            Counter(article.views.name).set(50)
+            refuse()
+
+        article.views, article.stock = 6, 6
+        with before_the_commit_statement(articles.db, overtake), pytest.raises(OperationalError):
+            article.save()
+        assert (articles.get().views.get(), articles.get().stock.get()) == (50, 5)
+        assert f"others have changed them since. Check them: {article.views.name!r}\n" in caplog.text
+
+    @on("pg-redis")
+    def test_commit_without_an_answer_keeps_the_value(self, articles, caplog):
+        def commit_and_hang_up():
+            connections["pg"].connection.commit()
+            connections["pg"].connection.close()
+
+        with before_the_commit_statement("pg", commit_and_hang_up), pytest.raises(OperationalError):
+            articles.create(views=5)
+        connections["pg"].close()
+        assert articles.get().views.get() == 5
+        assert "unknown whether their transaction has committed" in caplog.text
+
+    @on("default-memory")
+    def test_lock_that_is_lost_during_the_write_saves_nothing(self, articles, backend):
+        article = articles.create(title="a", views=5)
+        article.title, article.views = "b", 6
+
+        def save():
+            with lock("a") as held:
+
+                def lose(_, send):
+                    held.mark_lost("broken")
+                    return send()
+
+                with around_writes(backend, lose):
+                    article.save()
+
+        with pytest.raises(LockLost):
+            save()
+        assert (articles.get().title, articles.get().views.get()) == ("a", 5)
+
+
+@on("pg-postgres")
+def test_values_in_the_rows_database_commit_with_them(articles):
+    article = articles.create(views=5)
+    with article.views.changes(timeout=PATIENCE) as changes, ThreadPoolExecutor(1) as other:
+        assert next(changes).value == 5
+        seen = []
+        article.views = 6
+        with before_the_commit_statement(
+            "pg", lambda: seen.append(other.submit(Counter(article.views.name).get).result())
+        ):
+            article.save()
+        assert seen == [5]
+        assert articles.get().views.peek() == next(changes).value == 6

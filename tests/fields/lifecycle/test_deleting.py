@@ -1,0 +1,45 @@
+"""Deleting rows needs no room in the backend."""
+
+import pytest
+from redis import Redis
+
+from dref_django.backends.recipes import pages
+from dref_django.core.commands import Scan
+from dref_django.fields.mirror import notes
+from tests.fields.shop.models import Article
+from tests.support.kinds import installed, make
+from tests.support.servers import RedisServer
+
+pytestmark = pytest.mark.django_db(
+    databases=["default", "pg"], transaction=True, available_apps=["dref_django", "tests.fields.shop"]
+)
+
+
+def names(backend):
+    return {row.name for page in pages(backend, Scan()) for row in page}
+
+
+def test_rows_without_values_store_nothing(articles, backend):
+    articles.bulk_create([Article() for _ in range(5)])
+    before = names(backend)
+    articles.all().delete()
+    assert names(backend) == before
+
+
+def test_mirrored_value_that_existed_leaves_a_note(articles, backend):
+    name = articles.create(score=5).score.name
+    before = names(backend)
+    articles.all().delete()
+    assert names(backend) == before - {name} | {notes.read(name).name}
+
+
+def test_full_redis_loses_the_values_of_deleted_rows(request):
+    with (
+        RedisServer(appendonly=False) as server,
+        Redis.from_url(server.url) as client,
+        installed(make("redis", request, options={"URL": server.url})),
+    ):
+        rows = Article.objects.bulk_create([Article(score=5, views=5) for _ in range(3)])
+        client.config_set("maxmemory", 1)
+        Article.objects.all().delete()
+        assert [(row.score.get(), row.views.get()) for row in rows] == [(1, 0)] * 3

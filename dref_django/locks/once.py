@@ -12,7 +12,6 @@ from __future__ import annotations
 import functools
 import logging
 import sys
-import threading
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
@@ -29,6 +28,7 @@ from dref_django.core import names as naming
 from dref_django.core.clock import Duration, seconds
 from dref_django.core.codecs import get_codec
 from dref_django.core.commands import ABSENT, Delete, Read, Reply, Write, check_name
+from dref_django.core.concurrency.threads import new_thread
 from dref_django.core.concurrency.user_functions import checked_result, refuse_generator
 from dref_django.core.hooks import call_chain, transaction_end
 from dref_django.exceptions import DRefError, InvalidName, LockTimeout
@@ -365,8 +365,10 @@ class _Guard(Lock[Any]):
                 held.release_soon()
             elif not success.is_handed_over:
                 success.is_handed_over = True
-                try:  # no daemon: the process waits for it at its exit
-                    threading.Thread(target=self._record, args=(held,), name="dref-once", daemon=False).start()
+                thread = new_thread(self._record, "dref-once", held)
+                thread.daemon = False  # the process waits for it at its exit
+                try:
+                    thread.start()
                 except RuntimeError as error:
                     logger.warning("dref: once %r has succeeded, but may run again: %s", held.name, error)
                     held.release_soon()

@@ -24,6 +24,7 @@ from dref_django.core.commands import Acquire, Add, Reply, Status, check_name
 from dref_django.core.concurrency.backoff import RETRY, Backoff
 from dref_django.core.concurrency.jitter import rng
 from dref_django.core.concurrency.supervisor import Supervisor
+from dref_django.core.concurrency.threads import new_thread
 from dref_django.core.concurrency.user_functions import checked_callback
 from dref_django.core.concurrency.waker import Waker
 from dref_django.core.parsing import as_number
@@ -131,7 +132,7 @@ class Partitions:
         self._hub.add(self._changes, name=self._counter)  # wakes the thread when it is subscribed
         self._stopping = False
         self._stopped = Waker()
-        self._thread = threading.Thread(target=self._run, name=f"dref-partitions-{self.name}", daemon=True)
+        self._thread = new_thread(self._run, f"dref-partitions-{self.name}")
         try:
             self._thread.start()
         except RuntimeError:  # no thread can be started

@@ -18,7 +18,7 @@ from dref_django.core.commands import Release, Renew, Reply, Status
 from dref_django.core.concurrency.backoff import Backoff
 from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.concurrency.supervisor import Supervisor
-from dref_django.core.concurrency.threads import job_queue
+from dref_django.core.concurrency.threads import job_queue, new_thread
 from dref_django.core.deprecation import compat
 from dref_django.core.process import lifecycle
 from dref_django.exceptions import DRefError
@@ -93,7 +93,7 @@ class LeaseRenewer:
     def start(self) -> None:
         """Raises RuntimeError if the thread cannot start. No lease may be taken then, as nothing would renew it."""
         if not self._running.locked():
-            threading.Thread(target=self._run, name="dref-renewal", daemon=True).start()
+            new_thread(self._run, "dref-renewal").start()
 
     def add(self, handle: LockHandle) -> None:
         self._handles[weakref.ref(handle, self._calls.put)] = handle.lease, handle.owner

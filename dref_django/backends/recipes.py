@@ -114,7 +114,7 @@ def drive(backend: Executor, flow: Flow[R], *, in_loop: bool = False) -> R:
 
     `in_loop` allows it there, for recipes that block for a moment at most.
     """
-    if not in_loop:
+    if not in_loop and asyncio._get_running_loop() is not None:
         refuse_running_loop()
     return run(flow, partial(_perform, backend))
 
@@ -149,7 +149,9 @@ def refuse_running_loop() -> None:
 
 def _perform(backend: Executor, step: Step) -> Any:
     if not isinstance(step, tuple):  # checked first, since nearly all steps are commands
-        return backend.execute(step) if isinstance(step, list) else backend.execute([step])[0]  # type: ignore[list-item]
+        if type(step) is list:
+            return backend.execute(step)
+        return backend.execute([step])[0]  # type: ignore[list-item]
     match step:
         case Call(function, args):
             return function(*args)
@@ -169,7 +171,9 @@ def _perform(backend: Executor, step: Step) -> Any:
 
 async def _aperform(backend: Executor, step: Step) -> Any:
     if not isinstance(step, tuple):
-        return await backend.aexecute(step) if isinstance(step, list) else (await backend.aexecute([step]))[0]  # type: ignore[list-item]
+        if type(step) is list:
+            return await backend.aexecute(step)
+        return (await backend.aexecute([step]))[0]  # type: ignore[list-item]
     match step:
         case Call(function, args):
             result = function(*args)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 from weakref import WeakSet
 
 from dref_django.backends import settings as conf
@@ -102,7 +102,7 @@ class HotCounter(BufferedCounter, metaclass=_AnyBufferedCounter):
         """Runs on the back end itself: a `transaction()` cannot span the slots of a Redis Cluster."""
         bound = self._bind()
         if self._added_up_for is not bound:
-            reply = yield from add_up(bound.backend, self.name, self.stripes, cast("int", self._default))
+            reply = yield from add_up(bound.backend, self.name, self.stripes, self._default)
             if not bound.backend.is_joined():  # the database may still roll back
                 bound.hub.note(self.name, reply.version, reply.data, reply.left)
                 self._added_up_for = bound

@@ -58,6 +58,8 @@ UNDER_MAX: Final = f"under {MAX_SECONDS:,} (68 years)"
 
 def seconds(what: str, value: Any, least: float) -> float:
     """The `Duration` that a user gave for the option `what`, as seconds. Raises ValueError outside its limits."""
+    if type(value) in (int, float) and least <= value < MAX_SECONDS:  # fast path: each lock checks its options
+        return float(value)
     read = as_seconds(value)
     if isinstance(read, bool) or not isinstance(read, int | float) or not least <= read < MAX_SECONDS:
         raise ValueError(

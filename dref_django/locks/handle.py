@@ -1,4 +1,15 @@
-"""The handle of a lease: tracks how long the lease is proven to be held (see `lease.py`), and reports its loss."""
+"""The handle of a lease: tracks how long the lease is proven to be held (see `lease.py`), and reports its loss.
+
+A handle is in one of three states:
+
+- **held:** the renewal thread moves its deadline forward (`extend`).
+- **lost:** the deadline has passed, or the server no longer knows this holder (`mark_lost`). This is final: a renewal
+  that succeeds later does not undo it, since the holder may have been told. In a forked child every handle is lost.
+- **released:** the holder has given it up (`start_release`), and the deadline no longer counts. It still becomes lost
+  if the server answers that the lease was gone before (`finish_release`).
+
+The holder's thread and the renewal thread use a handle at the same time. Listeners are called outside its mutex.
+"""
 
 from __future__ import annotations
 
@@ -34,6 +45,7 @@ class LostEvent(Waker):
         self._handle = handle
 
     def is_set(self) -> bool:
+        # Ask the handle too: its deadline may have passed while the renewal thread was frozen.
         return super().is_set() or self._handle.is_lost()
 
     __bool__ = is_set
@@ -58,17 +70,20 @@ class LockHandle:
         self.ttl = ttl
         self.backend = backend
         self.acquired = grant.sent
+        """When the granted command was sent. Like all times here, it is on the backend's monotonic clock."""
         self.at_least = 0.0
         """Seconds, from `acquired` on, for which the lease stays taken though its block has ended."""
         self.renew_at = grant.sent + ttl / RENEWALS
+        """When the next renewal is due."""
         self.released = False
         self.thread = threading.get_ident()
+        """The thread that acquired it, so that a `LockTimeout` can say that a thread waits for itself."""
         self.block: Callable[[], Block | None] = lambda: None
         """A weak reference to the `with` block that has taken the lease, if any."""
         self._deadline = grant.sent + ttl * (1 - MARGIN)
-        self._reason = ""
-        self._forgotten = False  # True if the server has nothing left to release
-        self._releases = 0
+        self._loss_reason = ""  # empty unless the handle is lost
+        self._is_forgotten = False  # True if the server has nothing left to release
+        self._release_attempts = 0
         self._listeners: list[Callable[[], None]] = []
         self._event: LostEvent | None = None
         self._mutex = new_mutex(reentrant=True)  # reentrant: a finalizer may release the handle at any point
@@ -86,10 +101,12 @@ class LockHandle:
 
     @property
     def kind(self) -> str:
+        """What the lease belongs to: "lock", "semaphore", "election" ..."""
         return self.lease.partition(":")[0]
 
     @property
     def lost(self) -> LostEvent:
+        """The event of the loss. It is made at first use, since most holders never ask for it."""
         if self._event is None:
             with self._mutex:
                 if self._event is None:
@@ -97,12 +114,14 @@ class LockHandle:
         return self._event
 
     def is_lost(self) -> bool:
-        if self._reason or current_pid() != self._pid:
+        """Whether the lease has ended, or may have, before its release."""
+        if self._loss_reason or current_pid() != self._pid:
             return True
         return not self.released and self.remaining() <= 0
 
     def remaining(self) -> float:
-        if self.released or self._reason or current_pid() != self._pid:
+        """Returns the seconds for which the lease is proven to be held. Past the deadline it records the loss."""
+        if self.released or self._loss_reason or current_pid() != self._pid:
             return 0.0
         left = self._deadline - self._clock()
         if left <= 0:
@@ -116,12 +135,15 @@ class LockHandle:
             raise self.error()
 
     def error(self) -> LockLost:
+        """Returns the error that says why the lease is not held."""
         if current_pid() != self._pid:
             reason = "it belongs to the process that this one was forked from"
-        elif self.released and not self._reason:
+        elif self._loss_reason:
+            reason = self._loss_reason
+        elif self.released:
             reason = "it was released"
         else:
-            reason = self._reason or self._too_late()
+            reason = self._too_late()
         return LockLost(f"{self.kind} {self.name!r} (token {self.token}) is not held any more: {reason}")
 
     def is_in_use_elsewhere(self) -> bool:
@@ -130,21 +152,26 @@ class LockHandle:
         return block is not None and block.is_running_elsewhere()
 
     def _too_late(self) -> str:
+        """Returns the reason for a loss by the deadline."""
         return f"it could not be renewed within its lease of {self.ttl:g} s"
 
+    # --- renewal --------------------------------------------------------------------------------------------------
+
     def deadline(self) -> float:
-        """The time on the back end's clock until which the lease is proven to be held."""
+        """Returns the time until which the lease is proven to be held."""
         return self._deadline
 
     def extend(self, sent: float) -> bool:
-        """Records a successful renewal that was sent at `sent`. Returns False if the lease was lost meanwhile."""
+        """Records a successful renewal that was sent at `sent`. Returns False if the lease is lost by now."""
         with self._mutex:
-            if self._reason:
+            if self._loss_reason:
                 return False
             if self._clock() < self._deadline:
+                # Count from the sending: the server may have renewed the lease long before its reply arrived.
                 self._deadline = max(self._deadline, sent + self.ttl * (1 - MARGIN))
                 self.renew_at = sent + self.ttl / RENEWALS
                 return True
+        # The reply came after the deadline, so there was a time in which nothing proved the lease.
         self.mark_lost(self._too_late())
         return False
 
@@ -153,7 +180,7 @@ class LockHandle:
     def when_lost(self, callback: Callable[[], None]) -> None:
         """Calls `callback` once on loss, or now if already lost. It may run on any thread and must not block."""
         with self._mutex:
-            if not self._reason:
+            if not self._loss_reason:
                 self._listeners.append(callback)
                 return
         callback()
@@ -161,21 +188,26 @@ class LockHandle:
     def mark_lost(self, reason: str, *, forgotten: bool = False, notify: bool = True) -> None:
         """Records the loss and notifies the listeners, once. `forgotten`: the server no longer knows this holder."""
         with self._mutex:
-            self._forgotten = self._forgotten or forgotten
+            if forgotten:
+                self._is_forgotten = True
+            # A renewal that crosses the release is refused by the server, which is not a loss.
             if self.released:
                 return
-        self._lose(reason, notify)
+        self._lose(reason, notify=notify)
 
-    def _lose(self, reason: str, notify: bool) -> None:
+    def _lose(self, reason: str, *, notify: bool) -> None:
+        """Enters the state "lost", also from "released". Only the first call has an effect."""
         with self._mutex:
-            if self._reason:
+            if self._loss_reason:
                 return
-            self._reason = reason
-            listeners, self._listeners = self._listeners, []
+            self._loss_reason = reason
+            listeners = self._listeners
+            self._listeners = []
             event = self._event
         self._renewer.remove(self)
         if not notify:
             return
+
         extra = {"dref_event": "lock_lost", "dref_kind": self.kind, "dref_name": self.name, "dref_token": self.token}
         logger.warning("dref: %s %r (token %d) lost: %s", self.kind, self.name, self.token, reason, extra=extra)
         if event is not None:
@@ -189,25 +221,33 @@ class LockHandle:
     # --- release --------------------------------------------------------------------------------------------------
 
     def kept_for(self) -> float:
-        """Seconds for which `at_least` still keeps the lease taken."""
-        return max(self.acquired + self.at_least - self._clock(), 0.0) if self.at_least else 0.0
+        """Returns the seconds for which `at_least` still keeps the lease taken."""
+        if not self.at_least:
+            return 0.0
+        return max(self.acquired + self.at_least - self._clock(), 0.0)
 
     def start_release(self) -> Release | None:
         """Marks the lease as released and stops its renewal. Returns the command to send to the server, if any."""
+        # A forked child must not release what its parent holds.
         if current_pid() != self._pid:
             return None
-        self.remaining()  # a deadline that has passed still counts as a loss
+        # Look at the deadline a last time: if it has passed, the work was not protected to its end.
+        self.remaining()
         with self._mutex:
             self.released = True
-            self._releases += 1
+            self._release_attempts += 1
         self._renewer.remove(self)
-        return None if self._forgotten else Release(self.lease, self.owner, self.token, int(self.kept_for() * 1e6))
+        if self._is_forgotten:
+            return None
+        # A lost lease is released too. The server may still keep it, and others would wait for its expiry.
+        return Release(self.lease, self.owner, self.token, keep=int(self.kept_for() * 1e6))
 
     def finish_release(self, existed: bool) -> bool:
         """Takes the server's answer to the release. Returns whether the lease was held to the end."""
-        if not existed and self._releases == 1:
-            self._lose(NOT_RENEWED, True)
-        return not self._reason
+        # A repeated release finds nothing because of the first one, which is not a loss.
+        if not existed and self._release_attempts == 1:
+            self._lose(NOT_RENEWED, notify=True)
+        return not self._loss_reason
 
     def release_flow(self) -> Flow[bool]:
         """Releases the lease. Safe to repeat. Returns whether it was held to the end."""
@@ -238,7 +278,7 @@ def renewed(backend: Backend, name: str, grant: Grant, ttl: float) -> Iterator[N
     try:
         yield
     finally:
-        handle.start_release()
+        handle.start_release()  # only stops the renewal: its command is not sent
 
 
 def notify_lost(function: Callable[[], Any]) -> Callable[[], None]:
@@ -246,7 +286,7 @@ def notify_lost(function: Callable[[], Any]) -> Callable[[], None]:
 
     The function runs only once, even if several handles share the callback and are lost together.
     """
-    called = threading.Lock()
+    called = threading.Lock()  # never released: only the first caller gets it
 
     def notify() -> None:
         if called.acquire(blocking=False):

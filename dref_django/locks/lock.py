@@ -1,7 +1,18 @@
 """Provides named locks for the whole cluster.
 
-`lease.py` acquires a lock's lease, `renewal.py` renews it, `scope.py` tracks `with` blocks, `until_commit.py` keeps
-locks for transactions, and `decorator.py` guards functions. docs/guide/locks.md explains how a lock can be lost.
+A `with` block goes through these steps:
+
+1. `_enter` makes a `LockScope` (`scope.py`), which has a `LockHandle` (`handle.py`) for each name. A handle is new
+   (`_acquire`), kept by the caller's database transaction (`_adopt`), or that of an outer block (`_reenter`).
+2. The body runs, while `renewal.py` renews the leases.
+3. `_leave` decides when the new handles are released: now, when the database transaction has ended
+   (`until_commit.py`), or when the block's last `sync_to_async` call has returned.
+
+Methods that return a `Flow` are recipes (`backends/recipes.py`), which serve blocking and async callers alike.
+Semaphores, read/write locks, elections and `once` are subclasses that override `_grant`, `_acquired` or `_release`.
+
+A task's time limit can raise an exception at any line. So each step catches `BaseException`, and leaves what it has
+taken to the renewal thread. docs/guide/locks.md explains how a lock can be lost.
 """
 
 from __future__ import annotations
@@ -46,7 +57,7 @@ from .handle import LockHandle, hold, notify_lost
 from .inspection import this_holder_json
 from .lease import DEFAULT_TTL, MIN_TTL, Grant, acquire_lease, release_all_soon
 from .names import is_row, lock_name
-from .scope import Blocks, LockScope
+from .scope import Blocks, Key, LockScope
 from .until_commit import KeptLocks, check_at_commit, current_kept_locks, kept_locks_of
 
 logger = logging.getLogger("dref_django")
@@ -58,6 +69,8 @@ R = TypeVar("R")
 
 
 class Setting:
+    """The type of `SETTING`, the default timeout: it stands for the setting LOCK_TIMEOUT."""
+
     def __repr__(self) -> str:
         return "LOCK_TIMEOUT"
 
@@ -117,7 +130,9 @@ class Lock(Generic[OtherwiseT]):
     """
 
     kind = "lock"
+    """The prefix of the lease's name, so that a lock and a semaphore of the same name are unrelated."""
     _holders = 1
+    """How many callers may hold it at once."""
 
     def __init__(
         self,
@@ -130,14 +145,24 @@ class Lock(Generic[OtherwiseT]):
         otherwise: OtherwiseT = "raise",  # type: ignore[assignment]
         using: str = conf.DEFAULT_ALIAS,
     ) -> None:
-        self.name_function = names[0] if len(names) == 1 and _is_function(names[0]) else None
+        self.name_function: Callable[..., Any] | None = None
         """Computes the name of a decorated function's lock from its arguments."""
-        self.names = () if self.name_function else tuple(sorted({lock_name(name) for name in names}))
+        self.names: tuple[str, ...] = ()
+        if len(names) == 1 and _is_function(names[0]):
+            self.name_function = names[0]
+        else:
+            self.names = _in_order(names)
         self.ttl = seconds("ttl", ttl, MIN_TTL)
-        self.timeout = timeout if timeout is None or isinstance(timeout, Setting) else seconds("timeout", timeout, 0)
+        self.timeout: float | Setting | None
+        if timeout is None or isinstance(timeout, Setting):
+            self.timeout = timeout
+        else:
+            self.timeout = seconds("timeout", timeout, 0)
         self.at_least = seconds("at_least", at_least, 0)
         self.using = using
-        self.on_lost = None if on_lost is None else checked_callback("on_lost", on_lost)
+        self.on_lost = on_lost
+        if on_lost is not None:
+            self.on_lost = checked_callback("on_lost", on_lost)
         self.reentrant = reentrant
         if otherwise not in ("raise", "skip"):
             raise ValueError(f'otherwise must be "raise" or "skip", not {otherwise!r}')
@@ -160,9 +185,9 @@ class Lock(Generic[OtherwiseT]):
 
     def renamed(self, name: str | Model, *more: str) -> Lock[OtherwiseT]:
         """Returns a copy of this lock with other names and no open blocks."""
+        # Not through `__init__`: each subclass has other arguments, and the options are checked already.
         other = object.__new__(type(self))
-        names = tuple(sorted({lock_name(each) for each in (name, *more)})) if more else (lock_name(name),)
-        vars(other).update(vars(self), names=names, name_function=None, _blocks=Blocks())
+        vars(other).update(vars(self), names=_in_order((name, *more)), name_function=None, _blocks=Blocks())
         return other
 
     def lease(self, name: str) -> str:
@@ -180,14 +205,14 @@ class Lock(Generic[OtherwiseT]):
         Keep the handle: a lock whose handle is dropped is released. Handles ignore transactions: `release` frees the
         lock at once. A handle may be passed to another thread.
         """
-        self._only_name()
-        (held,) = drive(self._backend(), self._acquire(self._limit(timeout)))
+        backend = self._backend()
+        (held,) = drive(backend, self._acquire_one(backend, timeout))
         return held
 
     async def aacquire(self, timeout: Timeout = SETTING) -> LockHandle:
         """The async version of `acquire`."""
-        self._only_name()
-        (held,) = await adrive(self._backend(), self._acquire(self._limit(timeout)))
+        backend = self._backend()
+        (held,) = await adrive(backend, self._acquire_one(backend, timeout))
         return held
 
     def release(self, held: LockHandle) -> None:
@@ -198,44 +223,82 @@ class Lock(Generic[OtherwiseT]):
         """The async version of `release`."""
         await adrive(held.backend, self._release((held,), strict=True))
 
-    def _acquire(self, timeout: float, names: Sequence[str] = ()) -> Flow[tuple[LockHandle, ...]]:
-        """Takes these names (all of the lock's when none are given), or none of them."""
-        backend = self._backend()
+    # --- acquiring ----------------------------------------------------------------------------------------------
+
+    def _acquire_one(self, backend: Backend, timeout: Timeout) -> Flow[tuple[LockHandle, ...]]:
+        """Checks the arguments of `acquire`, and returns its recipe."""
+        if len(self._names()) > 1:
+            raise ValueError(f"acquire() is for a lock of one name; enter {self!r} in a with block instead.")
+        return self._acquire(backend, self.names, self._limit(backend, timeout), current_kept_locks())
+
+    def _acquire(
+        self, backend: Backend, names: Sequence[str], timeout: float, kept_locks: KeptLocks | None
+    ) -> Flow[tuple[LockHandle, ...]]:
+        """Takes all of these names within `timeout` seconds, or none of them. Returns a handle for each.
+
+        `kept_locks` are those of the caller's database transaction.
+        """
         deadline = clock() + timeout
         taken: list[LockHandle] = []
         grant: Grant | None = None
         try:
-            for name in names or self._names():
-                left = max(deadline - clock(), 0) if taken else timeout
-                attempt = partial(self._grant, backend, name, left)
-                flow = attempt() if left < math.inf else outlasting(attempt, self.lease(name), Waker())
-                if left and self._holders == 1 and (taken or call_chain.blocks() or current_kept_locks()):
-                    flow = watching(backend, flow, self.lease(name), partial(self._held_meanwhile, taken), left)
-                grant = yield from flow
-                taken.append(hold(backend, name, grant, self.ttl))
+            for name in names:
+                # All names share one timeout. The first gets it as it was given, so that its error shows that number.
+                left = timeout
+                if taken:
+                    left = max(deadline - clock(), 0)
+                grant = yield from self._wait_for(backend, name, left, taken, kept_locks)
+                taken.append(hold(backend, name, grant, self.ttl))  # from here on the lease is renewed
+
             if self.on_lost is not None:
                 notify = notify_lost(self.on_lost)
                 for handle in taken:
                     handle.when_lost(notify)
+
+            # The first name may have been lost while the caller waited for the last.
             if len(taken) > 1:
                 for handle in taken:
-                    handle.check()  # the first may have been lost while the last was waited for
+                    handle.check()
+
+            # `at_least` is set last: a lock that failed on the way must be free at once.
             for handle in taken:
                 yield from self._acquired(handle)
                 handle.at_least = self.at_least
         except BaseException:
             for handle in taken:
                 handle.release_soon()
-            if grant is not None:  # the last grant may have no handle yet
+            # The last grant may have no handle yet. Releasing a lease twice does no harm.
+            if grant is not None:
                 release_all_soon(backend, [grant.lease], grant.owner)
             raise
         return tuple(taken)
 
-    def _held_meanwhile(self, taken: Sequence[LockHandle]) -> list[str]:
-        """The leases on this back end that stay taken for as long as the caller waits."""
-        keys = [] if (kept_locks := current_kept_locks()) is None else list(kept_locks.handles)
-        keys += [key for scope in _surrounding() for key in scope.keys]
-        return [lease for using, lease in keys if using == self.using] + [self.lease(held.name) for held in taken]
+    def _wait_for(
+        self, backend: Backend, name: str, timeout: float, taken: Sequence[LockHandle], kept_locks: KeptLocks | None
+    ) -> Flow[Grant]:
+        """Returns the recipe that gets the grant for one name. `taken` are the handles of the names before it."""
+        if timeout < math.inf:
+            flow = self._grant(backend, name, timeout)
+        else:
+            # A caller that waits for ever also waits for the end of an outage.
+            flow = outlasting(partial(self._grant, backend, name, timeout), self.lease(name), Waker())
+
+        # Only a caller that waits while it holds other locks can be part of a deadlock. A semaphore has several
+        # holders, any of which may end the wait, so a cycle through one of them proves nothing.
+        may_hold_others = taken or kept_locks or call_chain.blocks()
+        if timeout and may_hold_others and self._holders == 1:
+            return watching(backend, flow, self.lease(name), partial(self._held_while_waiting, taken), timeout)
+        return flow
+
+    def _held_while_waiting(self, taken: Sequence[LockHandle]) -> list[str]:
+        """Returns the leases on this backend that stay taken for as long as the caller waits."""
+        keys: list[Key] = []
+        if (kept_locks := current_kept_locks()) is not None:
+            keys.extend(kept_locks.handles)
+        for scope in _surrounding_scopes():
+            keys.extend(scope.keys)
+        leases = [lease for using, lease in keys if using == self.using]
+        return leases + [self.lease(held.name) for held in taken]
 
     def _grant(self, backend: Backend, name: str, timeout: float) -> Flow[Grant]:
         """Acquires the lease that makes the caller a holder. Other kinds of locks override this."""
@@ -246,27 +309,39 @@ class Lock(Generic[OtherwiseT]):
         yield from ()
 
     def _acquire_lease(self, backend: Backend, lease: str, timeout: float, owner: str = "") -> Flow[Grant]:
-        meta, name_holder = self._meta(), self.otherwise == "raise"
+        """Acquires one lease with this lock's options."""
+        # Naming the holder costs a request, and with "skip" nobody reads the error.
+        name_holder = self.otherwise == "raise"
         return acquire_lease(
-            backend, lease, ttl=self.ttl, timeout=timeout, meta=meta, owner=owner, name_holder=name_holder
+            backend, lease, ttl=self.ttl, timeout=timeout, meta=self._meta(), owner=owner, name_holder=name_holder
         )
 
+    # --- releasing ----------------------------------------------------------------------------------------------
+
     def _release(self, handles: Sequence[LockHandle], *, strict: bool) -> Flow[None]:
-        """Releases all handles in one batch. Unless `strict`, a back-end error is only logged."""
+        """Releases all handles in one batch. Raises `LockLost` if one of them was not held to the end.
+
+        Unless `strict`, an error of the backend is only logged: the work is done, and the leases expire by themselves.
+        """
         releases: dict[LockHandle, Release] = {}
+        replies: list[Reply] = []
         try:
+            # Stop the renewals. A lease that the server has forgotten, or a parent process's, needs no command.
             for handle in handles:
                 if (release := handle.start_release()) is not None:
                     releases[handle] = release
-            replies: list[Reply] = (yield [*releases.values()]) if releases else []
+            if releases:
+                replies = yield list(releases.values())
         except DRefError as error:
             if strict:
                 raise
             logger.warning("dref: %s could not be released and will expire: %s", ", ".join(map(repr, handles)), error)
             return
-        except BaseException:
+        except BaseException:  # a cancellation, or a task's time limit
             self._release_soon(handles)
             raise
+
+        # A handle counts as lost unless the server has confirmed that it was still held.
         lost = list(handles)
         for handle, reply in zip(releases, replies, strict=True):
             if handle.finish_release(reply.existed):
@@ -275,11 +350,12 @@ class Lock(Generic[OtherwiseT]):
             raise lost[0].error()
 
     def _release_soon(self, handles: Sequence[LockHandle]) -> None:
+        """Leaves the release to the renewal thread, for a caller that must not wait."""
         for handle in handles:
             handle.release_soon()
 
     def _release_late(self, handles: Sequence[LockHandle], may_block: bool = True) -> None:
-        """Releases after the block has ended, when nobody is left to whom an error could be raised."""
+        """Releases after the block has ended. Errors are logged, since no caller is left to catch them."""
         if not may_block or is_in_loop():
             self._release_soon(handles)
             return
@@ -291,161 +367,216 @@ class Lock(Generic[OtherwiseT]):
     # --- with ---------------------------------------------------------------------------------------------------
 
     def __enter__(self) -> LockHandle:
-        scope = self._reentered() or drive(self._backend(), self._enter())
+        scope = None
+        if self.reentrant:
+            scope = self._reenter()
+        if scope is None:
+            backend = self._backend()
+            scope = drive(backend, self._enter(backend))
         handle = scope.handle()
         scope.open()
-        self._blocks.enter(scope, sys._getframe(1))
+        # This comes last. Until then only this frame refers to the scope, so an interruption drops the handles, and
+        # the renewal thread releases them. The caller's frame tells `__exit__` which block a generator leaves.
+        self._blocks.enter(scope, sys._getframe(1), scope.place)
         return handle
 
     def __exit__(self, kind: Any, error: BaseException | None, traceback: Any) -> None:
         scope = self._blocks.leave(self, sys._getframe(1))
-        loss: LockLost | None = None
+        lost_at_release: LockLost | None = None
         try:
-            if self._leave(scope, error, call_chain.own_transactions()):
+            must_release = self._leave(scope, error, call_chain.own_transactions())
+            if must_release:
                 drive(scope.owned[0].backend, self._release(scope.owned, strict=False))
         except LockLost as lost:
-            loss = lost
+            lost_at_release = lost
         except BaseException:  # for example, a task's time limit
             self._release_soon(scope.owned)
             raise
-        _report(scope.loss() or loss, error)
+        if loss := scope.loss() or lost_at_release:
+            _report(loss, error)
 
     async def __aenter__(self) -> LockHandle:
-        scope = self._reentered()
+        scope = None
+        if self.reentrant:
+            scope = self._reenter()
         if scope is None:
-            scope = await adrive(self._backend(), self._enter())
+            backend = self._backend()
+            scope = await adrive(backend, self._enter(backend))
             await scope.cancel_when_lost()
         scope.open()
-        self._blocks.enter(scope, sys._getframe(1))
+        self._blocks.enter(scope, sys._getframe(1), scope.place)
         return scope.handle()
 
     async def __aexit__(self, kind: Any, error: BaseException | None, traceback: Any) -> None:
         scope = self._blocks.leave(self, sys._getframe(1))
-        ends_now = self._leave(scope, error, call_chain.lent_transactions())
-        if scope.is_reentered:  # the outer block reports a loss
+        # Async code has no transaction of its own, but may run inside that of an `async_to_sync` caller.
+        must_release = self._leave(scope, error, call_chain.lent_transactions())
+        if scope.is_reentered:  # the outer block releases, and reports a loss
             return
-        ours = await scope.was_cancelled(kind, error, traceback)
+
+        cancelled_by_loss = await scope.was_cancelled(kind, error, traceback)
         loss = scope.loss()
         try:
-            if ends_now:
+            if must_release:
                 async with brief_if_cancelled(error):
                     await adrive(scope.owned[0].backend, self._release(scope.owned, strict=False))
         except LockLost as lost:
             loss = loss or lost
-        if ours and loss is not None:
+        if loss is None:
+            return
+        # A cancellation that the loss has caused becomes `LockLost`. Any other error stays what it is.
+        if cancelled_by_loss:
             raise loss from error
         _report(loss, error)
 
-    def _enter(self) -> Flow[LockScope]:
+    def _enter(self, backend: Backend) -> Flow[LockScope]:
+        """Gets a handle for each name, and returns the scope of the new block."""
         scope = LockScope()
-        scope.keys = tuple((self.using, self.lease(name)) for name in self._names())
+        scope.keys = self._keys()
+        timeout = self._limit(backend)
         kept_locks = current_kept_locks()
         if kept_locks is None:
-            scope.handles = scope.owned = yield from self._acquire(self._limit())
+            scope.owned = yield from self._acquire(backend, self.names, timeout, None)
+            scope.handles = scope.owned
             return scope
+
+        # The block is inside a database transaction that keeps locks, or that other tasks share.
         scope.end_turn = kept_locks.end_turn
         try:
-            yield from self._adopt(scope, kept_locks)
+            yield from self._adopt(backend, scope, timeout, kept_locks)
         except BaseException:
             kept_locks.end_turn(scope)
             raise
         return scope
 
-    def _reentered(self) -> LockScope | None:
-        """For a reentrant lock, a scope that shares the handles of the blocks that surround the caller."""
-        if not self.reentrant:
-            return None
-        outer_scopes = _surrounding()
+    def _reenter(self) -> LockScope | None:
+        """Returns a scope that shares the handles of the blocks around the caller, or None if they lack a name."""
+        outer_scopes = _surrounding_scopes()
+        # The context may not show this thread's own block, for example inside `Context.run`.
         if (own := self._blocks.innermost()) is not None:
             outer_scopes.append(own)
-        held = {
-            key: handle
-            for outer in outer_scopes
-            if outer.loss() is None
-            for key, handle in zip(outer.keys, outer.handles, strict=True)
-        }
-        keys = tuple((self.using, self.lease(name)) for name in self._names())
+        held: dict[Key, LockHandle] = {}
+        for outer in outer_scopes:
+            if outer.loss() is None:
+                held.update(zip(outer.keys, outer.handles, strict=True))
+
+        keys = self._keys()
         if not all(key in held for key in keys):
             return None
-        scope = LockScope()
-        scope.keys, scope.handles, scope.is_reentered = keys, tuple(held[key] for key in keys), True
+        scope = LockScope()  # it owns no handle, so it releases none
+        scope.keys = keys
+        scope.handles = tuple(held[key] for key in keys)
+        scope.is_reentered = True
         return scope
 
     def _leave(
         self, scope: LockScope, error: BaseException | None, transactions: call_chain.Transactions | None
     ) -> bool:
-        """Ends the block. Returns whether the caller must release now; else that is done when its work is over."""
+        """Ends the block. Returns whether the caller must release its handles now; if not, this arranges for it."""
         scope.close(error)
-        calls = list(scope.calls)
+        # A cancellation ends an `await`, but not the `sync_to_async` call behind it, which still needs the lock.
+        running_calls = list(scope.calls)
+
+        must_release = False
         if transactions is not None:
+            # The next holder must see the block's rows, so the transaction keeps the locks until it ends.
             check_at_commit(scope, error, transactions)
             kept_locks_of(transactions.thread).keep(scope, transactions, partial(self._release_late, scope.owned))
-        elif calls and scope.owned:
-            call_chain.after(calls, lambda: self._release_late(scope.owned))  # keeps the scope alive for `_reentered`
+        elif scope.owned and running_calls:
+            # The lambda keeps the scope alive, so that those calls can still enter a reentrant lock.
+            call_chain.after(running_calls, lambda: self._release_late(scope.owned))
+        elif scope.owned:
+            must_release = True
+
+        # Let in the next task of the same transaction.
         if scope.end_turn is not None:
-            call_chain.after(calls, partial(scope.end_turn, scope))
-        return bool(scope.owned) and transactions is None and not calls
+            call_chain.after(running_calls, partial(scope.end_turn, scope))
+        return must_release
 
     # --- transactions -------------------------------------------------------------------------------------------
 
-    def _adopt(self, scope: LockScope, kept_locks: KeptLocks) -> Flow[None]:
-        """Reuses the locks that the transaction keeps, once `at_least` is over, and acquires the others."""
-        deadline = clock() + self._limit()
+    def _adopt(self, backend: Backend, scope: LockScope, timeout: float, kept_locks: KeptLocks) -> Flow[None]:
+        """Gives the scope the handles that the transaction keeps, and acquires the other names.
+
+        Asking the server for a kept lock would wait for the caller's own commit.
+        """
+        deadline = clock() + timeout
+        # Tasks of one transaction share its kept locks, so they must exclude each other here.
         for key in scope.keys:
             yield from kept_locks.take_turn(scope, key, self._holders, deadline)
+
         while True:
-            kept = {name: held for name in self.names if (held := self._kept_by_transaction(name)) is not None}
-            adopted = {name: held for name, held in kept.items() if not held.kept_for()}
-            missing = [name for name in self.names if name not in adopted]
             left = max(deadline - clock(), 0)
-            wait = min([left, *(kept[name].kept_for() for name in missing if name in kept)])
+            wait = left
+            adopted: dict[str, LockHandle] = {}
+            missing: list[str] = []
+            for name in self.names:
+                held = self._kept_by_transaction(name)
+                if held is None:
+                    missing.append(name)
+                elif not (kept_for := held.kept_for()):
+                    adopted[name] = held
+                else:
+                    # Its `at_least` is not over. Until then ask the server, where a semaphore may have another permit.
+                    missing.append(name)
+                    wait = min(wait, kept_for)
             try:
                 if missing:
-                    scope.owned = yield from self._acquire(wait, missing)
+                    scope.owned = yield from self._acquire(backend, missing, wait, kept_locks)
+                break
             except LockTimeout:
                 if wait == left:
                     raise
-                continue
-            handles = adopted | dict(zip(missing, scope.owned, strict=True))
-            scope.handles = tuple(handles[name] for name in self.names)
-            for held in adopted.values():
-                held.acquired = held.backend.clock.monotonic()
-                held.at_least = self.at_least
-            return
+                # Only the wait for an `at_least` has ended, so the next round adopts that handle.
+
+        handles = adopted | dict(zip(missing, scope.owned, strict=True))
+        scope.handles = tuple(handles[name] for name in self.names)
+        # An adopted lock counts as newly acquired: this block's `at_least` begins now.
+        for held in adopted.values():
+            held.acquired = held.backend.clock.monotonic()
+            held.at_least = self.at_least
 
     def _kept_by_transaction(self, name: str) -> LockHandle | None:
-        """The handle for this name that is kept until the caller's transaction ends, if any."""
+        """Returns the handle for this name that the caller's transaction keeps. Read/write locks override this."""
         return self._kept(self.lease(name))
 
     def _kept(self, lease: str) -> LockHandle | None:
+        """Returns the handle of this lease that the caller's transaction keeps, if any."""
         kept_locks = current_kept_locks()
-        return None if kept_locks is None else kept_locks.find((self.using, lease), unused=self._holders > 1)
+        if kept_locks is None:
+            return None
+        # Several tasks can be inside a semaphore at once, and each needs a permit of its own.
+        return kept_locks.find((self.using, lease), unused=self._holders > 1)
 
     # --- names and options --------------------------------------------------------------------------------------
 
     def _meta(self) -> str:
-        """What inspection shows of the holder."""
+        """Returns what inspection shows of the holder, as JSON."""
         return this_holder_json(current_pid(), threading.current_thread().name)
 
     def _backend(self) -> Backend:
+        """Looks the backend up at each use: a lock may be made at import time, and outlive a fork."""
         return backends.get_backend(self.using)
 
     def _names(self) -> tuple[str, ...]:
+        """Returns the names. Raises ValueError for a lock that gets its name from a decorated function."""
         if not self.names:
             raise ValueError("lock() without a fixed name is a decorator; give it a name to use it in a with block.")
         return self.names
 
-    def _only_name(self) -> None:
-        if len(self._names()) > 1:
-            raise ValueError(f"acquire() is for a lock of one name; enter {self!r} in a with block instead.")
+    def _keys(self) -> tuple[Key, ...]:
+        """Returns what identifies each name among the locks of all kinds and backends."""
+        return tuple([(self.using, self.lease(name)) for name in self._names()])
 
-    def _limit(self, timeout: Timeout = SETTING) -> float:
-        """Seconds to wait; infinity: for ever."""
+    def _limit(self, backend: Backend, timeout: Timeout = SETTING) -> float:
+        """Returns the seconds to wait: the call's timeout, else the lock's, else the setting. Infinity is for ever."""
         if isinstance(timeout, Setting):
             timeout = self.timeout
         if isinstance(timeout, Setting):
-            return self._backend().params.lock_timeout
-        return math.inf if timeout is None else seconds("timeout", timeout, 0)
+            return backend.params.lock_timeout
+        if timeout is None:
+            return math.inf
+        return seconds("timeout", timeout, 0)
 
 
 @overload
@@ -467,25 +598,33 @@ def lock(*names: Any, **options: Any) -> Any:
 
     `ttl`, `timeout`, `on_lost`, `at_least`, `reentrant`, `otherwise` and `using` are those of `Lock`.
     """
-    if len(names) == 1 and not options and _is_function(names[0]) and not is_name_function(names[0]):
+    is_bare_decorator = not options and len(names) == 1 and _is_function(names[0]) and not is_name_function(names[0])
+    if is_bare_decorator:
         return Lock()(names[0])
     return Lock(*names, **options)
 
 
 def _is_function(name: object) -> TypeGuard[Callable[..., Any]]:
+    """Whether the argument is a function. A model may define `__call__`, but its rows are names."""
     return callable(name) and not is_row(name)
 
 
-def _surrounding() -> list[LockScope]:
-    """The blocks of locks that the caller is part of."""
+def _in_order(names: Sequence[object]) -> tuple[str, ...]:
+    """Returns each name once, sorted. Callers that take the same names in the same order cannot deadlock."""
+    return tuple(sorted(set(map(lock_name, names))))
+
+
+def _surrounding_scopes() -> list[LockScope]:
+    """Returns the open blocks whose body is the caller, or has called it. A task that runs beside a body is outside."""
     scopes = [block for block in call_chain.blocks() if isinstance(block, LockScope)]
-    chain = call_chain.call_chain() if scopes else ()
+    if not scopes:
+        return []
+    chain = call_chain.call_chain()
     return [scope for scope in scopes if scope.covers(chain)]
 
 
-def _report(loss: LockLost | None, error: BaseException | None) -> None:
-    if loss is None:
-        return
+def _report(loss: LockLost, error: BaseException | None) -> None:
+    """Raises the loss at the end of a block. If the body has raised `error`, the loss is only noted on that."""
     if error is None:
         raise loss
     error.add_note(f"dref: {loss}")

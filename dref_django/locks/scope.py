@@ -34,9 +34,10 @@ class Blocks(Generic[T]):
     def __init__(self) -> None:
         self._open: dict[Place, list[tuple[int, T]]] = {}
 
-    def enter(self, block: T, caller: FrameType) -> None:
+    def enter(self, block: T, caller: FrameType, place: Place | None = None) -> None:
+        """Notes that the block is open. `place` is `here()`, for a caller that has it already."""
         entry = _generator_of(caller), block
-        blocks = self._open.setdefault(here(), [])
+        blocks = self._open.setdefault(place or here(), [])
         try:
             blocks.append(entry)
         except BaseException:  # for example, a task's time limit: `__exit__` will not be called
@@ -74,7 +75,7 @@ class Blocks(Generic[T]):
 
 def _generator_of(frame: FrameType) -> int:
     """Identifies the generator that enters or leaves a block, also through an `ExitStack`; 0 for other code."""
-    while frame.f_globals is vars(contextlib) and frame.f_back is not None:
+    while frame.f_globals is contextlib.__dict__ and frame.f_back is not None:
         frame = frame.f_back
     # Not the frame itself: it refers to the lock, whose handles must not be part of a cycle.
     return id(frame) if frame.f_code.co_flags & _GENERATOR else 0

@@ -7,7 +7,7 @@ import inspect
 import logging
 import math
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypeVar, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypeVar, Unpack, overload
 
 from dref_django.backends import settings as conf
 from dref_django.backends.recipes import Flow, new_idempotency_key, refuse_running_loop
@@ -50,6 +50,7 @@ class Conditions(NamedTuple):
 class _Integer(DRef[int], Generic[N]):
     """What both kinds of counter share. `N` is what counting returns: the new value, or None."""
 
+    _default: int
     _how_to_change = "increment() or decrement()"
     _how_to_check = "decrement(floor=...) or increment(ceiling=...)"
 
@@ -111,7 +112,8 @@ class _Integer(DRef[int], Generic[N]):
         self, amount: int, floor: int | None = None, ceiling: int | None = None, ttl: Duration | None = None
     ) -> Flow[N]:
         """Checks the arguments now, and returns the recipe."""
-        checked_amount(self.name, amount)
+        if type(amount) is not int or not INT_MIN <= amount <= INT_MAX:  # saves the call for nearly all amounts
+            checked_amount(self.name, amount)
         if floor is None and ceiling is None and ttl is None:
             return self._count(amount)
         for option, bound in (("floor", floor), ("ceiling", ceiling)):
@@ -188,7 +190,7 @@ class Counter(_Integer[int]):
     __new__.__signature__ = inspect.signature(_Integer.__init__)  # type: ignore[attr-defined]
 
     def _count(self, amount: int) -> Flow[int]:
-        reply = yield from self._change(Add(self.name, amount, cast("int", self._default), new_idempotency_key()))
+        reply = yield from self._change(Add(self.name, amount, self._default, new_idempotency_key()))
         if reply.status is Status.APPLIED and isinstance(reply.data, int):
             self._note(reply.version, reply.data, reply.left)
             return reply.data
@@ -310,7 +312,7 @@ class BufferedCounter(_Integer[None]):
                 f"{self.name!r} is written after its flush_interval, apart from any transaction. Use on_commit(), or a "
                 "counter without flush_interval."
             )
-        default = cast("int", self._default)
+        default = self._default
         if is_refresh():  # written later, it would not be known as an echo, and pages that watch it would loop
             try:
                 reply = yield from self._change(Add(self.name, amount, default, new_idempotency_key()))

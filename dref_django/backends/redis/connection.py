@@ -83,7 +83,7 @@ class _TimedSocket:
         left = self.deadline - time.monotonic()
         if left <= 0:
             raise TimeoutError("no complete reply within the time limit")
-        if abs(left - self._limit) > WORTH_SETTING:
+        if not -WORTH_SETTING <= left - self._limit <= WORTH_SETTING:
             self._limit = left
             self.socket.settimeout(left)
         return self.socket
@@ -173,7 +173,7 @@ class ThreadConnection:
             except ResponseError as error:
                 replies.append(error.with_traceback(None))  # its frames would keep the connection alive
         # Fast path: the usual reply is one string, and exactly its bytes have arrived.
-        if count == 1 and isinstance(text := replies[0], bytes) and timed.received == _packed_size(len(text)):
+        if count == 1 and type(replies[0]) is bytes and timed.received == _packed_size(len(replies[0])):
             return replies
         if self._has_surplus():
             raise InvalidResponse(SURPLUS)

@@ -191,9 +191,29 @@ def repeated(work: Callable[[], object], count: int, pause: float = 0) -> int:
 def call_costs(
     title: str, servers: Servers, contenders: Mapping[str, Callable[[], object]], count: int, pause: float = 0
 ) -> None:
-    """Prints `costs` for turns of `count` calls in one thread."""
+    """Prints `costs` for turns of `count` calls in one thread, and the `function_calls` of each contender."""
     turns = {name: partial(cost, partial(repeated, work, count, pause), servers) for name, work in contenders.items()}
-    table((title, *COSTS), costs((), turns, rounds=11))
+    rows = costs((), turns, rounds=11)
+    counts = [str(function_calls(work)) for work in contenders.values()]
+    table((title, *COSTS, "function calls"), [(*row, calls) for row, calls in zip(rows, counts, strict=True)])
+
+
+def function_calls(work: Callable[[], object]) -> int:
+    """How many functions, in Python or in C, one call runs in this thread. Unlike a time, this ignores the load."""
+    counts: list[int] = []
+
+    def count(frame: object, event: str, argument: object) -> None:
+        if event in ("call", "c_call") and argument is not sys.setprofile:
+            counts[-1] += 1
+
+    for _ in range(5):
+        counts.append(0)
+        sys.setprofile(count)
+        try:
+            work()
+        finally:
+            sys.setprofile(None)
+    return min(counts)  # a call may also do periodic work, such as checking the server
 
 
 def together(works: Sequence[Callable[[], object]], each: int = 100) -> float:

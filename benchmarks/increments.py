@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from benchmarks import harness
 
@@ -26,6 +27,7 @@ def main() -> None:
 
     client, cache = redis.Redis.from_url(servers.redis), caches["redis"]
     cache.set("plain", 0, timeout=None)
+    bounded = Counter("bounded", using="redis")
     script = client.register_script(INCR_AND_PUBLISH)
     harness.call_costs(
         "Redis, one writer",
@@ -34,6 +36,7 @@ def main() -> None:
             "redis-py INCR": lambda: client.incr("plain"),
             "redis-py INCR with PUBLISH, in a script": lambda: script(["plain"]),
             "dref_django Counter.increment": Counter("bench", using="redis").increment,
+            "the same with ceiling= and ttl=": partial(bounded.increment, ceiling=10**9, ttl=3600),
             "django-redis cache.incr": lambda: cache.incr("plain"),
         },
         count=300,

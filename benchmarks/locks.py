@@ -53,7 +53,8 @@ def main() -> None:
         {
             "django-pglock advisory (no token)": lambda: passed(pglock.advisory("plain")),
             "dref_django lock (token, renewal)": lambda: passed(lock("bench", using="postgres")),
-            "the same with ttl=30 (its release waits for the disk)": lambda: passed(
+            "the same, a new name each time": lambda: passed(lock(f"order:{next(numbers)}", using="postgres")),
+            "one name with ttl=30 (its release waits for the disk)": lambda: passed(
                 lock("long", ttl=30, using="postgres")
             ),
             "two bare advisory calls, Django's cursor": advisory,

@@ -43,9 +43,10 @@ class Row(NamedTuple):
 ROWS = (
     Row("append, redis", "XADD", (0.45, 0.45)),
     Row("append, cluster", "XADD on the cluster", (0.4, 0.45)),
-    Row("append, postgres", "INSERT+NOTIFY", (0.65, 0.33)),
+    # Pages on PostgreSQL are small, so that an append writes little WAL. Many writers then race to rotate them.
+    Row("append, postgres", "INSERT+NOTIFY", (0.65, 0.22)),
     Row("append, postgres, joined", "INSERT+NOTIFY in a transaction", (0.3, 0.18)),
-    Row("append, postgres", "django-eventstream", (4.5, 2.7)),
+    Row("append, postgres", "django-eventstream", (4.5, 2.0)),
     Row("append, raft", "increment on raft", (0.65, 0.5)),
     Row("replay 1,000, redis", "XRANGE", (0.5,)),
     Row("replay 1,000, postgres", "SELECT", (0.65,)),

@@ -1,7 +1,7 @@
 """What do async calls cost with 1, 50 and 500 tasks, beside redis.asyncio and psycopg's async pool?
 
-Each task has a name of its own. The peers have as many connections as our defaults allow. They notify nobody, and the
-advisory lock keeps its connection while it is held.
+Each task has a name of its own, except in the rows of one shared counter. The peers have as many connections as our
+defaults allow. They notify nobody, and the advisory lock keeps its connection while it is held.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from benchmarks import harness
 TASKS: Final = (1, 50, 500)
 CALLS: Final = 200
 """In one turn, of all tasks together. With more tasks than that, each makes one."""
+SHARED: Final = "increment, one shared counter"
 UPSERT: Final = (
     "INSERT INTO bench_counter AS c VALUES (%s, 1) ON CONFLICT (name) DO UPDATE SET value = c.value + 1 RETURNING value"
 )
@@ -44,6 +45,8 @@ def main(kinds: Sequence[str] = ("redis", "postgres")) -> None:
             rows = []
             for operation, ours in our_calls(kind).items():
                 for tasks in TASKS:
+                    if operation == SHARED and tasks == 1:
+                        continue  # the same as the row of "increment"
                     turns = {name: partial(turn, theirs[operation], tasks), "dref_django": partial(turn, ours, tasks)}
                     rows += harness.costs((operation, str(tasks)), turns)
             runner.run(peer.__aexit__(None, None, None))
@@ -72,6 +75,7 @@ def our_calls(using: str) -> Calls:
     counters = [Counter(f"views.{number}", using=using) for number in range(max(TASKS))]
     return {
         "increment": lambda number: counters[number].aincrement(),
+        SHARED: lambda number: counters[0].aincrement(),
         "get": lambda number: counters[number].aget(),
         "lock": lambda number: passed(lock(f"order:{number}", using=using)),
     }
@@ -85,6 +89,7 @@ async def redis_calls(url: str) -> AsyncIterator[Calls]:
     async with client:
         yield {
             "increment": lambda number: client.incr(f"views.{number}"),
+            SHARED: lambda number: client.incr("views.0"),
             "get": lambda number: client.get(f"views.{number}"),
             "lock": lambda number: passed(client.lock(f"order:{number}", timeout=30)),
         }
@@ -107,7 +112,12 @@ async def psycopg_calls(url: str) -> AsyncIterator[Calls]:
     async with AsyncConnectionPool(url, min_size=4, kwargs={"autocommit": True}, open=False) as pool:
         async with pool.connection() as connection:
             await connection.execute("CREATE TABLE bench_counter (name text PRIMARY KEY, value bigint NOT NULL)")
-        yield {"increment": partial(query, UPSERT), "get": partial(query, SELECT), "lock": advisory}
+        yield {
+            "increment": partial(query, UPSERT),
+            SHARED: lambda number: query(UPSERT, 0),
+            "get": partial(query, SELECT),
+            "lock": advisory,
+        }
 
 
 if __name__ == "__main__":

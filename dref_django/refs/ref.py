@@ -109,6 +109,7 @@ class DRef(BaseRef[T]):
         if bound is not None and bound.generation == backends.generation and same_process[0]:
             entry = bound.entry
             if entry is not None:
+                entry.read_at = bound.hub.arrivals  # keeps it in a full near cache
                 near = entry.near
                 seen, value = bound.decoded
                 if near is not None and near.data is seen and near.expires is None and not bound.in_transaction():

@@ -46,7 +46,7 @@ from dref_django.core.clock import Duration, clock, seconds
 from dref_django.core.commands import Release, Reply
 from dref_django.core.concurrency.user_functions import checked_callback
 from dref_django.core.concurrency.waker import Waker
-from dref_django.core.hooks import call_chain
+from dref_django.core.hooks import call_chain, transaction_end
 from dref_django.core.process.lifecycle import current_pid
 from dref_django.exceptions import DRefError, LockLost, LockTimeout
 from dref_django.streams.outages import outlasting
@@ -229,6 +229,7 @@ class Lock(Generic[OtherwiseT]):
         """Checks the arguments of `acquire`, and returns its recipe."""
         if len(self._names()) > 1:
             raise ValueError(f"acquire() is for a lock of one name; enter {self!r} in a with block instead.")
+        transaction_end.end_early()  # inside a commit hook, the locks of that transaction are released first
         return self._acquire(backend, self.names, self._limit(backend, timeout), current_kept_locks())
 
     def _acquire(
@@ -431,6 +432,7 @@ class Lock(Generic[OtherwiseT]):
 
     def _enter(self, backend: Backend) -> Flow[LockScope]:
         """Gets a handle for each name, and returns the scope of the new block."""
+        transaction_end.end_early()  # inside a commit hook, the locks of that transaction are released first
         scope = LockScope()
         scope.keys = self._keys()
         timeout = self._limit(backend)

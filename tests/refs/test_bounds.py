@@ -159,6 +159,19 @@ class TestTransactions:
         assert (seats.get(), sold.get()) == (0, 1)
         assert 0 < left(any_backend, sold) <= HOUR
 
+    @pytest.mark.django_db(transaction=True)
+    def test_after_the_commit_a_deadline_works_and_a_bound_is_too_late(self, any_backend):
+        used = Counter("used")
+        with atomic():
+            used.on_commit().increment(ttl="1h")
+            with pytest.raises(TypeError, match="cannot take floor="):
+                used.on_commit().decrement(floor=0)
+            with pytest.raises(TypeError, match="cannot take ceiling="):
+                used.on_commit().increment(ceiling=5)
+            assert used.get() == 0
+        assert used.get() == 1
+        assert 0 < left(any_backend, used) <= HOUR
+
     @pytest.mark.django_db(transaction=True, databases=["default", "pg"])
     @pytest.mark.parametrize("history", [0, 5])
     def test_joined_writers_wait_for_each_other_and_a_rollback_gives_back(self, request, history):

@@ -50,7 +50,7 @@ def why_not_live(model: type[Model], name: str) -> str:
     # The reader sees only the column. A descriptor may add a currency to it, or choose another column by language.
     descriptor = type(getattr_static(model, name, None))
     if descriptor is not DeferredAttribute:
-        return f"its value comes from a {descriptor.__name__}, not straight from the column"
+        return f"its value comes from the descriptor {descriptor.__name__}, not straight from the column"
     return ""
 
 

@@ -20,7 +20,7 @@ from .sync_calls import in_thread
 
 async def watchable(policy: EitherPolicy, held: HeldRights, user: Any, keys: Collection[str]) -> set[str]:
     """Returns the keys that the user may watch: refs, columns, their changes, flag results, series and rooms."""
-    keys = {*keys} - await closed_columns(keys)
+    keys = {*keys} - await _closed_columns(keys)
     rendered = held.valid(user, keys)
     # In two rounds: a right for one part of a ref must not answer for the whole.
     by_right = await _ask_policy(policy, user, rendered, Rendered)
@@ -28,7 +28,12 @@ async def watchable(policy: EitherPolicy, held: HeldRights, user: Any, keys: Col
     return by_right | by_name
 
 
-async def closed_columns(keys: Iterable[str]) -> set[str]:
+def is_unlisted(key: str) -> bool:
+    name = Part.named(wire.split_key(key)[0]).whole
+    return column_of(name) is not None and cell_of(name) is None
+
+
+async def _closed_columns(keys: Iterable[str]) -> set[str]:
     """The keys that no policy can give: columns that are not listed, or are in the schema of another tenant."""
     names = {key: Part.named(wire.split_key(key)[0]).whole for key in keys}
     cells = {key: cell_of(name) for key, name in names.items() if column_of(name) is not None}

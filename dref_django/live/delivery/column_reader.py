@@ -100,14 +100,10 @@ class ColumnWatch:
 
     def join(self, outbox: Outbox) -> None:
         self.table.pages[outbox] += 1
-        self.read_again_for(outbox)
-        if self.table.is_lagging:
-            outbox.tell_staleness()
-
-    def read_again_for(self, outbox: Outbox) -> None:
-        self.outboxes.discard(outbox)
         self.joining[outbox] = time.monotonic()
         self.table.ask_for(self.cell.pk)
+        if self.table.is_lagging:
+            outbox.tell_staleness()
 
     def admit(self, outbox: Outbox, joined_at: float) -> bool:
         """Returns False if the page has left, or joined again, since that time."""

@@ -212,15 +212,6 @@ class Fanout:
                 self._names[name] = watch
         watch.join(outbox)
 
-    def resync(self, outbox: Outbox, name: str) -> None:
-        """Sends the whole value again; that of a column after a new read."""
-        watch = self._names.get(name)
-        if isinstance(watch, ColumnWatch):
-            outbox.forget(name + self.suffix)
-            watch.read_again_for(outbox)
-        elif (entry := self.entries.get(name)) is not None:
-            outbox.resync(entry)
-
     def push_round(self, raws: Iterable[RawChange], admissions: list[Admission]) -> None:
         """Pushes the changes that one read has found, so that a page gets them together."""
         changes = {raw.name: raw for raw in raws}

@@ -16,7 +16,7 @@ from typing import Any, Final
 from dref_django.exceptions import DRefError
 from dref_django.live import policy as policies
 from dref_django.live.access import denials, tickets
-from dref_django.live.access.rights_check import watchable
+from dref_django.live.access.rights_check import is_unlisted, watchable
 from dref_django.live.access.signed_rights import HeldRights
 from dref_django.live.access.sync_calls import in_thread
 from dref_django.live.delivery import column_reader
@@ -308,6 +308,10 @@ class PageConnection:
         if expired := {key for key in keys if self._held.has_expired(self._user, key)}:  # routine, so not logged
             self._reply(wire.error("forbidden", "your right has expired", request, names=sorted(expired)))
             keys = _without(keys, expired)
+        if unlisted := [key for key in keys if is_unlisted(key)]:
+            why = "track(live=...) does not list it in this process. Call track() in an app's refs.py"
+            self._refuse("forbidden", "you may not watch this", why, unlisted, [], request)
+            keys = _without(keys, {*unlisted})
         if keys or prefixes:
             are_logs = not prefixes and all(changed_log_of(wire.split_key(key)[0]) for key in keys)
             explain = denials.log_denial if are_logs else denials.denial

@@ -11,7 +11,7 @@ from dref_django.live.delivery.fanout import Fanout, fanout_of, prefixes_includi
 from dref_django.live.delivery.outbox import Outbox
 from dref_django.live.protocol import wire
 from dref_django.live.rendering.parts import Part
-from dref_django.live.sources.columns import Cell, cell_of
+from dref_django.live.sources.columns import Cell, cell_of, column_of
 from dref_django.live.sources.flags import VisitorFlags, flag_of
 from dref_django.refs.ref import DRef
 
@@ -104,8 +104,10 @@ class Watches:
 
     def resync(self, key: str) -> None:
         name, alias = wire.split_key(key)
-        if key in self:
-            self._fanouts[alias].resync(self._outbox, name)
+        # Not before the first value: that of a column may still be older than the page's HTML.
+        is_joining = column_of(Part.named(name).whole) is not None and not self._outbox.holds(key)
+        if key in self and not is_joining and (entry := self._fanouts[alias].entries.get(name)) is not None:
+            self._outbox.resync(entry)
 
     def beyond_row_limit(self, keys: set[str]) -> list[str]:
         """The keys of columns for whose rows this process has no room."""

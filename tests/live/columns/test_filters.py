@@ -1,0 +1,148 @@
+"""Django's plain filters on live values: the page gets the text that `{{ }}` would print."""
+
+from datetime import UTC, datetime, timedelta
+from datetime import timezone as fixed_zone
+from decimal import Decimal
+
+import pytest
+from django import template
+from django.template import TemplateSyntaxError, engines
+from django.utils import timezone, translation
+
+from dref_django import Counter, DRef, Series
+from dref_django.live.rendering import filters
+from tests.live.columns.models import Ticket
+from tests.live.columns.pages import render, run, watching
+from tests.live.columns.test_tags import saved
+
+MOMENT = datetime(2026, 7, 1, 22, 30, tzinfo=UTC)
+CHAINS = {
+    Decimal("1234.567"): ["floatformat:2", "floatformat:'2g'", "floatformat:0|intcomma", "localize", "unlocalize"],
+    MOMENT: ["date:'D H:i'", "date", "time", "timezone:'Asia/Tokyo'", "utc|date:'H'", "localtime"],
+    1200000: ["intword", "filesizeformat", "add:1", "add:amount", "get_digit:7", "stringformat:'09d'", "divisibleby:3"],
+    1: ["pluralize", "pluralize:'y,ies'", "apnumber"],
+    False: ["yesno", "yesno:_('yes,no')", "default:'none'", "default_if_none:'none'"],
+    "<b>it's 1-800-FUN</b> now": [
+        *["addslashes", "capfirst", "center:40", "cut:' '", "length", "ljust:40", "rjust:40", "lower", "upper"],
+        *["phone2numeric", "slice:':4'", "slugify", "striptags", "title", "truncatechars:9", "truncatewords:1"],
+        *["wordcount", "wordwrap:5", "first", "last"],
+    ],
+    ("a", "<b>"): ["join:', '"],
+}
+
+
+@pytest.fixture(autouse=True)
+def _humanize(settings):
+    (engine,) = settings.TEMPLATES
+    settings.INSTALLED_APPS = [*settings.INSTALLED_APPS, "django.contrib.humanize"]
+    settings.TEMPLATES = [{**engine, "OPTIONS": {"builtins": ["django.contrib.humanize.templatetags.humanize"]}}]
+
+
+def test_every_plain_filter_is_tried():
+    tried = {step.split(":")[0] for chains in CHAINS.values() for chain in chains for step in chain.split("|")}
+    assert tried | {"ordinal"} == filters.PLAIN.keys()
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(("language", "zone"), [("de", "Europe/Berlin"), ("en", fixed_zone(timedelta(hours=-3)))])
+async def test_page_gets_what_django_prints(language, zone):
+    for number, (value, chains) in enumerate(CHAINS.items()):
+        ref = DRef(f"test.{number}")
+        await ref.aset(value)
+        with translation.override(language), timezone.override(zone):
+            elements = [render(f"{{% dref ref|{chain} %}}", ref=ref, amount=5) for chain in chains]
+            printed = [render(f"{{{{ value|{chain} }}}}", value=value, amount=5).text for chain in chains]
+        assert [each.text for each in elements] == printed
+        async with watching(*elements) as client:
+            for element, text in zip(elements, printed, strict=True):
+                await client.until(element.key, text)
+
+
+@pytest.mark.asyncio
+async def test_filters_follow_a_column_and_its_label(database):
+    ticket = await run(Ticket.objects.create)
+    with translation.override("de"), timezone.override("Europe/Berlin"):
+        sources = ["t.total|floatformat:2", "t.due|date:'D H:i'", "t.get_status_display|upper", "t.status|upper"]
+        elements = [render(f"{{% dref {each} %}}", t=ticket) for each in sources]
+    assert [each.text for each in elements] == ["0,00", "", "WAITING", "NEW"]
+    async with watching(*elements) as client:
+        await run(Ticket.objects.update, total=Decimal("2.555"), due=MOMENT, status="yes")
+        for element, text in zip(elements, ["2,56", "Do 00:30", "JA", "YES"], strict=True):
+            await client.until(element.key, text)
+        await run(Ticket.objects.all().delete)
+        await client.until(elements[0].key, None)
+
+
+@pytest.mark.asyncio
+async def test_server_that_does_not_know_the_ref_gets_its_type():
+    element = render("{% dref ref|date:'Y' %}", ref=DRef("test.when", type=datetime, codec="json"))
+    await DRef("test.when", codec="json").aset(MOMENT.isoformat())
+    async with watching(element) as client:
+        await client.until(element.key, "2026")
+
+
+@pytest.mark.asyncio
+async def test_page_cannot_choose_filters():
+    await Counter("test.hits").aset(3)
+    element = render("{% dref 'test.hits'|ljust:5 %}")
+    element.attributes["name"] = element.key.replace("~", "~x")
+    async with watching(element) as client:
+        await client.expect("error", code="invalid-value")
+
+
+def test_filter_applies_to_the_field_and_to_the_default():
+    element = render("{% dref ref|floatformat:1 field='mean' %}", ref=DRef("test.stats", {"mean": 2.25}))
+    assert (element.text, element.attributes["data-default"]) == ("2.3", '"2.3"')
+
+
+def test_switches_of_the_template_apply():
+    with translation.override("de"):
+        assert render("{% localize off %}{% dref r|default:0 %}{% endlocalize %}", r=DRef("test.r", 1.5)).text == "1.5"
+
+
+def test_markup_of_an_ordinal_is_left_out():
+    with translation.override("fr"):
+        assert render("{% dref r|ordinal %}", r=DRef("test.r", 1)).text == "1er"
+
+
+@pytest.mark.parametrize(
+    ("argument", "text"),
+    [
+        ("'test.hits'|intcomma", "1,234"),
+        ("'test.hits'|pluralize", "s"),
+        ("name|intcomma", "1,234"),
+        ("'test.'|add:word|intcomma", "1,234"),
+        ("'test.'|add:word", "1234"),
+        ("shouted|lower", "1234"),
+        ("missing|default:'test.hits'", "1234"),
+        ("missing|default:ref|intcomma", "1,234"),
+        ("ref|default_if_none:other", "1234"),
+        ("other|neighbour", "1234"),
+    ],
+)
+def test_filters_that_choose_a_ref_come_first(argument, text, monkeypatch):
+    ref = DRef("test.hits", 1234)
+    library = template.Library()
+    library.filter("neighbour", lambda other: ref)
+    engine = engines["django"].engine
+    monkeypatch.setattr(engine, "template_builtins", [*engine.template_builtins, library])
+    context = {"ref": ref, "other": DRef("test.other"), "name": ref.name, "word": "hits", "shouted": "TEST.HITS"}
+    assert render(f"{{% dref {argument} %}}", **context).text == text
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "{% dref ref|safe %}",
+        "{% dref ref|upper|linebreaks %}",
+        "{% dref t.due|timesince %}",
+        "{% dref t.due|naturaltime %}",
+        "{% dref ref|add:price %}",
+        "{% dref series|intcomma %}",
+        "{% dref_flag t.stock|divisibleby:2 %}{% enddref_flag %}",
+        "{% dref_progress ref|floatformat %}",
+    ],
+)
+def test_other_filters_raise_and_name_a_block(source):
+    with pytest.raises(TemplateSyntaxError, match="dref_block"):
+        render(source, ref=DRef("test.text", "x"), t=saved(), price=Decimal(1), series=Series("test.sales"))

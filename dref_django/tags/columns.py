@@ -51,6 +51,9 @@ class Column(DRef[Any]):
         if is_saved:
             self._given_name = Cell(Table(live.model, alias, schema_now(alias), self.counter), pk, name).name
 
+    def _value_for_page(self) -> Any:
+        return self.loaded
+
     def _choices(self) -> Any:
         return self._field.flatchoices
 

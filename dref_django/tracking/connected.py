@@ -27,9 +27,14 @@ def remember() -> None:
 def wrap_all(wrapper: Callable[..., Any]) -> None:
     _wrappers.add(wrapper)
     remember()
-    for reference in _known.valuerefs():  # a copy: other threads may connect meanwhile
-        if (connection := reference()) is not None:
-            _note(connection)
+    for connection in known():
+        _note(connection)
+
+
+def known() -> list[BaseDatabaseWrapper]:
+    """Returns the connections of all threads."""
+    found = (reference() for reference in _known.valuerefs())  # a copy: other threads may connect meanwhile
+    return [connection for connection in found if connection is not None]
 
 
 def _note(connection: BaseDatabaseWrapper, **_: object) -> None:

@@ -140,13 +140,15 @@ class ColumnWatch:
     def _change_for_blocks(self, value: object, is_new: bool, counted: int) -> RawChange | None:
         """As in `sources/changed.py`. A change is an echo as long as only refreshes have written to the table since."""
         before = self._block
-        version = before["version"]
         if is_new:
-            version = max(version + 1, time.time_ns() // 1000)
             self._earlier_cause = before["cause"]
             self._changed_after = self._read_after
         self._read_after = counted
         is_echo = self.table.cause <= self._changed_after < self.table.counted
+        was_echo = before["cause"] != before["version"]
+        version = before["version"]
+        if is_new or (was_echo and not is_echo):
+            version = max(version + 1, time.time_ns() // 1000)
         self._block = {"version": version, "cause": self._earlier_cause if is_echo else version}
         if self._block == before:
             return None

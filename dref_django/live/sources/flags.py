@@ -14,6 +14,8 @@ from typing import Any, Final
 
 from dref_django.core.concurrency.backoff import RETRY
 from dref_django.exceptions import Unavailable
+from dref_django.live.access import tenants
+from dref_django.live.access.sync_calls import in_thread
 from dref_django.live.protocol import wire
 from dref_django.live.protocol.json_view import to_json
 from dref_django.refs.ref import DRef
@@ -87,7 +89,10 @@ class VisitorFlags:
     async def _send(self, name: str, flag: Flag) -> None:
         async with self._send_lock:
             self._visitor = self._visitor or visitor_of_scope(self._scope, self._user)
-            decision = await flag.aexplain(self._visitor)
+            if tenants.current.get() is None:
+                decision = await flag.aexplain(self._visitor)
+            else:  # the visitor's groups are in the tenant's schema
+                decision = await in_thread(flag.explain, self._visitor)
             if name not in self._tasks:
                 return
             if self._sent.get(name) is not decision.on:

@@ -60,7 +60,7 @@ export function open(page) {
     const ended = gone.filter(canAsk);
     for (const batch of batches(ended.filter(isRef))) send({ type: "unwatch", ...split(batch) });
     for (const batch of batches(ended.filter(isLog))) send({ type: "unfollow", logs: batch.map(onWire) });
-    for (const batch of batches(added.filter(isRef))) send({ type: "watch", batch: true, ...request(batch) });
+    for (const batch of batches(added.filter(isRef))) send({ type: "watch", ...(revision >= 5 && { batch: true }), ...request(batch) });
     for (const batch of batches(added.filter(isLog))) send({ type: "follow", logs: places(batch) });
     // What we hold under a prefix may have been deleted since.
     const held = [...items.keys()].filter((name) => !asked.has(name) && added.some((watched) => matches(watched, name)));

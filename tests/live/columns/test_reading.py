@@ -246,4 +246,4 @@ async def test_change_by_a_refresh_is_an_echo_until_somebody_else_writes():
             pass
         assert heard["version"] > first["version"]
         await run(Ticket.objects.update, stock=1)
-        assert (await client.value(block.key))["cause"] == heard["version"]
+        assert (await client.value(block.key))["cause"] > heard["version"]

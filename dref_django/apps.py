@@ -6,8 +6,9 @@ docs/reference/footprint.md lists what it changes in Django.
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
+from typing import Any
 
 from django.apps import AppConfig, apps
 from django.conf import settings
@@ -45,19 +46,23 @@ class DrefDjangoConfig(AppConfig):
         switches.apply()
 
         # Any import from `fields` or `backends` loads much, so the app itself asks whether they are needed.
-        if _has_ref_fields() and apps.is_installed("rest_framework"):
+        if _ref_fields() and apps.is_installed("rest_framework"):
             from .fields.integrations import rest_framework
 
             rest_framework.register()
+        if any(field.columns is not None for field in _ref_fields()):
+            from .fields.mirror import standby
+
+            standby.install()
         if aliases := _aliases_that_may_be_raft():
             from .core.process.serving import when_serving
 
             when_serving(partial(_join_clusters, aliases))
 
 
-def _has_ref_fields() -> bool:
+def _ref_fields() -> Sequence[Any]:
     registry = sys.modules.get("dref_django.fields.registry")
-    return registry is not None and bool(registry.declared_fields(tuple(apps.get_models())))
+    return () if registry is None else list(registry.declared_fields(tuple(apps.get_models())))
 
 
 def _aliases_that_may_be_raft() -> list[str]:

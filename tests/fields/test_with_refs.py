@@ -119,7 +119,7 @@ class TestMistakes:
         articles.create(title="a")
         with pytest.raises(TypeError, match="cannot follow values"):
             articles.values("title").with_refs()
-        with pytest.raises(FieldError, match="keyword 'views'"):
+        with pytest.raises(FieldError, match=r"has no column.*row.views.get\(\), or .* mirror=True"):
             list(articles.with_refs().values("views"))
 
     @pytest.mark.parametrize("query", ["filter", "order_by", "annotate"])

@@ -1,5 +1,6 @@
-"""The two columns of a mirrored field, `score_mirror` (indexed) and `score_version`. Only `writer.py` writes them.
+"""The two columns of a mirrored field, `score_mirror` (indexed) and `score_version`.
 
+The INSERT of a row has its assigned value. Afterwards only `writer.py` writes them.
 `Article.objects.filter(score__gt=100).order_by("-score")` goes by `score_mirror`.
 """
 
@@ -9,6 +10,12 @@ from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from django.db import models
+
+from dref_django.backends import settings as conf
+from dref_django.fields import row_state
+from dref_django.fields.row_state import Edited, Staged
+
+from .queries import ColumnByOwnName
 
 if TYPE_CHECKING:
     from dref_django.fields.definitions import DRefField
@@ -26,9 +33,20 @@ PAGE: Final = 1000
 class _Kept:
     """A column that `save()` leaves as it is in the database, whatever the instance has."""
 
+    columns: Columns | None = None
+    """Set on the column of the value, not on that of the version."""
+
     def pre_save(self, model_instance: models.Model, add: bool) -> Any:
         field: Any = self
-        return field.get_default() if add else models.F(field.attname)
+        if not add:
+            return models.F(field.attname)
+        return field.get_default() if self.columns is None else self.columns.first_value(model_instance)
+
+    def get_col(self, alias: str, output_field: Any = None) -> Any:
+        field: Any = self
+        if self.columns is not None and conf.is_replaced_in_tests():
+            return ColumnByOwnName(alias, field, output_field)
+        return models.Field.get_col(field, alias, output_field)
 
 
 class MirroredInteger(_Kept, _BigInteger):
@@ -65,6 +83,8 @@ class Columns:
         self.field = field
         self.model = model
         self.value = value
+        if isinstance(value, _Kept):
+            value.columns = self
         self.version = MirroredInteger(default=0, editable=False, serialize=False)
         model.add_to_class(f"{name}_mirror", self.value)
         model.add_to_class(f"{name}_version", self.version)
@@ -73,11 +93,16 @@ class Columns:
     def names(self) -> tuple[str, str]:
         return self.value.attname, self.version.attname
 
+    def first_value(self, row: models.Model) -> Any:
+        """What the column of a new row gets. Its version stays 0, so the ref's first value replaces it."""
+        note = row_state.note_of(row, self.field.name)
+        return note.value if isinstance(note, Staged | Edited) else self.value.get_default()
+
     def keep(self, row: models.Model, using: str) -> None:
         """Copies the stored columns to the instance, so that the raw save of `loaddata` does not change them."""
-        rows = self.model._base_manager.using(using).filter(pk=row.pk).values_list(*self.names)
-        for values in rows:
-            vars(row).update(zip(self.names, values, strict=True))
+        stored = self.read(using, [row.pk])
+        values = stored[0][1:] if stored else (self.first_value(row), 0)
+        vars(row).update(zip(self.names, values, strict=True))
 
     def pages(self, using: str) -> Iterator[list[tuple[Any, Any, int]]]:
         """All rows as (pk, value, version), in order of the key."""

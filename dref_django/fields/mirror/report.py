@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import time
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -31,6 +31,8 @@ IDLE: Final = 5.0
 """The same while nothing changes."""
 CURRENT: Final = 60.0
 """Seconds for which the health check shows a flusher's failure."""
+ANNOUNCED: Final = 30.0
+"""Seconds for which standby flushers give way after a flusher of the project's own has announced itself."""
 
 Table: TypeAlias = tuple[Columns, str]
 """The columns of one field, and the alias of their database."""
@@ -56,6 +58,18 @@ class Reporter:
         self.progress: defaultdict[Table, FieldProgress] = defaultdict(FieldProgress)
         self._sent: object = None
         self._sent_at = -math.inf
+        self._announced_at = -math.inf
+
+    def announce(self, backend: Backend, tables: Callable[[], Sequence[Table]]) -> None:
+        """Tells the standby flushers to leave these tables alone, if that is due."""
+        now = time.monotonic()
+        if now - self._announced_at < ANNOUNCED / 3:
+            return
+        self._announced_at = now
+        with suppress(DRefError):  # at worst a standby flusher takes over for a while
+            for subject in _subjects(tables()).values():
+                name = entry("chosen", subject)
+                backend.execute([Write(name, 1, ttl=int(ANNOUNCED * 1e6), op=new_idempotency_key())])
 
     def publish(self, backend: Backend, tables: Sequence[Table], lock: str, failure: str = "") -> None:
         """Writes the reports if they are due; a failure always is."""
@@ -69,6 +83,12 @@ class Reporter:
                 record = {"lock": lock, "failure": failure, "progress": self.progress[table].record(now)}
                 writes.append(_write(backend, entry("flusher", subject), record))
             backend.execute(writes)
+
+
+def is_announced(backend: Backend, tables: Sequence[Table]) -> bool:
+    """Whether `dref mirror` or `start_mirrors()` runs somewhere for one of the tables."""
+    reads = [Read(entry("chosen", subject)) for subject in _subjects(tables).values()]
+    return any(reply.data is not None for reply in backend.execute(reads))
 
 
 def record_finding(backend: Backend, table: Table, finding: str) -> None:

@@ -41,7 +41,11 @@ def backend(request):
 
 @pytest.fixture
 def rows(backend):
-    return [Article.objects.using("pg").create(score=score) for score in (10, 20, 30)]
+    """Their columns still have the default."""
+    rows = [Article.objects.using("pg").create() for _ in range(3)]
+    for row, score in zip(rows, (10, 20, 30), strict=True):
+        row.score.set(score)
+    return rows
 
 
 def columns():
@@ -248,6 +252,14 @@ class TestLastCopy:
         done = once("--missing=restore")
         assert (done.code, rows[0].score.get()) == (0, 10)
         assert "dref accept" in done.err
+
+    def test_assigned_value_of_a_new_row_is_kept_if_it_is_lost_before_a_flusher_came(self, request, backend, lose):
+        row = Article.objects.using("pg").create(score=5)
+        forget(request, backend, row.score.name)
+        lose()
+        assert ("in 1 of its rows" in once().err, columns()) == (True, [5])
+        comparison.accept(backend)
+        assert ("1 refs restored" in once("--missing=restore").out, row.score.get()) == (True, 5)
 
     def test_column_that_is_ahead_is_kept_during_a_loss_and_after_it(self, backend, rows, lose):
         once()

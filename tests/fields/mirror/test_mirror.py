@@ -99,10 +99,10 @@ class TestSave:
             loaded.save(using=three.db)
         assert columns(three)[1] == 300
 
-    def test_new_row_begins_with_the_default(self, articles: Articles) -> None:
+    def test_new_row_begins_with_its_assigned_value_or_the_default(self, articles: Articles) -> None:
         articles.bulk_create([Article(title="a")])
         articles.create(title="b", score=9)
-        assert columns(articles) == [1, 1]
+        assert columns(articles) == [1, 9]
 
 
 class TestFlusher:

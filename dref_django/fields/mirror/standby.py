@@ -1,0 +1,154 @@
+"""The flusher that each serving process starts by itself. It gives way to one that the project runs."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any, Final
+
+from django.core.signals import request_started
+from django.db import OperationalError, connections
+
+from dref_django import backends
+from dref_django.backends import settings as conf
+from dref_django.backends.base import Backend
+from dref_django.backends.identity.database import Busy, between_transactions
+from dref_django.core.concurrency.background import BackgroundServices
+from dref_django.exceptions import LockTimeout
+from dref_django.locks.handle import LockHandle
+from dref_django.locks.lock import Lock
+from dref_django.tracking import connected
+
+from .comparison import Comparison
+from .flusher import Flusher, is_left_to_project, make_flushers, mirrored_tables
+from .report import is_announced, read_reports
+from .writer import Target
+
+logger = logging.getLogger("dref_django")
+
+LOOK_EVERY: Final = 5.0
+"""Seconds between two looks at whether this flusher is needed."""
+
+
+class StandbyFlusher(Flusher):
+    """Flushes only while no process runs `dref mirror` or `start_mirrors()`. It does not listen while it waits."""
+
+    _is_needed = False
+    _looked_at = 0.0
+
+    def run(self) -> None:
+        try:
+            super().run()
+        finally:
+            self.has_tried = True
+            connections.close_all()
+
+    def _compete(self) -> None:
+        if any(_defers_writes(connections[alias]) for _, alias in mirrored_tables(self.using, self._databases)):
+            written = {alias for source in self.sources() for alias in source.databases}
+            if any(_cannot_be_shared(connections[alias]) for alias in written):
+                return  # the health check says so
+            connections.close_all()
+        super()._compete()
+
+    def _take(self, lock: Lock) -> LockHandle | None:
+        with suppress(LockTimeout):
+            if self._goes_on():
+                return lock.acquire(timeout=0)
+        self.has_tried = True
+        self._stopping.wait(LOOK_EVERY)
+        return None
+
+    def _goes_on(self) -> bool:
+        if is_left_to_project():
+            self.stop()
+        backend = backends.get_backend(self.using)
+        now = backend.clock.monotonic()
+        if not self._is_needed or now - self._looked_at >= LOOK_EVERY:
+            self._is_needed = not is_announced(backend, mirrored_tables(self.using, self._databases))
+            self._looked_at = now
+        return self._is_needed and not self._stopping.is_set()
+
+    def _update(self, comparison: Comparison, targets: list[Target]) -> list[Target]:
+        connection = connections[comparison.database]
+        if not targets or not _defers_writes(connection):
+            return super()._update(comparison, targets)
+        others = [each for each in connected.known() if each.alias == connection.alias and each is not connection]
+        try:
+            with between_transactions(others), _exclusively(connection):
+                return super()._update(comparison, targets)
+        except Busy:  # they are tried again, like locked rows
+            return targets
+
+
+def _defers_writes(connection: Any) -> bool:
+    """Whether a transaction that has read fails at its first write if a flusher writes meanwhile: SQLite's default."""
+    mode = connection.settings_dict["OPTIONS"].get("transaction_mode") or "DEFERRED"
+    return bool(connection.vendor == "sqlite" and mode.upper() == "DEFERRED")
+
+
+def _cannot_be_shared(connection: Any) -> bool:
+    """With a write-ahead log, `_exclusively` does not notice the transactions of other processes."""
+    if not _defers_writes(connection):
+        return False
+    with connection.cursor() as cursor:
+        cursor.execute("PRAGMA journal_mode")
+        return bool(cursor.fetchone()[0] == "wal")
+
+
+@contextmanager
+def _exclusively(connection: Any) -> Iterator[None]:
+    """Runs the block in a transaction of SQLite that begins only while no other process reads. Else raises `Busy`."""
+    with connection.cursor() as cursor:
+        cursor.execute("PRAGMA busy_timeout")
+        (timeout,) = cursor.fetchone()
+        cursor.execute("PRAGMA busy_timeout = 0")  # a writer that waits makes the others fail as well
+        try:
+            cursor.execute("BEGIN EXCLUSIVE")
+        except OperationalError as error:
+            if getattr(error.__cause__, "sqlite_errorname", "").startswith("SQLITE_BUSY"):
+                raise Busy from error
+            raise
+        finally:
+            cursor.execute(f"PRAGMA busy_timeout = {timeout}")
+    try:
+        yield
+    finally:
+        connection.commit()  # also after an error: each UPDATE is right by itself
+
+
+_services = BackgroundServices()
+
+
+def install() -> None:
+    """Starts the standby flushers with the first request. By then `wsgi.py` has had its chance to decide otherwise."""
+    request_started.connect(_start)
+
+
+def _start(sender: object, **_: object) -> None:
+    if getattr(sender, "__module__", "").startswith("django.test") or conf.is_test_run():
+        return  # scripts render pages with the test client, and tests have `queries.py`
+    request_started.disconnect(_start)
+    if not is_left_to_project():
+        try:
+            _services.start(partial(make_flushers, StandbyFlusher))
+        except Exception:  # a wrong setting must not fail each request
+            _services.stop()
+            logger.exception("dref: the flusher of mirrored columns cannot be started")
+
+
+def why_not_flushed(backend: Backend, timeout: float | None = None) -> Iterator[str]:
+    """For the health check: yields a reason if the project has mirrored columns that no process writes."""
+    alias = backend.params.alias
+    tables = mirrored_tables(alias)
+    if not tables or backend.is_process_local or conf.is_test_run() or Flusher.is_starting(alias):
+        return
+    flusher = Flusher(alias)
+    if not any(flusher.holder(report) for report in read_reports(backend, tables, timeout).values()):
+        yield (
+            "no process writes the mirrored columns, so filters and sorting use old values. A web process begins with "
+            'its first request; on SQLite with a write-ahead log only with "transaction_mode": "IMMEDIATE". Elsewhere '
+            "run `manage.py dref mirror`"
+        )

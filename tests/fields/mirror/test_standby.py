@@ -1,0 +1,216 @@
+"""Mirrored columns follow without a set-up step: in a serving process, for new rows, and in a project's tests."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+from django.core import serializers
+from django.db import connections, transaction
+from django.db.models import F, Sum
+from django.forms import modelform_factory
+
+from dref_django import Counter
+from dref_django.backends import settings as conf
+from dref_django.backends.identity import database
+from dref_django.fields.mirror import flusher, report, standby
+from dref_django.fields.mirror.standby import StandbyFlusher, why_not_flushed
+from dref_django.streams.hub import get_hub
+from tests.fields.mirror.test_flusher import columns, flushing, in_thread, soon
+from tests.fields.shop.models import Article, Review
+from tests.fields.site import Site, sqlite
+from tests.support.kinds import installed, make
+from tests.support.patience import FOR_EVER, PATIENCE
+from tests.support.processes import wait_until
+
+
+def stored():
+    return list(Article.objects.order_by("pk").values_list("score_mirror", "hot_mirror", "score_version"))
+
+
+@pytest.mark.django_db
+@pytest.mark.usefixtures("memory")
+class TestNewRow:
+    def test_has_its_assigned_value_however_it_is_inserted(self):
+        Article.objects.create(score=5, hot=True)
+        Article.objects.bulk_create([Article(score=6), Article()])
+        Review.objects.create(score=7)
+        modelform_factory(Article, fields=["score"])({"score": "8"}).save()
+        fixture = '[{"model": "shop.article", "pk": 900, "fields": {"title": "a", "score": 9}}]'
+        for row in serializers.deserialize("json", fixture):
+            row.save()
+        assert stored() == [(5, True, 0), (6, False, 0), (1, False, 0), (7, False, 0), (8, False, 0), (9, False, 0)]
+
+    def test_copy_of_a_row_begins_at_the_default(self):
+        Article.objects.create(score=5)
+        row = Article.objects.get()
+        row.pk = None
+        row.save()
+        assert [score for score, *_ in stored()] == [5, 1]
+
+
+@pytest.mark.django_db
+class TestInTheTestsOfAProject:
+    @pytest.fixture
+    def rows(self, memory, monkeypatch):
+        monkeypatch.setattr(conf, "is_replaced_in_tests", lambda: True)
+        rows = [Article.objects.create(title=title) for title in "abc"]
+        rows[1].score.set(30)
+        Counter(rows[2].score.name).set(20)
+        return rows
+
+    def test_each_query_sees_current_columns(self, rows):
+        assert [row.title for row in Article.objects.order_by("-score")] == ["b", "c", "a"]
+        rows[0].score.increment(99)
+        assert Article.objects.aggregate(all=Sum("score")) == {"all": 150}
+        rows[1].score.delete()
+        assert [row.double for row in Article.objects.annotate(double=F("score") * 2).order_by("pk")] == [200, 2, 40]
+        rows[1].score.set(50)
+        assert Article.objects.filter(score_mirror__gte=50).count() == 2
+        rows[2].hot.set(True)
+        assert Article.objects.filter(hot=True).update(title="hot") == 1
+
+    def test_rollback_leaves_no_old_column(self, rows):
+        with transaction.atomic():
+            assert Article.objects.filter(score=30).exists()
+            transaction.set_rollback(True)
+        assert Article.objects.filter(score=30).exists()
+
+    def test_queries_are_counted_as_on_the_site(self, rows, django_assert_num_queries):
+        with django_assert_num_queries(1):
+            assert Article.objects.filter(score=30).count() == 1
+
+    def test_loading_and_saving_a_row_compare_nothing(self, rows):
+        Article.objects.get(title="b").save()
+        assert [score for score, *_ in stored()] == [1, 1, 1]
+
+
+@pytest.mark.django_db(
+    databases=["default", "pg"], transaction=True, available_apps=["dref_django", "tests.fields.shop"]
+)
+class TestBesideAnotherFlusher:
+    @pytest.fixture
+    def backend(self, request, monkeypatch):
+        monkeypatch.setattr(standby, "LOOK_EVERY", 0.02)
+        monkeypatch.setattr(flusher, "_is_left_to_project", False)
+        with installed(make("redis", request, heartbeat=FOR_EVER)) as made:
+            yield made
+
+    def test_standby_gives_way_and_takes_over_again(self, backend, monkeypatch):
+        monkeypatch.setattr(report, "ANNOUNCED", 0.6)
+        row = Article.objects.using("pg").create()
+        own = StandbyFlusher("default", lag=0.1, databases=["pg"], ttl=FOR_EVER)
+        with in_thread(own.run):
+            try:
+                row.score.set(2)
+                soon(2)
+                with flushing():
+                    pass  # it has led, so the standby flusher has given it the lock
+                row.score.set(3)
+                soon(3)
+            finally:
+                own.stop()
+
+    def test_standby_neither_writes_nor_listens_while_another_is_announced(self, backend):
+        Article.objects.using("pg").create().score.set(2)
+        report.Reporter().announce(backend, lambda: flusher.mirrored_tables("default", ["pg"]))
+        own = StandbyFlusher("default", databases=["pg"])
+        own.has_tried = False
+        with in_thread(own.run):
+            wait_until(lambda: own.has_tried, "its first look", PATIENCE)
+            own.stop()
+        assert (columns(), get_hub(backend).listens) == ([1], False)
+
+    def test_health_says_when_nobody_writes(self, backend, monkeypatch):
+        def reasons():
+            with monkeypatch.context() as patch:
+                patch.setattr(conf, "is_test_run", lambda: False)
+                return list(why_not_flushed(backend))
+
+        assert "no process writes the mirrored columns" in reasons()[0]
+        with flushing():
+            wait_until(lambda: not reasons(), "the flusher's report", PATIENCE)
+
+
+def test_sqlite_is_not_written_while_another_process_has_read_in_a_transaction(tmp_path, django_db_blocker):
+    settings = connections["default"].settings_dict | {"NAME": tmp_path / "db"}
+    with (
+        django_db_blocker.unblock(),
+        closing(type(connections["default"])(settings)) as own,
+        closing(sqlite3.connect(tmp_path / "db", isolation_level=None)) as other,
+    ):
+        for statement in ("CREATE TABLE t (n)", "BEGIN", "SELECT * FROM t"):
+            other.execute(statement)
+        with pytest.raises(database.Busy), standby._exclusively(own):
+            pass
+        other.execute("INSERT INTO t VALUES (1)")
+        other.commit()
+        with standby._exclusively(own), own.cursor() as cursor:
+            cursor.execute("UPDATE t SET n = 2")
+        assert other.execute("SELECT n FROM t").fetchall() == [(2,)]
+
+
+MODEL = """
+class Article(models.Model):
+    score = DRefCounterField(mirror=True)
+    n = models.IntegerField(default=0)
+"""
+SERVE = """
+import threading
+from django.core.handlers.wsgi import WSGIHandler
+from django.core.signals import request_started
+from django.db import transaction
+from dref_django.fields import stop_mirrors
+from dref_django.monitoring.health import check
+from tests.support.patience import PATIENCE
+from tests.support.processes import wait_until
+
+def is_warned():
+    return any("no process writes" in each.reason for each in check(timeout=PATIENCE).findings)
+
+def flushers():
+    return [each for each in threading.enumerate() if each.name.startswith("dref-mirror")]
+
+manage("makemigrations shop"), manage("migrate")
+row = Article.objects.create()
+"""
+
+
+@pytest.mark.trial
+class TestServingProcess:
+    @pytest.fixture
+    def site(self, tmp_path, redis_server):
+        site = Site(tmp_path, redis_server.url)
+        site.models(MODEL)
+        return site
+
+    def test_first_request_starts_a_flusher_that_fails_no_transaction_of_sqlite(self, site):
+        site.run(
+            SERVE
+            + """
+assert is_warned() and not flushers()
+request_started.send(WSGIHandler)
+assert not is_warned()
+
+def read_then_write():
+    with transaction.atomic():
+        column = Article.objects.get().score_mirror
+        row.score.increment()
+        Article.objects.update(n=column)
+    return column
+
+for _ in range(3):
+    goal = row.score.increment()
+    wait_until(lambda: read_then_write() >= goal, "the column", PATIENCE)
+assert not is_warned()
+"""
+        )
+
+    def test_stop_mirrors_keeps_it_off(self, site):
+        site.run(SERVE + "stop_mirrors()\nrequest_started.send(WSGIHandler)\nassert is_warned() and not flushers()")
+
+    def test_write_ahead_log_without_immediate_transactions_is_left_alone_and_reported(self, site):
+        program = 'request_started.send(WSGIHandler)\nwait_until(is_warned, "the warning", PATIENCE)'
+        site.run(
+            SERVE + program,
+            DATABASES={"default": sqlite("live.db", OPTIONS={"init_command": "PRAGMA journal_mode=WAL"})},
+        )

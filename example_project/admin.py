@@ -40,10 +40,6 @@ class ArticleAdmin(ArticleBase):
     search_fields = ("title",)
     actions = ("proofread",)
 
-    def get_queryset(self, request: HttpRequest) -> QuerySet[Article]:
-        """One query, and one round trip for the values of all rows of a page."""
-        return Article.objects.with_refs("views", "score").order_by(*self.ordering)  # type: ignore[misc]
-
     @admin.display(description="Views")
     def live_views(self, article: Article) -> SafeString:
         return dref(article.views, format="number", empty="0")

@@ -19,10 +19,10 @@ VIEWS: Final = (4812, 3107, 2240, 1985, 1203, 866, 412, 97)
 
 @require_GET
 def articles(request: HttpRequest) -> HttpResponse:
-    """One query, and one round trip for all values."""
+    """One query, and one round trip per ref field."""
     _make_up_readers()
     shown = max(refs.articles_shown.peek(), 1)
-    rows = Article.objects.with_refs("views", "score", "featured").order_by("-score", "pk")[:shown]  # type: ignore[misc]
+    rows = Article.objects.order_by("-score", "pk")[:shown]  # type: ignore[misc]
     return page(request, "articles", articles=rows)
 
 

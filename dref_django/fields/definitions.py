@@ -29,6 +29,7 @@ from dref_django.refs.base import UNSET, Unset, checked_default
 from . import forms, hooks, names
 from .integrations import snapshots
 from .mirror.columns import Columns, MirroredBoolean, MirroredInteger
+from .mirror.queries import column_of
 from .plain_values import MISFIT, PlainValues
 from .registry import RefFieldMarker
 from .row_refs import FieldRefs, RowCounter, RowFlag, RowRef
@@ -40,6 +41,12 @@ COLUMN_OPTIONS: Final = (
     "unique_for_date", "unique_for_month", "unique_for_year",
 )  # fmt: skip
 """Options of Django's that need a column. `checks.py` reports them."""
+NOT_FOR_FIELDS: Final = {
+    "label": "use verbose_name=",
+    "history": "only a declared DRef, Counter or Flag keeps a history",
+    "flush_interval": "only a declared Counter can be buffered",
+}
+"""Options of refs that fields lack, and what to do instead."""
 
 
 class DRefField(RefFieldMarker, models.Field, Generic[T]):
@@ -104,6 +111,9 @@ class DRefField(RefFieldMarker, models.Field, Generic[T]):
         if mirror and self.column_class is None:
             raise ValueError("a column can mirror counters and flags only")
         names.check_pattern(names.DEFAULT_PATTERN if name is None else name, group)
+        for option, instead in NOT_FOR_FIELDS.items():
+            if option in options:
+                raise TypeError(f"a ref field does not take {option}=; {instead}")
         if default is not UNSET:
             options["default"] = default
         super().__init__(verbose_name, **options)
@@ -179,18 +189,19 @@ class DRefField(RefFieldMarker, models.Field, Generic[T]):
 
     def get_col(self, alias: str, output_field: Any = None) -> Col:
         """Resolves the field's name in a query to its mirrored column."""
-        if self.columns is not None:
-            return self.columns.value.get_col(alias)
-        raise FieldError(
-            f"{self} has no column: the database cannot filter, sort or select by it. "
-            "Declare it with mirror=True, or use with_refs() to read it with the rows."
-        )
+        return column_of(self, alias, output_field)
 
     def get_db_prep_save(self, value: Any, connection: Any) -> Any:
         """Reached by `QuerySet.update()` only, as there is no column to save to."""
+        ref = f"{self.owner.__name__}.{self.name}.at(pk)"
+        if not hasattr(value, "resolve_expression"):
+            cure = f"{ref}.set(value)"
+        elif self.value_type is int:
+            cure = f"{ref}.increment(n) or .decrement(n, floor=0), which are atomic"
+        else:
+            cure = f"{ref}.update(function), which is atomic"
         raise FieldError(
-            f"{self} is a ref, not a column, so QuerySet.update() cannot set it. Set the "
-            f"refs of the rows: {self.owner.__name__}.{self.name}.at(pk).set(...)."
+            f"{self} is a ref, not a column, so QuerySet.update() cannot set it. For each row, call {cure}."
         )
 
     def get_default(self) -> Any:

@@ -77,13 +77,17 @@ def in_a_transaction():
         in_a_block()
 
 
+def by_handle():
+    lock("a").release(lock("a").acquire(timeout=0))
+
+
 @async_to_sync
 async def in_async_code():
     async with lock("a", timeout=0):
         pass
 
 
-@pytest.mark.parametrize("take", [in_a_block, in_a_transaction, in_async_code])
+@pytest.mark.parametrize("take", [in_a_block, in_a_transaction, by_handle, in_async_code])
 def test_hook_from_before_the_block_can_take_the_lock(take, seen):
     with transaction.atomic():
         transaction.on_commit(lambda: seen.append(take()))

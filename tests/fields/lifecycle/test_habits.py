@@ -2,6 +2,7 @@
 
 import pytest
 from django.contrib.auth.models import User
+from django.core.exceptions import FieldError
 from django.db import connection, models, transaction
 from django.db.models import signals
 from django.test.utils import isolate_apps
@@ -131,3 +132,16 @@ def test_default_may_be_a_lazy_translation():
             app_label = "shop"
 
     assert Sign.text.at(1).get() == Sign().text.loaded == "Welcome"
+
+
+@pytest.mark.parametrize(
+    ("option", "cure"), [("label", "verbose_name"), ("history", "DRef"), ("flush_interval", "Counter")]
+)
+def test_option_that_only_declared_refs_take_names_the_cure(option, cure):
+    with pytest.raises(TypeError, match=f"does not take {option}=.*{cure}"):
+        DRefCounterField(**{option: 1})
+
+
+def test_update_of_a_queryset_advises_nothing_racy():
+    with pytest.raises(FieldError, match=r"call Article.views.at\(pk\).increment"):
+        Article.objects.update(views=models.F("id") + 1)

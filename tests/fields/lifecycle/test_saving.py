@@ -309,12 +309,12 @@ class TestCopies:
         article.save()
         assert (article.views.get(), str(article.views)) == (0, "0")
 
-    def test_pickled_instance_keeps_what_it_knew(self, articles: Articles) -> None:
+    def test_pickled_instance_keeps_only_what_was_assigned(self, articles: Articles) -> None:
         articles.create(title="a", views=5)
         article = articles.with_refs("views").get()
         article.stock = 3
         again = pickle.loads(pickle.dumps(article))  # noqa: S301
-        assert (again.views.is_loaded, again.views.loaded, again.stock.loaded) == (True, 5, 3)
+        assert (again.views.is_loaded, again.views.loaded, again.stock.loaded) == (False, 5, 3)
 
     def test_ref_itself_is_not_pickled(self, articles: Articles) -> None:
         with pytest.raises(TypeError, match="take its value, or its row"):

@@ -5,14 +5,59 @@ The first change leaves a hook. Later ones need none while it is there: a rollba
 
 from __future__ import annotations
 
+import threading
+import weakref
 from dataclasses import dataclass, field
+from functools import wraps
+from typing import Any, Final
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from dref_django.core.hooks import transaction_end
 from dref_django.refs.counter import Counter
 
-from .announcer import announce
+from . import announcer
+
+
+class _Saving(threading.local):
+    owed: list[Counter] | None = None
+    """While this thread saves a tracked row: the counters that rise when the save has ended."""
+
+
+_saving: Final = _Saving()
+_wrapped: Final[weakref.WeakSet[type]] = weakref.WeakSet()
+
+
+def announce(counter: Counter, *, may_block: bool = True) -> None:
+    """Raises the counter now, or at the end of the save that is under way."""
+    if _saving.owed is not None and may_block:
+        _saving.owed.append(counter)
+    else:
+        announcer.announce(counter, may_block=may_block)
+
+
+def announce_after_saves(model: Any) -> None:
+    """Outside `atomic()`, a row commits before `post_save`, which is when a query cache forgets it."""
+    if not _wrapped.isdisjoint(model.__mro__):
+        return
+    _wrapped.add(model)
+    own = vars(model).get("save_base")
+
+    @wraps(model.save_base)
+    def save_base(self: Any, *args: Any, **kwargs: Any) -> Any:
+        outer = _saving.owed
+        owed: list[Counter] = []
+        try:
+            _saving.owed = owed
+            if own is not None:
+                return own(self, *args, **kwargs)
+            return super(model, self).save_base(*args, **kwargs)
+        finally:
+            _saving.owed = outer
+            for counter in owed:
+                announce(counter)
+
+    model.save_base = save_base
 
 
 @dataclass
@@ -47,6 +92,6 @@ def announce_at_commit(counter: Counter, connection: BaseDatabaseWrapper) -> Non
         if _Announcement(counter) not in transaction_end.newest_first(connection):
             connection.on_commit(_Announcement(counter))
     elif not transaction_end.is_due([connection], change := _Change(counter)):
-        # Not `on_commit`: a hook of the project that raises would drop ours, and the rows' own refs must come first.
+        # Not `on_commit`: a hook of the project that raises would drop ours, and changes of refs must come first.
         transaction_end.first_at_commit([connection], change)
         transaction_end.after_all([connection], change.ended)

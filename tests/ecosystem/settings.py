@@ -4,13 +4,15 @@ from datetime import date
 from decimal import Decimal
 
 from tests.settings import *  # noqa: F403
-from tests.settings import INSTALLED_APPS, MIDDLEWARE
+from tests.settings import INSTALLED_APPS, MIDDLEWARE, NOWHERE_REDIS
 
 INSTALLED_APPS = [
     *(app for app in INSTALLED_APPS if not app.startswith("tests.")),
+    "cacheops",
     "debug_toolbar",
     "django_filters",
     "import_export",
+    "mptt",
     "ninja",
     "polymorphic",
     "rest_framework",
@@ -33,6 +35,8 @@ INSTALLED_APPS = [
 MIDDLEWARE = ["debug_toolbar.middleware.DebugToolbarMiddleware", *MIDDLEWARE]
 ROOT_URLCONF = "tests.ecosystem.urls"
 DEBUG_TOOLBAR_CONFIG = {"SHOW_TOOLBAR_CALLBACK": lambda request: True, "IS_RUNNING_TESTS": False}
+CACHEOPS = {"library.shelf": {"ops": "all", "timeout": 3600}}
+CACHEOPS_REDIS = NOWHERE_REDIS  # its tests name the server
 LANGUAGE_CODE = "en"
 WAGTAIL_SITE_NAME = "Magazine"
 WAGTAILADMIN_BASE_URL = "http://testserver"

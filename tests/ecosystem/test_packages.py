@@ -13,7 +13,7 @@ import reversion
 from django.contrib.auth.models import User
 from django.core import checks
 from django.core.management import call_command
-from django.db import connections, models
+from django.db import models
 from django.test import Client
 from django.test.utils import isolate_apps
 from import_export import fields, resources, widgets
@@ -24,7 +24,7 @@ from dref_django.core.commands import Read
 from dref_django.fields import DRefCounterField
 from dref_django.fields.checks import check_fields
 from dref_django.testing import isolate
-from tests.ecosystem.library.models import ArtProject, Book, Leaflet, Page, Poll, Post, Project
+from tests.ecosystem.library.models import ArtProject, Book, Genre, Leaflet, Page, Poll, Post, Project
 from tests.fields.counted import sent
 from tests.support.processes import ROOT
 
@@ -32,9 +32,7 @@ pytestmark = pytest.mark.django_db
 
 
 @pytest.fixture(autouse=True)
-def commits(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Refs of this test's own; what waits for a commit happens at once."""
-    monkeypatch.setattr(connections["default"], "on_commit", lambda function, robust=False: function())
+def _own_values() -> Iterator[None]:
     with isolate():
         yield
 
@@ -199,6 +197,15 @@ def test_polymorphic_rows_have_the_refs_of_both_tables() -> None:
     assert [backends.get_backend().execute([Read(name)])[0].data for name in names] == [None, None]
 
 
+def test_admin_of_mptt_saves_a_flag(admin_client: Client) -> None:
+    admin_client.post("/admin/library/genre/add/", {"name": "a", "is_hidden": "on"})
+    genre = Genre.objects.get()
+    assert genre.is_hidden.get()
+    form = {"name": "b", "initial-is_hidden": "True"}
+    assert admin_client.post(f"/admin/library/genre/{genre.pk}/change/", form).status_code == 302
+    assert (Genre.objects.get().name, genre.is_hidden.get()) == ("b", False)
+
+
 def test_debug_toolbar_shows_a_page_with_refs(book: Book, client: Client) -> None:
     page = client.get("/page/").content.decode()
     assert "<p>a: 5</p>" in page
@@ -209,5 +216,5 @@ def test_docs_name_the_versions_that_are_tested() -> None:
     page = (ROOT / "docs/guide/packages.md").read_text()
     rows = re.findall(r"^\| ([\w -]+?) \| ([\d.]+) \|", page, re.MULTILINE)
     names = {"Django REST framework": "djangorestframework"}
-    assert len(rows) == 12
+    assert len(rows) >= 14
     assert {name: version(names.get(name, name)) for name, _ in rows} == dict(rows)

@@ -9,12 +9,13 @@ from django.shortcuts import render
 from django.urls import include, path
 from django_filters.rest_framework import DjangoFilterBackend
 from import_export.admin import ImportExportModelAdmin
+from mptt.admin import MPTTModelAdmin
 from ninja import ModelSchema, NinjaAPI
 from ninja.orm import register_field
 from rest_framework import routers, serializers, viewsets
 
 from dref_django.fields.admin import DRefAdminMixin
-from tests.ecosystem.library.models import Book
+from tests.ecosystem.library.models import Book, Genre
 
 
 class BookSerializer(serializers.ModelSerializer):
@@ -59,6 +60,7 @@ class BookAdmin(DRefAdminMixin, ImportExportModelAdmin):
 
 site = admin.AdminSite()
 site.register(Book, BookAdmin)
+site.register(Genre, MPTTModelAdmin)
 router = routers.DefaultRouter()
 router.register("books", BookViewSet)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import reversion
 from django.db import models
 from model_utils import FieldTracker
+from mptt.models import MPTTModel, TreeForeignKey
 from polymorphic.models import PolymorphicModel
 from simple_history.models import HistoricalRecords
 from waffle.models import AbstractUserFlag
@@ -89,6 +90,27 @@ class Project(PolymorphicModel):
 class ArtProject(Project):
     artist = models.CharField(max_length=30)
     is_shown = DRefFlagField()
+
+
+class Genre(MPTTModel):
+    """django-mptt."""
+
+    name = models.CharField(max_length=30)
+    parent = TreeForeignKey("self", models.CASCADE, null=True, blank=True)
+    is_hidden = DRefFlagField()
+
+    def __str__(self) -> str:
+        return self.name
+
+
+class Shelf(models.Model):
+    """django-cacheops."""
+
+    copies = models.IntegerField(default=0)
+    loans = DRefCounterField()
+
+    def __str__(self) -> str:
+        return f"shelf {self.pk}"
 
 
 class Company(models.Model):

@@ -127,7 +127,7 @@ class RefArgument:
         if self._shows_text and names == ["default_if_none"]:
             with refs_as_they_are():
                 return found if _is_ref(_arguments(chain[0], context)[0], found.using) else None
-        with suppress(TypeError, ValueError):  # the filter expects a value
+        with suppress(TypeError, ValueError, AttributeError):  # the filter expects a value
             if _is_ref(other := self._applied(found, chain, context), found.using):
                 return other
         return None

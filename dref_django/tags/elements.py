@@ -89,7 +89,7 @@ def carried(
         if ticket := tickets.issue(ref, prefix, for_filters=bool(steps)):
             found["data-ticket"] = ticket
         if steps and not isinstance(ref, Column):
-            with suppress(TypeError, ValueError):  # filters such as `last` fail without a value
+            with suppress(TypeError, ValueError, AttributeError):  # filters such as `last` fail without a value
                 found["data-default"] = to_json(filters.apply(steps, part_of(decode_watched(ref, None), fields[0])))
         elif fields and not tickets.is_of_a_row(ref) and (default := decode_watched(ref, None)) is not None:
             found["data-default"] = to_json((part if right else part._replace(is_truth=False)).of(view_of(default)))

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Any
 
+from django.apps import apps
+
 from dref_django.live.policy import FOLLOW, PRESENCE, WATCH, Ask, EitherPolicy, Rendered, allowed
 from dref_django.live.protocol import wire
 from dref_django.live.rendering.parts import Part
@@ -37,9 +39,10 @@ async def _closed_columns(keys: Iterable[str]) -> set[str]:
     """The keys that no policy can give: columns that are not listed, or are in the schema of another tenant."""
     names = {key: Part.named(wire.split_key(key)[0]).whole for key in keys}
     cells = {key: cell_of(name) for key, name in names.items() if column_of(name) is not None}
-    schemas = {}
-    for alias in {cell.table.alias for cell in cells.values() if cell is not None}:
-        schemas[alias] = await in_thread(schema_now, alias)  # there the connection is in the visitor's schema
+    schemas = dict.fromkeys({cell.table.alias for cell in cells.values() if cell is not None}, "")
+    if apps.is_installed("django_tenants"):
+        for alias in schemas:
+            schemas[alias] = await in_thread(schema_now, alias)  # there the connection is in the visitor's schema
     return {key for key, cell in cells.items() if cell is None or cell.table.schema != schemas[cell.table.alias]}
 
 

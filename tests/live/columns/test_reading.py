@@ -70,8 +70,9 @@ async def test_on_every_backend(any_backend):
         await client.until(stock.key, 49)
 
 
-async def test_counter_in_another_backend():
-    with isolate(alias="fast"):
+async def test_counter_in_another_backend(settings):
+    settings.DREF_BACKENDS = {"fast": {"BACKEND": "memory", "KEY_PREFIX": "fast"}}
+    with isolate():
         track(Ticket, live=["stock"], using="fast")
         _, stock = await stock_of_a_ticket()
         async with watching(stock) as client:

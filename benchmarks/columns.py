@@ -1,0 +1,249 @@
+"""What do live columns cost, beside a block and beside polling?
+
+One server process under uvicorn, with the rows in PostgreSQL and the counter in Redis. This process commits ten times a
+second, each time to another row, and holds the pages. A page shows 20 rows that all pages share, or rows of its own:
+20,000 in all. The delay runs from a commit until a page has it.
+
+At that rate a page with a block asks its view once a second, as a page that polls does. So many requests are more than
+one process can answer, so their cores and delay are computed from the cost of a request, and leave out the sockets.
+
+`python -m benchmarks.columns 1000` measures only that number of pages.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import http.client
+import itertools
+import json
+import os
+import socket
+import statistics
+import sys
+import threading
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+from benchmarks import harness, sockets
+from tests.live.serving import LeanClient, allow_many_files, resident, until
+
+PAGES: Final = (1000, 10_000)
+SHARED: Final = 20
+ROWS: Final = 20_000
+COMMITS: Final = 10
+"""Per second."""
+SECONDS: Final = 6
+REQUESTS: Final = 200
+PATIENCE: Final = 120.0
+AT_ONCE: Final = 250
+"""Pages that connect at the same time."""
+TABLE: Final = "{% for row in rows %}<tr><td>{{ row.pk }}<td>{{ row.changed_at }}{% endfor %}"
+TEMPLATES: Final = {
+    "block": "{% load dref %}<table>{% dref_block changed %}" + TABLE + "{% enddref_block %}</table>",
+    "polling": f"<table>{TABLE}</table>",
+}
+HEAD: Final = ("pages", "rows", "way", "cores", "rows read per s", "delay, s (median)", "worst", "KiB per page")
+
+
+def _model(name: str) -> Any:
+    from django.db import models
+
+    meta = type("Meta", (), {"app_label": "benchmarks"})
+    return type(name, (models.Model,), {"__module__": __name__, "Meta": meta, "changed_at": models.FloatField()})
+
+
+# --- the server ---------------------------------------------------------------------------------------------------
+
+
+def serve(redis: str, postgres: str) -> None:
+    """Says its port, and then for each line its seconds of processor, bytes of memory, and rows read."""
+    templates = [{"BACKEND": "django.template.backends.django.DjangoTemplates"}]
+    harness.configure(harness.Servers(redis, postgres), ALLOWED_HOSTS=["*"], TEMPLATES=templates, ROOT_URLCONF=__name__)
+    import uvicorn
+    from django.conf import settings
+    from django.core.asgi import get_asgi_application
+    from django.http import HttpResponse
+    from django.template import engines
+    from django.urls import path
+
+    from dref_django import track
+    from dref_django.live.consumers import DRefConsumer
+    from dref_django.tracking import connected
+
+    settings.DREF_POLICY = "dref_django.live.policy.AsRendered"
+    model = _model("Item")
+    changed = track(model, using="redis", live=["changed_at"])
+    compiled = {way: engines["django"].from_string(source) for way, source in TEMPLATES.items()}
+    rows_read = 0
+
+    def count(execute: Callable[..., Any], sql: str, params: Any, many: bool, context: dict[str, Any]) -> Any:
+        nonlocal rows_read
+        result = execute(sql, params, many, context)
+        rows_read += max(context["cursor"].rowcount, 0)
+        return result
+
+    def view(request: Any, way: str, size: int) -> HttpResponse:
+        return HttpResponse(compiled[way].render({"rows": model.objects.all()[:size], "changed": changed}, request))
+
+    def answer() -> None:
+        for _ in sys.stdin:
+            print(json.dumps([time.process_time(), resident(), rows_read]), flush=True)
+        os._exit(0)
+
+    connected.wrap_all(count)
+    globals()["urlpatterns"] = [path("<way>/<int:size>", view)]
+    settings.DATABASES["default"]["OPTIONS"] = {"pool": True}  # or each request would connect
+    applications = {"http": get_asgi_application(), "websocket": DRefConsumer.as_asgi(using="redis")}
+
+    async def application(scope: Any, receive: Any, send: Any) -> None:
+        await applications[scope["type"]](scope, receive, send)
+
+    gc.set_threshold(*sockets.SELDOM)
+    listener = socket.create_server(("127.0.0.1", 0), backlog=2048)
+    threading.Thread(target=answer, daemon=True).start()
+    print(listener.getsockname()[1], flush=True)
+    config = uvicorn.Config(application, log_level="error", lifespan="off", ws_ping_interval=None)
+    uvicorn.Server(config).run(sockets=[listener])
+
+
+class Server:
+    def __init__(self, servers: harness.Servers) -> None:
+        self.process: Any = harness.start("benchmarks.columns", "serve", servers.redis, servers.postgres)
+        self.port = int(self.process.stdout.readline())
+
+    def cost(self) -> list[float]:
+        self.process.stdin.write("\n")
+        cost: list[float] = json.loads(self.process.stdout.readline())
+        return cost
+
+    def close(self) -> None:
+        self.process.kill()
+        self.process.communicate()
+
+
+# --- the pages ----------------------------------------------------------------------------------------------------
+
+
+class Page(LeanClient):
+    """Notes how old each value is when it arrives."""
+
+    def __init__(self, rights: dict[str, str], port: int, delays: list[float]) -> None:
+        super().__init__(list(rights), f"127.0.0.1:{port}", rights)
+        self._delays = delays
+
+    def say(self, type_: str, **message: Any) -> None:
+        super().say(type_, **message, batch=True)
+
+    def _hear(self, message: dict[str, Any]) -> None:
+        for each in message.get("messages", [message]):
+            super()._hear(each)
+            if each["type"] in ("snapshot", "splice"):
+                self._delays.append(time.time() - float(self.texts[each["name"]]))
+
+
+async def live(server: Server, model: Any, count: int, is_shared: bool) -> Sequence[str]:
+    from dref_django.live.access import signed_rights
+
+    size = SHARED if is_shared else ROWS // count
+    keys = range(1, (SHARED if is_shared else ROWS) + 1)
+    names = [f"dref.column:benchmarks.item.{pk}.changed_at" for pk in keys]
+    rights = itertools.cycle([(name, signed_rights.issue(name, "redis", signed_rights.ANYBODY)) for name in names])
+    delays: list[float] = []
+
+    async def opened() -> Page:
+        page = Page(dict(itertools.islice(rights, size)), server.port, delays)
+        await asyncio.get_running_loop().create_connection(lambda: page, "127.0.0.1", server.port)
+        await until(page, lambda: len(page.texts) == size or page.errors, PATIENCE)
+        return page
+
+    pages = [await opened()]
+    _, empty, _ = server.cost()
+    while len(pages) < count:
+        pages += await asyncio.gather(*[opened() for _ in range(min(AT_ONCE, count - len(pages)))])
+    gc.freeze()
+    delays.clear()
+    processor, _, rows = server.cost()
+    started = time.perf_counter()
+    written = await asyncio.to_thread(commit, model, keys)
+    for page in pages:
+        for name in page.texts.keys() & written.keys():
+            await until(page, lambda: float(page.texts[name]) == written[name], PATIENCE)  # noqa: B023
+    seconds = time.perf_counter() - started
+    processor_after, memory, rows_after = server.cost()
+    server.close()
+    for page in pages:
+        await page.close()
+    rates = f"{(processor_after - processor) / seconds:.2f}", f"{(rows_after - rows) / seconds:,.0f}"
+    return (*rates, f"{statistics.median(delays):.2f}", f"{max(delays):.2f}", f"{(memory - empty) / count / 1024:,.0f}")
+
+
+def commit(model: Any, keys: range) -> dict[str, float]:
+    """Returns the last value of each name."""
+    written = {}
+    started = time.perf_counter()
+    for number in range(COMMITS * SECONDS):
+        time.sleep(max(started + number / COMMITS - time.perf_counter(), 0))
+        pk = keys[number * 7919 % len(keys)]
+        now = time.time()
+        model.objects.filter(pk=pk).update(changed_at=now)
+        written[f"dref.column:benchmarks.item.{pk}.changed_at"] = now
+    return written
+
+
+def requested(server: Server, way: str, count: int, size: int) -> Sequence[str]:
+    client = http.client.HTTPConnection("127.0.0.1", server.port)
+
+    def ask() -> None:
+        client.request("GET", f"/{way}/{size}")
+        response = client.getresponse()
+        if response.read().count(b"<tr>") != size:
+            raise RuntimeError(f"the view has answered with status {response.status}")
+
+    harness.repeated(ask, 10)
+    before = server.cost()[0]
+    harness.repeated(ask, REQUESTS)
+    cores = (server.cost()[0] - before) / REQUESTS * count
+    client.close()
+    one_round = max(cores, 1)
+    return f"{cores:.2f}", f"{count * size:,}", f"{one_round / 2:.2f}", f"{one_round:.2f}", ""
+
+
+def main(counts: Sequence[int] = PAGES) -> None:
+    allow_many_files()
+    servers = harness.set_up()
+    from django.db import connection
+
+    from dref_django import track
+
+    model, plain = _model("Item"), _model("Plain")
+    for each in (model, plain):
+        with connection.schema_editor() as editor:
+            editor.create_model(each)
+        each.objects.bulk_create([each(changed_at=0) for _ in range(ROWS)])
+    track(model, using="redis", live=["changed_at"])
+
+    rows = []
+    for count, is_shared in itertools.product(counts, (True, False)):
+        size = SHARED if is_shared else ROWS // count
+        label = f"{count:,}", f"the same {size}" if is_shared else f"{size} of its own"
+        server = Server(servers)
+        try:
+            others = [(*label, way, *requested(server, way, count, size)) for way in TEMPLATES]
+            rows += [(*label, "live columns", *asyncio.run(live(server, model, count, is_shared))), *others]
+        finally:
+            server.process.kill()
+    harness.table(HEAD, rows)
+    writes = {"not tracked": plain, "track(live=...), Redis": model}
+    updates = {name: partial(each.objects.filter(pk=1).update, changed_at=1) for name, each in writes.items()}
+    harness.call_costs("one update()", servers, dict(updates), 100)
+
+
+if __name__ == "__main__":
+    if sys.argv[1:2] == ["serve"]:
+        allow_many_files()
+        serve(*sys.argv[2:])
+    else:
+        main([int(each) for each in sys.argv[1:]] or PAGES)

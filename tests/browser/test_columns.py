@@ -13,6 +13,7 @@ from django.db import connections, transaction
 from django.db.models import F
 
 from dref_django import track
+from dref_django.live.rendering.render import EMPTY
 from dref_django.testing import isolate
 from dref_django.tracking import columns
 from example_project.servers.base import Server
@@ -108,7 +109,9 @@ def test_two_workers_follow_every_kind_of_write_in_two_languages(ticket, chrome,
             for language, text in texts.items():
                 pages[language].wait_for(f"{TEXT} === {json.dumps(text)}")
 
-        both_show(de="Waiting | 50 items | 0,000 | – | | open", en="Waiting | 50 items | 0.000 | – | | open")
+        both_show(
+            de=f"Waiting | 50 items | 0,000 | {EMPTY} | | open", en=f"Waiting | 50 items | 0.000 | {EMPTY} | | open"
+        )
         ticket.status, ticket.stock, ticket.total = "yes", 1235, Decimal("1234.5")
         ticket.due = datetime(2026, 7, 1, 22, 30, tzinfo=UTC)
         ticket.save()
@@ -130,7 +133,7 @@ def test_two_workers_follow_every_kind_of_write_in_two_languages(ticket, chrome,
                 fresh.open(f"{server.url}{language}/")
                 assert fresh.evaluate(TEXT) == page.evaluate(TEXT)
         ticket.delete()
-        both_show(**dict.fromkeys(pages, "– | – item– | – | – | – |"))
+        both_show(**dict.fromkeys(pages, "- | - item- | - | - | - |".replace("-", EMPTY)))
         assert [list(page.complaints) for page in pages.values()] == [[], []]
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import threading
 
 from asgiref.sync import sync_to_async
 from channels.testing import HttpCommunicator
@@ -36,6 +37,7 @@ urlpatterns = [path("", page)]
 def rename(schema):
     with schema_context(schema):
         User.objects.update(first_name=f"{schema} again")
+    connection.close()
 
 
 async def visit(tenant):
@@ -77,4 +79,7 @@ def main():
         with schema_context(name):
             User.objects.create(pk=1, username="ann", first_name=name, is_staff=True, is_superuser=True)
     print(json.dumps(asyncio.run(visits())))
+    for thread in threading.enumerate():
+        if thread.name == "dref-columns":
+            thread.join()  # it closes its connection
     connection.close()

@@ -50,7 +50,7 @@ class Queries:
         async with self._turn:
             await asyncio.sleep(self._free_at - time.monotonic())
             await self._threads.acquire()
-            query = self._start(partial(_select, table, keys, columns))
+            query = self._start(table, keys, columns)
             if (await asyncio.wait([query], timeout=SLOW))[0]:
                 found, seconds = query.result()
                 self._free_at = max(self._free_at, time.monotonic() - BURST) + seconds / SHARE
@@ -60,9 +60,14 @@ class Queries:
         self._slow[table] = time.monotonic() + (seconds / SHARE - seconds if was_slow else 0)
         return found
 
-    def _start(self, select: Callable[[], Any]) -> asyncio.Future[Any]:
+    def close(self) -> None:
+        """Closes the connections that are not in use. The next query opens one again."""
+        for worker in self._idle:
+            worker.stop()
+
+    def _start(self, table: Table, keys: Sequence[Any], columns: Collection[str]) -> asyncio.Future[Any]:
         worker = self._idle.pop() if self._idle else _Worker()
-        query = asyncio.wrap_future(worker.submit(select))
+        query = asyncio.wrap_future(worker.submit(table.alias, partial(_select, table, keys, columns)))
         query.add_done_callback(partial(self._done, worker))
         return query
 
@@ -80,48 +85,60 @@ class _Worker:
         self._mutex = new_mutex()
         self._is_running = False
 
-    def submit(self, job: Callable[[], Any]) -> Future[Any]:
+    def submit(self, alias: str, job: Callable[[Any], Any]) -> Future[Any]:
+        """Calls the job with the connection to that database."""
         result: Future[Any] = Future()
         with self._mutex:
             self._is_running = self._is_running or start_thread(self._run, "dref-columns") is not None
             if self._is_running:
-                self._jobs.put((job, result))
+                self._jobs.put((alias, job, result))
             else:
                 result.set_exception(RuntimeError("no thread can be started"))
         return result
 
+    def stop(self) -> None:
+        with self._mutex:
+            if self._is_running:
+                self._jobs.put(None)
+
     def _run(self) -> None:
+        used = set()
         while (work := self._next()) is not None:
-            job, result = work
+            alias, job, result = work
             try:
-                result.set_result(job())
+                used.add(connections[alias])
+                result.set_result(job(connections[alias]))
             except Exception as error:
-                _close_connections()
+                _close(used)
                 result.set_exception(error)
-        _close_connections()
+        _close(used)
 
     def _next(self) -> Any:
-        with suppress(Empty):
-            return self._jobs.get(timeout=IDLE)
-        with self._mutex:
-            self._is_running = not self._jobs.empty()
-            return self._jobs.get() if self._is_running else None
+        """None when the thread is to end."""
+        while True:
+            with suppress(Empty):
+                if (work := self._jobs.get(timeout=IDLE)) is not None:
+                    return work
+            with self._mutex:
+                if self._jobs.empty():
+                    self._is_running = False
+                    return None
 
 
-def _close_connections() -> None:
-    with suppress(Error):
-        connections.close_all()
+def _close(used: Collection[Any]) -> None:
+    for connection in used:
+        with suppress(Error):
+            connection.close()
 
 
-def _select(table: Table, keys: Sequence[Any], columns: Collection[str]) -> tuple[Found, float]:
+def _select(table: Table, keys: Sequence[Any], columns: Collection[str], connection: Any) -> tuple[Found, float]:
     """Returns the rows, and the seconds that reading them took."""
     began = time.monotonic()
-    connection: Any = connections[table.alias]
     if table.schema:
         connection.set_schema(table.schema)
     # No manager, which may need a request. No `execute_sql`: query caches forget later than the counter rises.
     rows: Any = QuerySet(table.model).filter(pk__in=keys).order_by().values_list("pk", *columns)
-    compiler = rows.query.get_compiler(table.alias)
+    compiler = rows.query.get_compiler(connection=connection)
     with connection.cursor() as cursor:
         cursor.execute(*compiler.as_sql())
         fetched = cursor.fetchall()

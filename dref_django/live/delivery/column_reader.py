@@ -196,6 +196,8 @@ class Rows:
             del self._fanout.columns.tables[self._table]
             tallies[self._alias].lagging.pop(self, None)
             self._hints.close()
+            if not self._fanout.columns.tables:
+                self._fanout.columns.queries.close()
             if not self._task.get_loop().is_closed():
                 self._task.cancel()
 

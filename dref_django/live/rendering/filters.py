@@ -71,7 +71,8 @@ def apply(text: str, value: Any) -> str:
     with translation.override(language), timezone.override(zone):
         for name, *arguments in steps:
             value = _step(name, arguments, value, use_tz)
-        return str(localize(template_localtime(value, use_tz), use_l10n=use_l10n))
+        printed = str(localize(template_localtime(value, use_tz), use_l10n=use_l10n))
+    return str.__str__(printed)  # never a SafeString, which the tag would not escape
 
 
 def _step(name: str, arguments: list[Any], value: Any, use_tz: bool | None) -> Any:

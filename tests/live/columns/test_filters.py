@@ -95,6 +95,10 @@ def test_filter_applies_to_the_field_and_to_the_default():
     assert (element.text, element.attributes["data-default"]) == ("2.3", '"2.3"')
 
 
+def test_text_that_a_filter_marks_as_safe_is_escaped():
+    assert "&lt;b&gt;" in render("{% dref r|join:', ' %}", r=DRef("test.r", ["<b>"])).html
+
+
 def test_switches_of_the_template_apply():
     with translation.override("de"):
         assert render("{% localize off %}{% dref r|default:0 %}{% endlocalize %}", r=DRef("test.r", 1.5)).text == "1.5"

@@ -10,6 +10,7 @@ from django.db import connections
 
 from dref_django import backends, track
 from dref_django.live.delivery import column_queries, column_reader
+from dref_django.live.sources.columns import Table
 from dref_django.monitoring import probes
 from tests.live.client import Client
 from tests.live.columns.models import Page, Ticket
@@ -118,7 +119,7 @@ async def test_queries_of_all_tables_take_a_tenth_of_the_time(timed):
     queries = column_queries.Queries()
     timed.seconds = 0.2
     for number in range(200):
-        await queries.read(number % 7, [], [])
+        await queries.read(Table(number % 7, "default", "", None), [], [])
     assert 200 * 0.2 / (timed.now - 100) == pytest.approx(0.1, rel=0.02)
 
 
@@ -131,6 +132,6 @@ async def test_one_slow_query_causes_no_pause_but_many_do(timed, monkeypatch):
     timed.seconds = 10
     ends = []
     for _ in range(4):
-        await queries.read("table", [], [])
+        await queries.read(Table(Ticket, "default", "", None), [], [])
         ends.append(timed.now - 100)
     assert ends == [10, 20, 120, 220]

@@ -72,10 +72,6 @@ def before_save(
         stage_edited(instance)
 
 
-def after_save(**_: object) -> None:
-    """Does nothing."""
-
-
 def writes_values(row: models.Model, update_fields: Iterable[str] | None) -> bool:
     """Whether a save with these `update_fields` has values of the row to write.
 

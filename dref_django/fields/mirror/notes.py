@@ -51,7 +51,7 @@ def says_ahead(note: Reply, version: int) -> bool:
 
 
 def says_expired(note: Reply, version: int) -> bool:
-    return isinstance(note.data, int) and -note.data >= version
+    return isinstance(note.data, int) and note.data < 0 and -note.data >= version
 
 
 def is_fresh(note: Reply, version: int) -> bool:

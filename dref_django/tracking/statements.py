@@ -19,7 +19,7 @@ from dref_django.backends import settings as conf
 from dref_django.refs.counter import Counter
 
 from . import columns, connected
-from .commits import announce_at_commit
+from .commits import announce_after_saves, announce_at_commit
 
 TABLES: Final = 4096
 """Tables whose counters are remembered."""
@@ -63,6 +63,7 @@ def track(
     counter = _tracked.setdefault((model, counter.name, using), counter)
     columns.add(model, live, counter)
     connected.wrap_all(_execute)
+    announce_after_saves(model._meta.concrete_model)
     return counter
 
 

@@ -608,6 +608,8 @@ def lock(*names: Any, **options: Any) -> Any:
 
 def _is_function(name: object) -> TypeGuard[Callable[..., Any]]:
     """Whether the argument is a function. A model may define `__call__`, but its rows are names."""
+    if type(name) is classmethod:  # not callable; the decorator then says which of the two goes first
+        return True
     return callable(name) and not is_row(name)
 
 

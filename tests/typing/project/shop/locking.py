@@ -26,6 +26,11 @@ prices = ReadWriteLock("price-list")
 renderers = Semaphore("pdf-renderers", permits=4)
 
 
+def ship(order: Order) -> int:
+    with lock(order, timeout=5) as held:
+        return held.token
+
+
 @lock
 def nightly(day: date) -> str:
     return str(day)

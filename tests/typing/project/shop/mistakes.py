@@ -25,6 +25,7 @@ def wrong_types(article: Article) -> None:
     limits.get().percents  # error: mypy pyright
     queue.set([1])  # error: mypy pyright
     visits.increment("1")  # error: mypy pyright
+    visits.on_commit().decrement(floor=0)  # error: mypy pyright
     clicks.increment() + 1  # error: mypy pyright
     article.views.toggle()  # error: mypy pyright
     article.views = "many"  # error: mypy pyright

@@ -20,6 +20,7 @@ from dref_django import (
     InvalidValue,
     NotFound,
     OutcomeUnknown,
+    OutOfBounds,
     Unavailable,
     Unsupported,
     ValueTooLarge,
@@ -72,6 +73,11 @@ def types() -> None:
 
 def read() -> str:
     assert_type(visits.increment(), int)
+    try:
+        assert_type(visits.increment(ceiling=100, ttl="1h"), int)
+        assert_type(visits.decrement(floor=0), int)
+    except OutOfBounds as refusal:
+        assert_type(refusal.value, int)
     assert_type(visits.value, int)
     assert_type(clicks.get(), int)
     clicks.increment()

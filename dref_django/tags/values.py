@@ -33,7 +33,9 @@ _ENDS_A_PARAGRAPH: Final = re.compile(
 
 
 def dref(ref: DRef[Any] | Series | str, field: str = "", **options: Any) -> SafeString:
-    """The current value of a ref (or of the ref of that name), escaped, in an element that dref.js keeps current.
+    """The value of a live column, a ref or the ref of that name, escaped, in an element that dref.js keeps current.
+
+    Django's plain filters, such as `floatformat` and `date`, apply to each new value.
 
     `field` is a dotted path into the value; `format="number"` groups digits; `on`, `off` are shown for a boolean,
     `empty` where there is no value. While the back end is down it shows the default, else `empty`. Further keyword

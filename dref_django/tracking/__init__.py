@@ -1,4 +1,5 @@
 """`track(Model)`: a counter that rises after each commit that changed the model's rows.
 
-Begin with `statements.py`, which sees the changes. `commits.py` waits for their commit.
+Begin with `statements.py`, which sees the changes. `commits.py` waits for their commit. `columns.py` has the
+list of live columns.
 """

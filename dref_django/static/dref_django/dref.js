@@ -56,7 +56,7 @@ function setStatus(state = status.state, serverStale = isServerStale) {
   marks?.soon();
   if (isSame) return;
   if (isCurrent() !== wasCurrent) status.since = Date.now();
-  document.documentElement.dataset.drefStatus = stale && state === "connected" ? "stale" : state;
+  document.documentElement.dataset.drefStatus = stale && ["connected", "idle"].includes(state) ? "stale" : state;
   document.dispatchEvent(new CustomEvent("dref:status", { detail: { ...status } }));
 }
 

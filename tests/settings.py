@@ -76,7 +76,10 @@ DATABASES = {
         "ENGINE": "django.db.backends.sqlite3",
         "NAME": os.environ.get("DREF_TEST_SQLITE", ":memory:"),
     },
-    "pg": postgres_alias(os.environ.get("DREF_TEST_POSTGRES_URL", NOWHERE_POSTGRES)),
+    "pg": {
+        **postgres_alias(os.environ.get("DREF_TEST_POSTGRES_URL", NOWHERE_POSTGRES)),
+        "TEST": {"DEPENDENCIES": []},  # else tests that use only this database cannot run alone
+    },
 }
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 

@@ -31,6 +31,19 @@ class Item(models.TextChoices):
     TASTING_BOX = "Tasting box", "Tasting box"
 
 
+class Product(models.Model):
+    """Stock must agree with the orders, so it is a column. Likes come fast and agree with nothing: a ref field."""
+
+    item = models.CharField(max_length=60, choices=Item, unique=True)
+    stock = models.IntegerField()
+    likes = DRefCounterField(name="demo.product.{pk}.likes")
+
+    objects: ClassVar[models.Manager[Product]] = models.Manager()
+
+    def __str__(self) -> str:
+        return Item(self.item).label
+
+
 class Order(models.Model):
     class Status(models.TextChoices):
         PAID = "paid"

@@ -12,7 +12,7 @@ from django.core.validators import MaxLengthValidator, MaxValueValidator, MinLen
 
 from dref_django import Counter, DRef, Flag, Limit, Log, Series, track
 
-from .models import Item, Order
+from .models import Item, Order, Product
 
 ACTIVITIES: Final = 6
 ARTICLES: Final = 8
@@ -110,13 +110,13 @@ class ShopSettings:
         "demo.settings.packing",
         timedelta(milliseconds=400),
         label="Time to pack a parcel",
-        help_text="Such as 2s or 500ms.",
         validators=[MinValueValidator(timedelta()), MaxValueValidator(timedelta(minutes=1))],
     )
 
 
 # The shop.
 orders_changed = track(Order, name="demo.shop.orders-changed")
+track(Product, live=["stock"], name="demo.shop.products-changed")
 orders = Counter("demo.shop.orders")
 takings = DRef("demo.shop.takings", default=Decimal("0.00"))
 revenue = Series("demo.shop.revenue", keep={"1m": "1d", "1h": "90d"}, label="Revenue in euros")
@@ -128,8 +128,8 @@ has_readers = DRef("demo.shop.has-readers", default=False)
 page_views = Counter("demo.page-views")
 visitors = Counter("demo.visitors")
 clicks = Counter("demo.clicks")
-maintenance = Flag("demo.maintenance")
-new_checkout = Flag("demo.new-checkout")
+maintenance = Flag("demo.maintenance", label="Closed for maintenance", help_text="Shows a banner on every page.")
+new_checkout = Flag("demo.new-checkout", label="New checkout", help_text="Try it on some visitors first.")
 """On for some visitors only; the slider on the page says for how many percent."""
 moods = DRef("demo.moods", default=Moods())
 activity = DRef[list[str]]("demo.activity", default=list, type=list[str])

@@ -14,17 +14,18 @@ from http import HTTPStatus
 from django.db import connections
 from django.db.models import Count, Sum
 from django.http import HttpRequest, HttpResponse
+from django.shortcuts import get_object_or_404
 from django.views.decorators.http import require_GET, require_POST
 
 from dref_django import DRefError
 
 from . import trade
-from .models import Order
+from .models import Order, Product
 from .pages import page
 
 logger = logging.getLogger(__name__)
 
-LATEST = 9
+LATEST = 8
 
 
 @require_GET
@@ -34,6 +35,7 @@ def dashboard(request: HttpRequest) -> HttpResponse:
     return page(
         request,
         "shop",
+        products=trade.shelf(),
         latest=Order.objects.order_by("-placed", "-pk")[:LATEST],
         unshipped=trade.unshipped().aggregate(count=Count("pk"), worth=Sum("total", default=0)),
     )
@@ -48,6 +50,12 @@ def order(request: HttpRequest) -> HttpResponse:
 @require_POST
 def ship(request: HttpRequest, pk: int) -> HttpResponse:
     trade.unshipped().filter(pk=pk).update(status=Order.Status.SHIPPED)
+    return HttpResponse(status=HTTPStatus.NO_CONTENT)
+
+
+@require_POST
+def like(request: HttpRequest, pk: int) -> HttpResponse:
+    get_object_or_404(Product, pk=pk).likes.increment()
     return HttpResponse(status=HTTPStatus.NO_CONTENT)
 
 

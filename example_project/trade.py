@@ -10,13 +10,13 @@ from decimal import Decimal
 from typing import Final
 
 from django.db import transaction
-from django.db.models import QuerySet
+from django.db.models import F, QuerySet
 from django.utils import timezone
 
 from dref_django import lock
 
 from . import refs
-from .models import Item, Order
+from .models import Item, Order, Product
 
 PRICES: Final = {
     Item.ASSAM: Decimal("12.40"),
@@ -31,6 +31,9 @@ STEP: Final = 0.4  # seconds for each order of a rush
 UNSHIPPED: Final = 12
 """Orders of the made-up past that are not shipped yet."""
 
+DELIVERY: Final = 40
+"""Pieces that arrive when an item has run out."""
+
 chance = random.Random()
 
 
@@ -38,10 +41,23 @@ def unshipped() -> QuerySet[Order]:
     return Order.objects.filter(status=Order.Status.PAID)
 
 
+def shelf() -> QuerySet[Product]:
+    """The products. The first call puts them there."""
+    if not Product.objects.exists():
+        products = [Product(item=item, stock=chance.randint(8, DELIVERY)) for item in Item]
+        Product.objects.bulk_create(products, ignore_conflicts=True)
+        for product in Product.objects.all():
+            product.likes.set_if_absent(chance.randint(20, 400))
+    return Product.objects.order_by("pk")
+
+
 @transaction.atomic
 def place_order() -> None:
     order = _some_order(timezone.now())
     order.save()  # raises `orders_changed` at the commit
+    product = Product.objects.filter(item=order.item)
+    product.filter(stock__lte=0).update(stock=DELIVERY)
+    product.update(stock=F("stock") - 1)  # open pages show it after the commit
     refs.orders.on_commit().increment()
     refs.takings.on_commit().update(lambda takings: takings + order.total)
     refs.revenue.on_commit().add(order.total)

@@ -22,6 +22,7 @@ urlpatterns = [
     path("shop/rush/", shop.rush, name="rush"),
     path("shop/ship/", shop.ship_all, name="ship-all"),
     path("shop/ship/<int:pk>/", shop.ship, name="ship"),
+    path("shop/like/<int:pk>/", shop.like, name="like-product"),
     path("articles/", articles.articles, name="articles"),
     path("articles/<int:pk>/read/", articles.read, name="read"),
     path("articles/<int:pk>/like/", articles.like, name="like"),

@@ -12,6 +12,7 @@ from tests.browser.staff import SUBMIT, logged_in
 from tests.browser.test_accessibility import DRAWN, LIVE, faults
 
 FIRST_ROW = "document.querySelector('#latest tbody tr')"
+STOCK = "[...document.querySelectorAll('#shelf td.money')].map((cell) => cell.textContent).join()"
 
 
 def opened(page, address):
@@ -39,6 +40,7 @@ def test_order_on_one_page_moves_counters_table_and_chart_of_another(demo, chrom
         takings, newest = money(watching.text("#takings")), watching.evaluate(f"{FIRST_ROW}.id")
         drawn = "document.querySelector('#revenue').chart.plot.data[1].join()"
         before = watching.evaluate(drawn)
+        stock = watching.evaluate(STOCK)
 
         ordering.click("#order")
         watching.wait_for(f"{FIRST_ROW}.id !== '{newest}'")
@@ -46,6 +48,11 @@ def test_order_on_one_page_moves_counters_table_and_chart_of_another(demo, chrom
         watching.wait_for_text("#unshipped", str(unshipped + 1))
         watching.wait_for_text("#takings", f"{takings + money(watching.text('#latest tbody .money')):,}")
         watching.wait_for(f"{drawn} !== '{before}'")
+        watching.wait_for(f"{STOCK} !== '{stock}'")
+
+        likes = int(watching.text("#shelf button dref-value"))
+        ordering.click("#shelf button")
+        watching.wait_for_text("#shelf button dref-value", str(likes + 1))
 
         watching.click("#latest tbody button")
         ordering.wait_for(f"{FIRST_ROW}.querySelector('.badge') !== null")
@@ -58,6 +65,7 @@ def test_page_fits_its_window_and_is_accessible(chrome, get_demo, scheme, width)
         page.look(width=width, height=900, scheme=scheme)
         opened(page, get_demo("memory").addresses[0])
         assert page.evaluate(f"document.documentElement.scrollWidth <= {width}"), "it scrolls sideways"
+        assert page.evaluate("document.querySelector('#order').getBoundingClientRect().bottom") < 600, "below the fold"
         assert faults(page) == []
 
 

@@ -21,14 +21,18 @@ def _check_settings(**kwargs: Any) -> list[checks.CheckMessage]:
     from .limits.checks import check_limits
     from .logs.consumers.checks import check_consumers
     from .monitoring.checks import check_live_settings, check_refs, check_settings
+    from .refs.checks import check_types
     from .schedules.checks import check_schedules
+    from .tracking.columns import check_columns
 
     return [
         *check_settings(**kwargs),
         *check_refs(**kwargs),
+        *check_types(**kwargs),
         *check_schedules(**kwargs),
         *check_limits(**kwargs),
         *check_consumers(**kwargs),
+        *check_columns(**kwargs),
         *check_live_settings(**kwargs),
     ]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from django.db import models
-from django.utils.translation import gettext_lazy
+from django.utils.translation import pgettext_lazy
 
 if TYPE_CHECKING:
     _Manager = models.Manager["Ref"]
@@ -48,8 +48,8 @@ class RefSettings(Ref):
         proxy = True
         default_permissions = ()
         permissions = (("view_setting", "Can view settings"), ("change_setting", "Can change settings"))
-        verbose_name = gettext_lazy("setting")
-        verbose_name_plural = gettext_lazy("settings")
+        verbose_name = pgettext_lazy("dref", "setting")
+        verbose_name_plural = pgettext_lazy("dref", "settings")
 
 
 class RefFlag(Ref):
@@ -59,5 +59,5 @@ class RefFlag(Ref):
         proxy = True
         default_permissions = ()
         permissions = (("view_flag", "Can view flags"), ("change_flag", "Can change flags"))
-        verbose_name = gettext_lazy("flag")
-        verbose_name_plural = gettext_lazy("flags")
+        verbose_name = pgettext_lazy("dref", "flag")
+        verbose_name_plural = pgettext_lazy("dref", "flags")

@@ -21,6 +21,7 @@ from dref_django.refs.base import UNSET, BaseRef
 from dref_django.refs.internal import decode_or_fail, default_of, has_default, help_text_of, label_of
 from dref_django.refs.transactions import transaction
 
+from .audit import logger
 from .inputs import Input, form_type, inputs_for, refuse_other_kind, with_edits
 from .layout import Layout
 
@@ -31,9 +32,10 @@ ATTEMPTS: Final = 3
 class Editor:
     """One ref in a form."""
 
-    def __init__(self, ref: BaseRef[Any], stored: catalog.StoredRef, label: str = "") -> None:
+    def __init__(self, ref: BaseRef[Any], stored: catalog.StoredRef, label: str = "", *, is_for_operator: bool) -> None:
         self.ref = ref
         self.stored = stored
+        self._is_for_operator = is_for_operator
         self.label = label_of(ref) or label or stored.label
         self.help_text = help_text_of(ref)
         self.error = ""
@@ -44,13 +46,20 @@ class Editor:
         try:
             self._value = decode_or_fail(ref, stored.data)
         except DRefError as error:  # no value, or one that does not fit: the inputs start empty
-            self._value, self.error = UNSET, str(error).replace(stored.label, self.label) if stored.version else ""
+            self._value = UNSET
+            if stored.version:
+                self.error = str(error) if is_for_operator else _("The saved value is not valid. Enter a new one.")
         self._type = form_type(ref, self._value)
         self.inputs = list(inputs_for(stored.name, self._type, self._value))
 
     @property
     def is_record(self) -> bool:
         return bool(self.inputs[0].path)
+
+    @property
+    def words(self) -> str:
+        """The value for reading; of a record, one line per field."""
+        return "\n".join(f"{each.label}: {each.words}" if each.path else each.words for each in self.inputs)
 
     @property
     def may_reset(self) -> bool:
@@ -88,9 +97,9 @@ class Editor:
         if not self.resets:
             self._read()
         elif any(each.entered is not None for each in self.inputs):
-            self.error = _("It is both edited and reset. Choose one.")
+            self.error = _("Either edit this value or reset it, not both.")
         elif self.was_changed_by_another:
-            self._is_reset_contested, self.error = True, _("Somebody else has changed this meanwhile.")
+            self._is_reset_contested, self.error = True, _("Somebody else has changed this value in the meantime.")
 
     def _read(self) -> None:
         edits = {}
@@ -108,7 +117,10 @@ class Editor:
                 refuse_other_kind(self.ref, value)
                 self._data = catalog.validated(self.stored.name, value, using=self.stored.using)
             except (CounterOverflow, InvalidValue, ValueTooLarge) as error:
-                (self if self.is_record else self.inputs[0]).error = str(error).removeprefix(f"{name}: ")
+                text = str(error).removeprefix(f"{name}: ")
+                if isinstance(error, CounterOverflow | ValueTooLarge) and not self._is_for_operator:
+                    text = _("This value is too large to be stored.")
+                (self if self.is_record else self.inputs[0]).error = text
 
     def trace(self) -> str:
         """For the admin's log: no values, since they may be secrets."""
@@ -121,7 +133,7 @@ class Editor:
     def outcome(self) -> str:
         """For the user, after saving."""
         if self.resets:
-            return _("%(name)s has its default again.") % {"name": self.label}
+            return _("%(name)s was reset to its default.") % {"name": self.label}
         return _("The value of %(name)s was changed.") % {"name": self.label}
 
     def write(self) -> None:
@@ -146,7 +158,18 @@ class Sheet:
 
     def _load(self) -> None:
         stored = catalog.find_all([ref.name for ref, _label in self._refs], using=self._using)
-        self.editors = [Editor(ref, each, label) for (ref, label), each in zip(self._refs, stored, strict=True)]
+        self.editors: list[Editor] = []
+        self.broken: dict[str, str] = {}
+        """The refs whose declaration is wrong, so that they have no input: the cause by the label."""
+        for (ref, label), each in zip(self._refs, stored, strict=True):
+            try:
+                editor = Editor(ref, each, label, is_for_operator=self._frame.is_inspector)
+                editor.rows()  # shows the default, which may be the project's function
+            except Exception as error:
+                logger.exception("dref: %r is left out of the admin's form; see `manage.py check`", ref.name)
+                self.broken[label_of(ref) or label] = str(error)
+            else:
+                self.editors.append(editor)
         for place, each in enumerate(self._inputs()):
             each.id = f"dref-value-{place}" if place else "dref-value"
 
@@ -184,7 +207,7 @@ class Sheet:
                     raise
                 self._load()
         if kept := [editor.label for editor in self.editors if editor.was_changed_by_another]:
-            text = _("Somebody else has changed %(names)s meanwhile. Their changes were kept.")
+            text = _("Somebody else has changed %(names)s in the meantime. Their changes were kept.")
             messages.warning(request, text % {"names": ", ".join(kept)})
         if not any(editor.is_edited for editor in self.editors):
             messages.info(request, _("Nothing was changed."))

@@ -6,15 +6,20 @@ from collections.abc import Mapping
 from typing import Any, Final, cast
 
 from django import forms
-from django.contrib.auth import get_user_model
+from django.core.validators import MaxValueValidator, MinValueValidator
 from django.utils.translation import gettext_lazy as _
+from django.utils.translation import pgettext_lazy
 
 from dref_django.core.parsing import as_list
+from dref_django.exceptions import InvalidValue
 from dref_django.inputs.reader import read_text, refusals_of
+from dref_django.rollouts.audience import GROUP_RULES
 from dref_django.rollouts.rollout import Condition, Rollout, Rules
 from dref_django.rollouts.texts import read_conditions
 
-LISTS: Final = ("users", "groups", "exclude_users", "exclude_groups")
+from .users import keys_of, with_names
+
+USER_RULES: Final = ("users", "exclude_users")
 CONDITIONS: Final = ("where", "exclude_where")
 
 
@@ -29,23 +34,28 @@ class RulesForm(forms.Form):
 
     percent = forms.CharField(
         label=_("Percent of visitors"),
-        help_text=_("A higher percentage never takes the flag away from anybody."),
+        help_text=_("Raising the percentage never takes the flag away from anybody."),
         widget=forms.NumberInput({"min": 0, "max": 100, "step": "any"}),
         required=False,
     )
-    groups = _text(_("Groups"), _("Their members get it too. Names, with commas between them."))
-    users = _text(_("Users"), _("They get it too. Primary keys, with commas between them."))
+    groups = _text(pgettext_lazy("dref", "Groups"), _("Their members get it too. Separate group names with commas."))
+    users = _text(pgettext_lazy("dref", "Users"), _("They get it too. Separate usernames or IDs with commas."))
     staff = forms.BooleanField(label=_("Staff get it too"), required=False)
     where = _text(
         _("Among visitors with"),
-        _("The percentage counts only these. One condition per line, such as: country = at, de"),
+        _("The percentage applies only to these visitors. One condition per line, such as: country = at, de"),
         lines=True,
     )
-    percent_by = _text(_("Percentage by attribute"), _("Such as company: all who share its value get one answer."))
+    percent_by = _text(
+        _("Percentage by attribute"),
+        _("For example, with “company” all visitors from one company get the same result."),
+    )
     exclude_groups = _text(_("Excluded groups"), _("Their members never get it, whatever the other rules say."))
-    exclude_users = _text(_("Excluded users"), _("Primary keys, with commas between them."))
+    exclude_users = _text(_("Excluded users"), _("They never get it. Separate usernames or IDs with commas."))
     exclude_where = _text(
-        _("Excluded visitors with"), _("One matching line is enough, such as: company = 7"), lines=True
+        _("Excluded visitors with"),
+        _("One condition per line, such as: company = 7. A single match is enough."),
+        lines=True,
     )
 
     def common(self) -> list[forms.BoundField]:
@@ -70,10 +80,11 @@ def form_for(rollout: Rollout | None, posted: Mapping[str, Any] | None = None) -
 
 def _texts(rollout: Rollout) -> dict[str, str]:
     """What the inputs show, and a browser sends back if they are left alone."""
+    rollout = with_names(rollout)
     lines = {
         "percent": repr(rollout.share).removesuffix(".0"),
         "percent_by": rollout.percent_by,
-        **{rule: ", ".join(sorted(getattr(rollout, rule))) for rule in LISTS},
+        **{rule: ", ".join(sorted(getattr(rollout, rule))) for rule in (*USER_RULES, *GROUP_RULES)},
     }
     texts = {field: _one_line(text) for field, text in lines.items()}
     return texts | {rule: "\n".join(map(_line, getattr(rollout, rule))) for rule in CONDITIONS}
@@ -100,16 +111,24 @@ def edited_rules(sent: Mapping[str, Any], rollout: Rollout | None) -> Rules:
     if ("staff" in sent) != before.staff:
         rules["staff"] = not before.staff
     if "percent" in edited or "where" in edited:  # without a percentage, a new condition would mean 100 %
-        rules["percent"] = read_text(str(RulesForm.base_fields["percent"].label), float, posted["percent"])
+        rules["percent"] = _percent(posted["percent"])
     if "percent_by" in edited:
         rules["percent_by"] = edited["percent_by"].strip()
-    rules |= {rule: as_list(edited[rule]) for rule in LISTS if rule in edited}
+    rules |= {rule: as_list(edited[rule]) for rule in GROUP_RULES if rule in edited}
+    rules |= {rule: keys_of(edited[rule], getattr(before, rule)) for rule in USER_RULES if rule in edited}
     rules |= {rule: _conditions(edited[rule], getattr(before, rule)) for rule in CONDITIONS if rule in edited}
-    for key in {*rules.get("users", ()), *rules.get("exclude_users", ())} - before.users - before.exclude_users:
-        if "@" in key:  # the usual mistake; it is a key only where users have such keys
-            with refusals_of(str(_("Users, by primary key"))):
-                get_user_model()._meta.pk.to_python(key)
+    if rules and not before.has_audience and rules.keys().isdisjoint(("percent", "users", "groups", "staff")):
+        raise InvalidValue(str(_("Choose who gets it: a percentage, groups, users or staff.")))
     return cast("Rules", rules)
+
+
+def _percent(text: str) -> float:
+    label = str(RulesForm.base_fields["percent"].label)
+    percent: float = read_text(label, float, text)
+    with refusals_of(label):
+        MinValueValidator(0)(percent)
+        MaxValueValidator(100)(percent)
+    return percent
 
 
 def _conditions(text: str, before: tuple[Condition, ...]) -> dict[str, list[str]]:
@@ -117,6 +136,11 @@ def _conditions(text: str, before: tuple[Condition, ...]) -> dict[str, list[str]
     known = {_line(each): {each.attribute: each.values} for each in before}
     conditions: dict[str, list[str]] = {}
     for line in filter(str.strip, text.splitlines()):
-        for attribute, values in (known.get(line) or read_conditions([line])).items():
+        try:
+            found = known.get(line) or read_conditions([line])
+        except InvalidValue as error:
+            message = _("“%(line)s” is not a condition. Enter an attribute and its values, such as: country = at, de")
+            raise InvalidValue(message % {"line": line}) from error
+        for attribute, values in found.items():
             conditions.setdefault(attribute, []).extend(values)
     return conditions

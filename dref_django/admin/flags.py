@@ -8,7 +8,7 @@ from django.contrib import messages
 from django.contrib.admin.utils import unquote
 from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect, JsonResponse
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy
+from django.utils.translation import pgettext, pgettext_lazy
 
 from dref_django.core.names import is_reserved
 from dref_django.exceptions import InvalidValue
@@ -29,10 +29,15 @@ from .flag_form import edited_rules, form_for
 from .labels import in_words, setting_labels
 from .layout import Layout
 from .sparkline import sparkline
+from .users import with_names
 
 CHANGES: Final = 50
 OFF, SOME, ON = "off", "some", "on"
-STATES: Final = {OFF: gettext_lazy("Off"), SOME: gettext_lazy("For some"), ON: gettext_lazy("On")}
+STATES: Final = {
+    OFF: pgettext_lazy("dref", "Off"),
+    SOME: pgettext_lazy("dref", "For some"),
+    ON: pgettext_lazy("dref", "On"),
+}
 
 
 class Switch:
@@ -57,7 +62,7 @@ class Switch:
             self.rollout = flag.rollout.get() if flag.can_roll_out else None
             self.state = self.state_for(UNSET if value is None else value, self.rollout)
         except InvalidValue as error:  # it can still be switched off or on
-            self.problem = str(error).replace(self.name, self.title)
+            self.problem = str(error) if layout.is_inspector else _("The saved state is not valid. Choose a new one.")
 
     def state_for(self, value: Any, rollout: object) -> str:
         if value is UNSET and rollout is not None:
@@ -67,7 +72,7 @@ class Switch:
 
     @property
     def words(self) -> str:
-        return self.problem or state_in_words(self.flag, _)
+        return self.problem or state_in_words(self.flag, _, with_names)
 
 
 def _switchable(using: str) -> list[Flag]:
@@ -97,7 +102,7 @@ def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
     switches = [Switch(layout, request, flag, labels) for flag in _switchable(layout.using)]
     rows = [each for each in switches if prefix.strip().casefold() in f"{each.name} {each.title}".casefold()]
     rows.sort(key=lambda each: each.title.casefold())
-    return layout.render("flags.html", {"title": _("Flags"), "prefix": prefix, "rows": rows})
+    return layout.render("flags.html", {"title": pgettext("dref", "Flags"), "prefix": prefix, "rows": rows})
 
 
 def one(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
@@ -126,10 +131,10 @@ def page(layout: Layout, request: HttpRequest, flag: Flag, ref: catalog.StoredRe
             messages.info(request, _("Nothing was changed."))
             return _back(layout, request, switch)
     except NothingDone:
-        messages.error(request, _("Somebody else changed it while you were looking. Nothing was changed."))
+        messages.error(request, _("Somebody else has changed this in the meantime, so your change was not saved."))
         return _back(layout, request, switch)
     except (InvalidValue, ValueError) as error:
-        refused = _("Nothing was changed: %(error)s") % {"error": error}
+        refused = _("Nothing was changed. %(error)s") % {"error": error}
         return _show(layout, switch, ref, SOME, form=form_for(switch.rollout, request.POST), refused=refused)
     words = Switch(layout, request, flag, {}).words
     messages.success(request, _("The flag %(name)s is %(state)s.") % {"name": switch.title, "state": words})
@@ -158,7 +163,7 @@ def _save(layout: Layout, request: HttpRequest, switch: Switch) -> bool:
     elif switch.rollout is not None:
         _write(layout, switch, UNSET)
     else:
-        raise InvalidValue(_("say who gets it: a percentage, groups, users or staff."))
+        raise InvalidValue(_("Choose who gets it: a percentage, groups, users or staff."))
     return True
 
 
@@ -199,8 +204,8 @@ def _preview(request: HttpRequest, switch: Switch) -> HttpResponse:
 
 def _sentence(rollout: Rollout | None) -> str:
     if rollout is None or not rollout.has_audience:
-        return _("With these rules nobody gets it.")
-    return _("With these rules it is on for %(rules)s.") % {"rules": rollout.describe(_)}
+        return _("With these rules, nobody gets it.")
+    return _("With these rules, it is on for %(rules)s.") % {"rules": with_names(rollout).describe(_)}
 
 
 def _show(layout: Layout, switch: Switch, ref: catalog.StoredRef | None, chosen: str, **more: Any) -> HttpResponse:
@@ -246,11 +251,11 @@ def _changes(switch: Switch) -> list[dict[str, Any]]:
 
 def _change(record: Record, old: str, new: str, is_of_rules: bool) -> dict[str, Any]:
     moment = None if isinstance(record.old, Missing) else record.when.isoformat()
-    fields = [(_("Rules") if is_of_rules else "", old, new)]
+    fields = [(pgettext("dref", "Rules") if is_of_rules else "", old, new)]
     return {"record": record, "fields": fields, "revert": moment, "is_of_rules": is_of_rules}
 
 
 def _rules_in_words(rules: object) -> str:
     if isinstance(rules, Rollout):
-        return rules.describe(_)
-    return _("none") if rules is None else str(rules)
+        return with_names(rules).describe(_)
+    return pgettext("dref", "none") if rules is None else str(rules)

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from typing import Any
 
+from django.utils.translation import gettext as _
+from django.utils.translation import pgettext
+
 from dref_django.exceptions import DRefError
 from dref_django.live.protocol.json_view import view_of
 from dref_django.live.rendering import render
 from dref_django.refs import catalog
 from dref_django.refs.base import UNSET
 from dref_django.refs.declared import known_ref
-from dref_django.refs.history import Missing
+from dref_django.refs.history import TOO_LARGE, Missing
 from dref_django.refs.internal import default_of, has_default
 
 from .inputs import form_type, inputs_for
@@ -47,7 +50,7 @@ def _differences(name: str, type_: Any, old: Any, new: Any) -> list[tuple[str, s
     if pairs[0][0].path or not pairs[0][0].is_json:
         rows = [(was.label, was.in_words(was.value), now.in_words(now.value)) for was, now in pairs]
     elif isinstance(before := _view(old), dict) and isinstance(after := _view(new), dict):
-        rows = [(key, render.display(before.get(key)), render.display(after.get(key))) for key in before | after]
+        rows = [(key, _shown(before.get(key)), _shown(after.get(key))) for key in before | after]
     else:
         return []
     return [row for row in rows if row[1] != row[2]] or rows
@@ -61,4 +64,10 @@ def _view(value: Any) -> Any:
 
 
 def _display(value: Any) -> str:
-    return repr(value) if isinstance(value, Missing) else render.display(_view(value))
+    if isinstance(value, Missing):
+        return _("(too large to be kept)") if value is TOO_LARGE else _("(no longer valid)")
+    return _shown(_view(value))
+
+
+def _shown(view: Any) -> str:
+    return render.display(view, on=pgettext("dref value", "on"), off=pgettext("dref value", "off"))

@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Iterator, Mapping
-from datetime import date, time, timedelta
+from datetime import date, time
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -20,6 +20,7 @@ from django.core.exceptions import ValidationError
 from django.forms.utils import pretty_name
 from django.utils.datastructures import MultiValueDict
 from django.utils.translation import gettext as _
+from django.utils.translation import pgettext
 
 from dref_django.exceptions import InvalidValue
 from dref_django.inputs.lists import Lines, input_for
@@ -69,9 +70,7 @@ class Input:
     @property
     def note(self) -> str:
         """How to fill it in, where the widget does not show that."""
-        if self._scalar is not None and self._scalar.kind is timedelta:
-            return _("For example 4h, 30m or 2d. A number alone is seconds.")
-        return self._scalar.hint if isinstance(self._scalar, Lines) else ""
+        return "" if self._scalar is None else self._scalar.help_text
 
     @property
     def is_json(self) -> bool:
@@ -123,7 +122,7 @@ class Input:
         return bool(shown != self.digest)
 
     def _is_entry_equal(self) -> bool:
-        """Whether the entry is the current value in other words, such as "4h" for 04:00:00."""
+        """Whether the entry is the current value in other words, such as "240m" for 4h."""
         try:
             value = self.read()
             if self.is_json:  # Python finds [1] and [true] equal
@@ -142,7 +141,7 @@ class Input:
         if self._scalar is not None:
             return self._scalar.read(text, like=self.value)
         try:
-            return read_json(self.label or _("Value"), self._type, text, like=self.value)
+            return read_json(self.label or pgettext("dref", "Value"), self._type, text, like=self.value)
         except InvalidValue as error:
             raise ValidationError(str(error)) from error
 
@@ -187,9 +186,9 @@ def refuse_other_kind(ref: BaseRef[Any], value: Any) -> None:
     """Code may store anything in an untyped ref, but a form keeps it a list or a dict if its default is one."""
     default = _untyped_default(ref)
     if isinstance(default, list) and not isinstance(value, list):
-        raise InvalidValue(_("This must stay a list. Write it in square brackets: [...]"))
+        raise InvalidValue(_("This value must be a list. Write it in square brackets: [...]"))
     if isinstance(default, dict) and not isinstance(value, dict):
-        raise InvalidValue(_('This must stay a dictionary. Write it in braces: {"name": ...}'))
+        raise InvalidValue(_('This value must be a dictionary. Write it in braces: {"name": ...}'))
 
 
 def _untyped_default(ref: BaseRef[Any]) -> Any:
@@ -204,7 +203,7 @@ def inputs_for(name: str, type_: Any, value: Any, path: tuple[Member, ...] = ())
     members = [] if nullable or (path and path[-1].may_be_absent) else members_of(kind)
     if not members:
         yield Input(name, type_, value, path)
-    parts = parts_of(kind, value) if members and value is not UNSET else {}
+    parts = parts_of(kind, value) if members and value is not UNSET and value is not None else {}
     for member in members:
         yield from inputs_for(name, member.type, parts.get(member.attribute, UNSET), (*path, member))
 
@@ -214,7 +213,7 @@ def with_edits(name: str, type_: Any, value: Any, edits: Mapping[tuple[str, ...]
     if () in edits:
         return edits[()]
     kind = without_none(type_)[0]
-    parts = {} if value is UNSET else parts_of(kind, value)
+    parts = {} if value is UNSET or value is None else parts_of(kind, value)
     for member in members_of(kind):
         if inner := {path[1:]: new for path, new in edits.items() if path[0] == member.attribute}:
             parts[member.attribute] = with_edits(name, member.type, parts.get(member.attribute, UNSET), inner)

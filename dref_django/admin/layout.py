@@ -16,11 +16,14 @@ from django.core.exceptions import ImproperlyConfigured
 from django.http import HttpRequest
 from django.template.response import TemplateResponse
 from django.urls import reverse
+from django.utils import translation
 from django.utils.translation import gettext as _
+from django.utils.translation import pgettext
 
 from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.identity.comparison import Loss
+from dref_django.core.addresses import full_path, removed_prefix
 from dref_django.models import Ref, RefFlag
 from dref_django.refs.catalog import label
 from dref_django.refs.declared import known_ref
@@ -40,13 +43,19 @@ class Layout:
         self.is_inspector = entry is Ref
         self._admin = model_admin
         self._request = request
+        self._users_language = translation.get_language()
+        self.language = "en" if self.is_inspector and _lacks_inspector_texts() else self._users_language
+        """Of the page's own content. The frame around it and all addresses are in the user's language."""
         request.current_app = model_admin.admin_site.name
 
     def url(self, page: str, *, object_id: str | None = None, entry: type[Ref] | None = None, **query: object) -> str:
         """The address of a page of this site, about the same back end; by default of the same entry."""
         args = [] if object_id is None else [quote(object_id)]
         model_name = (entry or self.entry)._meta.model_name
-        address = reverse(f"admin:dref_django_{model_name}_{page}", args=args, current_app=self._admin.admin_site.name)
+        with translation.override(self._users_language):  # i18n_patterns() puts it into the address
+            address = reverse(
+                f"admin:dref_django_{model_name}_{page}", args=args, current_app=self._admin.admin_site.name
+            )
         if self.using != conf.DEFAULT_ALIAS:
             query["using"] = self.using
         shown = {key: value for key, value in query.items() if value != ""}
@@ -70,9 +79,12 @@ class Layout:
         request = self._request
         own = {
             "opts": self.entry._meta,
+            "this_url": full_path(request),
             "entry_url": self.url("changelist"),
             "is_inspector": self.is_inspector,
             "may_inspect": rights.may_see_refs(request),
+            "content_language": self.language,
+            "users_language": self._users_language,
             "tabs": self._tabs(status) if self.is_inspector else [],
             "loss": self._loss() if status == HTTPStatus.OK else None,
             "accept_url": self.url("accept", entry=Ref),
@@ -85,7 +97,8 @@ class Layout:
             "may_delete": rights.may(request, rights.DELETE),
             "may_break": rights.may(request, rights.BREAK),
         }
-        everything = {**self._admin.admin_site.each_context(request), **own, **context}
+        with translation.override(self._users_language):
+            everything = {**self._admin.admin_site.each_context(request), **own, **context}
         return TemplateResponse(request, f"admin/dref_django/{template}", everything, status=status)
 
     def error_page(self, error: Exception) -> TemplateResponse:
@@ -94,8 +107,8 @@ class Layout:
         trouble = str(error)
         if not self.is_inspector and not rights.may_see_refs(self._request):  # errors name hosts and stored names
             logger.error("dref: the admin's page %s failed: %s", self._request.path, error)
-            trouble = _("This page is not available now. Try again, or tell whoever runs this site.")
-        return self.render("trouble.html", {"title": _("Not available"), "trouble": trouble}, status)
+            trouble = _("This page is not available right now. Try again, or contact the site's administrator.")
+        return self.render("trouble.html", {"title": pgettext("dref", "Not available"), "trouble": trouble}, status)
 
     def _loss(self) -> Loss | None:
         try:
@@ -113,10 +126,17 @@ class Layout:
         found = []
         for page, title in tabs.TITLES.items():
             address = self.url(page)
-            is_here = self._request.path == address.partition("?")[0]
+            is_here = removed_prefix(self._request) + self._request.path == address.partition("?")[0]
             if is_here or page in shown:
                 found.append((str(title), address, is_here))
         return found
+
+
+def _lacks_inspector_texts() -> bool:
+    """Our catalogs leave the inspector out, so it would be half translated. A project's catalog may have it."""
+    sample = "There is nothing to accept any more."
+    is_english = (translation.get_language() or "en").startswith("en")
+    return not is_english and _(sample) == sample
 
 
 def _may_have_websocket(request: HttpRequest) -> bool:

@@ -79,6 +79,8 @@ def _sheet(layout: Layout, name: str) -> Sheet | None:
     """None where the type gives the inspector no better form than JSON."""
     declared = known_ref(name, layout.using)
     sheet = None if declared is None or is_reserved(name) else Sheet([(declared, _title(layout, name))], layout)
+    if sheet is not None and sheet.broken:
+        raise InvalidValue(f"This ref cannot be used: {' '.join(sheet.broken.values())}")
     if sheet is None or not layout.is_inspector:
         return sheet
     (editor,) = sheet.editors
@@ -186,7 +188,9 @@ def remove(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse
         return HttpResponseRedirect(after)
     if request.method != "POST":
         question = _("Reset %(name)s to its default?") if resets else _("Delete %(name)s?")
-        context = {"ref": ref, "pretty": _pretty(ref), "resets": resets, "back": page}
+        sheet = None if layout.is_inspector else _sheet(layout, name)
+        pretty = _pretty(ref) if sheet is None else sheet.editors[0].words
+        context = {"ref": ref, "pretty": pretty, "resets": resets, "back": page}
         return layout.render("remove.html", {"title": question % {"name": title}, **context})
     seen = _seen_version(request)
     message = "Reset to its default" if resets else "Deleted"
@@ -195,9 +199,9 @@ def remove(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse
             if not catalog.remove(name, expect=seen, using=layout.using):
                 raise NothingDone
     except NothingDone:
-        messages.error(request, _("Somebody else changed it while you were looking. Nothing was changed."))
+        messages.error(request, _("Somebody else has changed this in the meantime, so your change was not saved."))
         return HttpResponseRedirect(page)
-    done = _("%(name)s has its default again.") if resets else _("%(name)s was deleted.")
+    done = _("%(name)s was reset to its default.") if resets else _("%(name)s was deleted.")
     messages.success(request, done % {"name": title})
     return HttpResponseRedirect(after)
 

@@ -6,9 +6,11 @@ from typing import Any, Final
 
 from django.forms.utils import flatatt
 from django.http import HttpRequest, HttpResponse
+from django.utils import translation
 from django.utils.translation import gettext as _
 
 from dref_django.exceptions import DRefError, NotFound
+from dref_django.inputs.languages import language_of_formats
 from dref_django.live.rendering import render
 from dref_django.live.rendering.parts import classes_at
 from dref_django.refs import catalog
@@ -81,7 +83,8 @@ def _shown(layout: Layout, ref: catalog.StoredRef) -> tuple[str, dict[str, str]]
     declared = known_ref(ref.name, layout.using)
     classes = {object} if declared is None else classes_at(declared, "")
     try:
-        return render.formatted(ref.value(), classes, {})
+        with translation.override(language_of_formats()):
+            return render.formatted(ref.value(), classes, {"on": "on", "off": "off"})
     except NotFound:  # declared without a default, and never set
         return render.formatted(None, classes, {})
     except DRefError as error:

@@ -8,6 +8,7 @@ from typing import Any
 from django.contrib.admin.utils import unquote
 from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
 from django.utils.translation import gettext as _
+from django.utils.translation import pgettext
 
 from dref_django.backends import settings as conf
 from dref_django.models import RefFlag, RefSettings
@@ -18,6 +19,7 @@ from . import rights
 from .editor import Editor, Sheet
 from .labels import refs_of, title_of
 from .layout import Layout
+from .users import with_names
 
 
 def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
@@ -30,7 +32,7 @@ def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
             rows.append((title_of(owner), layout.url("form", object_id=path), path, ", ".join(labels)))
     if len(rows) == 1 and not prefix and len(conf.aliases()) == 1:  # there is nothing to choose
         return HttpResponseRedirect(rows[0][1])
-    return layout.render("settings_list.html", {"title": _("Settings"), "prefix": prefix, "rows": rows})
+    return layout.render("settings_list.html", {"title": pgettext("dref", "Settings"), "prefix": prefix, "rows": rows})
 
 
 def form(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
@@ -62,6 +64,6 @@ def _row(layout: Layout, request: HttpRequest, editor: Editor) -> dict[str, Any]
     if isinstance(editor.ref, Flag):
         is_locked = not rights.may_change(request, RefSettings) or not rights.may_change(request, RefFlag)
         if is_locked or (running_rollout(name, layout.using) and not editor.is_edited):
-            state = state_in_words(editor.ref, _)
+            state = state_in_words(editor.ref, _, with_names)
     address = layout.url("change", object_id=name, entry=entry) if rights.may_see(request, entry) else ""
     return {"editor": editor, "address": address, "state": state}

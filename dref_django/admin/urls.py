@@ -89,6 +89,8 @@ class RefAdmin(EntryAdmin):
 
         Not at its first request either: threads that import one package at the same time may get it half loaded.
         """
+        from dref_django.inputs.languages import messages_in
+
         from .layout import Layout
 
         view: View = import_string(f"{__package__}.{dotted}")
@@ -97,10 +99,11 @@ class RefAdmin(EntryAdmin):
             if dotted == "ref_list.listing" and rights.may_see_locks(request) and not rights.may_see_refs(request):
                 return HttpResponseRedirect(reverse("admin:dref_django_ref_locks", current_app=self.admin_site.name))
             layout = Layout(self, request, _alias(request), entry)
-            try:
-                return view(layout, request, **kwargs)
-            except DRefError as error:
-                return layout.error_page(error)
+            with messages_in(layout.language):
+                try:
+                    return view(layout, request, **kwargs)
+                except DRefError as error:
+                    return layout.error_page(error)
 
         return wrapped
 

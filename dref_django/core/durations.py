@@ -1,4 +1,4 @@
-"""Reads durations as people write them, such as "90d", "1h30m" and "5 min"."""
+"""Reads and writes durations as people write them, such as "90d", "1h30m" and "5 min"."""
 
 from __future__ import annotations
 
@@ -34,6 +34,18 @@ def microseconds_of(text: str) -> int | None:
         scale = 10 ** len(fraction)  # whole numbers, since no float equals 1.1
         total += (int(whole + fraction) * UNITS[unit.lower()] + scale // 2) // scale
     return total
+
+
+def duration_text(microseconds: int) -> str:
+    """Whole milliseconds as a person would type them: "400ms", "1h 30m", "-2d"."""
+    rest = abs(microseconds)
+    parts = []
+    for unit in ("d", "h", "m", "s", "ms"):
+        count, rest = divmod(rest, UNITS[unit])
+        if count:
+            parts.append(f"{count}{unit}")
+    sign = "-" if microseconds < 0 else ""
+    return sign + (" ".join(parts) or "0s")
 
 
 def largest_unit(microseconds: int) -> tuple[int, str]:

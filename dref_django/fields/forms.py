@@ -16,11 +16,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 from django import forms
 from django.core.exceptions import ValidationError
 from django.db import models
+from django.utils.functional import lazy
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext_lazy as _
 
 from dref_django.core.commands import INT_MAX, INT_MIN
-from dref_django.exceptions import DRefError
+from dref_django.exceptions import CounterOverflow, DRefError, ValueTooLarge
 from dref_django.inputs.lists import Lines, input_for
 from dref_django.inputs.scalars import Scalar, needs_area, with_its_thousands, with_plain_lines
 from dref_django.refs.base import UNSET
@@ -85,6 +86,8 @@ class RefFormField(forms.Field):
     def __init__(self, *args: Any, ref_field: DRefField[Any], **kwargs: Any) -> None:
         super().__init__(*args, **{**kwargs, "show_hidden_initial": True})
         self.ref_field = ref_field
+        self.has_chosen_widget = bool(kwargs.get("widget"))
+        """Whether the project has chosen the widget, so that the admin's theme must not replace it."""
         self._form: forms.BaseForm | None = None
 
     def get_bound_field(self, form: forms.BaseForm, field_name: str) -> forms.BoundField:
@@ -98,6 +101,8 @@ class RefFormField(forms.Field):
         new = super().clean(value)
         try:
             self.ref_field.check_value(new)
+        except (CounterOverflow, ValueTooLarge) as error:
+            raise ValidationError(_("This value is too large to be stored."), code="invalid") from error
         except DRefError as error:
             raise ValidationError(str(error), code="invalid") from error
         row = getattr(self._form, "instance", None)
@@ -124,11 +129,19 @@ class RefFormField(forms.Field):
             return _Unseen(new) if is_unchanged else _Unseen()
         if self._as_sent(current) != shown:
             raise ValidationError(
-                _("Somebody has changed this meanwhile: it is %(current)s now, not %(shown)s. Load the form again."),
+                _("Somebody else has changed this value from %(shown)s to %(current)s. Reload the form."),
                 code="conflict",
-                params={"current": current, "shown": shown},
+                params={"current": self._in_words(current), "shown": self._in_words(shown)},
             )
         return current
+
+    def _in_words(self, value: Any) -> str:
+        if isinstance(value, bool):
+            return str(_("Yes") if value else _("No"))
+        if isinstance(self, forms.ChoiceField):
+            return str(dict(self.ref_field.flatchoices).get(value, value))
+        text = self.prepare_value(value)
+        return "\N{EN DASH}" if text in (None, "") else str(text)
 
     def _as_sent(self, value: Any) -> Any:
         """Returns the value as `to_python` would, after a browser has sent it back unchanged."""
@@ -222,7 +235,7 @@ class JsonFormField(RefFormField):
             return values.of_plain(json.loads(value))
         except (DRefError, ValueError) as error:
             raise ValidationError(
-                _("This is not valid JSON for this field: %(error)s"), code="invalid", params={"error": error}
+                _("Enter valid JSON for this field: %(error)s"), code="invalid", params={"error": error}
             ) from error
 
     def bound_data(self, data: Any, initial: Any) -> Any:
@@ -245,9 +258,11 @@ class ScalarFormField(JsonFormField):
 
     def __init__(self, *, ref_field: DRefField[Any], **kwargs: Any) -> None:
         scalar = cast("Scalar", input_for(ref_field.value_type))
-        kwargs["widget"] = kwargs.get("widget") or scalar.field.widget
+        self.widget = scalar.field.widget  # the default, as a class attribute is for other fields
         kwargs["required"] = kwargs.get("required", True) and not scalar.nullable
         super().__init__(ref_field=ref_field, **kwargs)
+        if scalar.help_text and not self.help_text:  # lazy: a form's class is made once, for all languages
+            self.help_text = lazy(lambda: self._scalar.help_text, str)()
 
     @property
     def _scalar(self) -> Scalar:
@@ -286,7 +301,6 @@ class LinesFormField(ScalarFormField):
 
     def __init__(self, **kwargs: Any) -> None:
         super().__init__(**{**kwargs, "required": False})
-        self.help_text = self.help_text or self._scalar.hint
 
     def to_python(self, value: Any, *, strict: bool = True) -> Any:
         if value is None or isinstance(value, str):

@@ -26,7 +26,7 @@ def theme(field: RefFormField, column_input: Callable[[models.Field[Any, Any]], 
     """Replaces the field's widget. `column_input` makes the admin's form field for a model field."""
     own = field.widget
     column_class = _COLUMNS.get(type(own))
-    if column_class is None:
+    if column_class is None or field.has_chosen_widget:
         return
     choices = list(own.choices) if isinstance(own, forms.Select) else None
     themed = column_input(column_class(name=field.ref_field.name, choices=choices)).widget

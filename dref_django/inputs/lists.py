@@ -10,6 +10,7 @@ from typing import Any, Final, get_args, get_origin
 from django import forms
 from django.core.exceptions import ValidationError
 from django.utils.translation import gettext as _
+from django.utils.translation import pgettext
 
 from dref_django.exceptions import InvalidValue
 
@@ -52,6 +53,10 @@ class Lines(Scalar):
     def hint(self) -> str:
         return "" if self.has_checkboxes else _("One item per line.")
 
+    @property
+    def help_text(self) -> str:
+        return self.hint
+
     def text(self, value: Any) -> str:
         if value is None:
             return ""
@@ -73,7 +78,7 @@ class Lines(Scalar):
             return None
         try:
             if _JSON_TEXTS.match(text):
-                return read_json(_("Value"), self.kind, text)
+                return read_json(pgettext("dref", "Value"), self.kind, text)
         except InvalidValue as error:
             raise ValidationError(str(error), code="invalid") from error
         return self._container(self._item.read(line) for line in _lines(text))

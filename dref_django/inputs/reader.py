@@ -51,7 +51,7 @@ def read_text(name: str, type_: Any, text: str, like: Any = None) -> Any:
     if scalar is None:
         return read_json(name, type_, text, like)
     try:
-        data = _parse(name, text)
+        data = _parse(name, type_, text)
     except InvalidValue:
         return _read_scalar(name, scalar, text, like)
     if isinstance(data, str) or (data is None and scalar.kind is not str):
@@ -72,19 +72,30 @@ def _read_json(name: str, type_: Any, text: str) -> Any:
     with suppress(InvalidValue):
         return _decode(name, type_, text)
     try:
-        return _read_part(name, type_, _parse(name, text))
+        return _read_part(name, type_, _parse(name, type_, text))
     except RecursionError as error:
         raise InvalidValue(f"{name}: {TOO_DEEP}") from error
 
 
-def _parse(name: str, text: str) -> Any:
+def _parse(name: str, type_: Any, text: str) -> Any:
     try:
         return json.loads(text, parse_float=_Fraction)
     except RecursionError as error:
         raise InvalidValue(f"{name}: {TOO_DEEP}") from error
     except ValueError as error:
-        cause = _('this is not JSON (%(error)s); write it like {"open": true, "names": ["Ada"]}, text in double quotes')
-        raise InvalidValue(f"{name}: {cause % {'error': error}}") from error
+        cause = _("this is not JSON (see line %(line)s, column %(column)s). For example: %(example)s")
+        place = {"line": getattr(error, "lineno", 1), "column": getattr(error, "colno", 1)}
+        raise InvalidValue(f"{name}: {cause % {**place, 'example': _example_of(type_)}}") from error
+
+
+def _example_of(type_: Any) -> str:
+    kind = without_none(type_)[0]
+    if (get_origin(kind) or kind) not in (list, tuple, set, frozenset):
+        return '{"open": true, "names": ["Ada"]}'
+    item = next(iter(get_args(kind)), None)
+    if item in (int, float, Decimal):
+        return "[1, 2]"
+    return '[{"name": "Ada"}]' if members_of(item) or (get_origin(item) or item) is dict else '["a", "b"]'
 
 
 def _decode(path: str, type_: Any, text: str) -> Any:
@@ -158,7 +169,7 @@ def _read_record(path: str, kind: Any, members: list[Member], data: dict[str, An
 def _suggestion(key: str, known: list[str]) -> str:
     folded = {name.casefold(): name for name in known}
     for nearest in get_close_matches(key.casefold().strip(), folded, n=1):
-        return _("Do you mean %(name)r?") % {"name": folded[nearest]}
+        return _("Did you mean '%(name)s'?") % {"name": folded[nearest]}
     return _("Its fields are: %(names)s") % {"names": ", ".join(known)}
 
 

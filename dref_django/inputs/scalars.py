@@ -15,24 +15,33 @@ from uuid import UUID
 from django import forms
 from django.conf import settings
 from django.core.exceptions import ValidationError
+from django.utils import translation
 from django.utils.formats import get_format
 from django.utils.text import capfirst
 from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
 
-from dref_django.core.durations import microseconds_of
+from dref_django.core.durations import duration_text, microseconds_of
 from dref_django.core.parsing import as_boolean
 
+from .languages import language_of_formats
 from .records import without_none
 
 
 class _DurationField(forms.DurationField):
-    """Also reads "4h" and "5 min"."""
+    """Shows "1h 30m". Reads that, "5 min", "1,5h" and Django's formats."""
+
+    def prepare_value(self, value: Any) -> Any:
+        if isinstance(value, timedelta) and value.microseconds % 1000 == 0:
+            return duration_text(value // timedelta(microseconds=1))
+        return super().prepare_value(value)
 
     def to_python(self, value: Any) -> timedelta | None:
-        microseconds = microseconds_of(value)
+        sign = -1 if value.startswith("-") else 1
+        microseconds = microseconds_of(_DECIMAL_COMMA.sub(".", value.removeprefix("-")))
         if microseconds is not None:
             with suppress(OverflowError):
-                return timedelta(microseconds=microseconds)
+                return timedelta(microseconds=sign * microseconds)
         return super().to_python(value)
 
 
@@ -44,7 +53,7 @@ _FIELDS: Final[dict[Any, tuple[Callable[..., forms.Field], Any]]] = {
     date: (forms.DateField, date(2030, 12, 24)),
     time: (forms.TimeField, time(18, 30)),
     datetime: (forms.DateTimeField, datetime(2030, 12, 24, 18, 30)),  # noqa: DTZ001 -- shown as it is
-    timedelta: (_DurationField, timedelta(hours=2, minutes=30)),
+    timedelta: (_DurationField, None),
     UUID: (forms.UUIDField, UUID("0f8fad5b-d9cb-469f-a165-70867728950e")),
 }
 """The form field of each type, and an example."""
@@ -53,6 +62,15 @@ _VAGUE_DURATION: Final = re.compile(r"-?(\d+:\d+|\d+ (days?, )?-?\d+(:\d+)?|[1-9
 LONGEST_LINE: Final = 100
 """Characters of a text that is still edited in an input of one line."""
 _THOUSANDS: Final = re.compile(r"[-+]?[1-9]\d{0,2}[.,]000")
+_DECIMAL_COMMA: Final = re.compile(r"(?<=\d),(?=\d\d?\s*[A-Za-z])")
+_GROUPED: Final = re.compile(
+    r"""(?P<whole>[-+]?[1-9]\d{0,2} (?P<separator>[.,'\u2019\s])
+            (?P<middle>(?:\d{3}(?P=separator))* | (?:\d{2}(?P=separator))+)  # India has groups of two
+            \d{3})
+        (?:(?!(?P=separator))[.,] (?P<fraction>\d+))?""",
+    re.VERBOSE,
+)
+"""A number with thousands separators, in the format of any language."""
 
 
 class Scalar:
@@ -63,19 +81,26 @@ class Scalar:
         self.field = field
         self.nullable = nullable
         self._example = example
+        self._language = language_of_formats()
 
     @property
     def hint(self) -> str:
         """Shows what is valid."""
         if self.kind is timedelta:
-            return _("For example: %(example)s or 2h30m") % {"example": self.text(self._example)}
+            return _("For example: 500ms, 30s, 1h 30m or 2d. A plain number means seconds.")
         return _("For example: %(example)s") % {"example": self.text(self._example)}
+
+    @property
+    def help_text(self) -> str:
+        """How to fill in the input, where its widget does not show that."""
+        return self.hint if self.kind is timedelta else ""
 
     def text(self, value: Any) -> str:
         """What an input shows for the value. It may lack microseconds and the time zone."""
         if value is None:
             return ""
-        with suppress(ArithmeticError, TypeError, ValueError):  # NaN, or a moment at the end of the calendar
+        # An error is raised for NaN, and for a moment at the end of the calendar.
+        with suppress(ArithmeticError, TypeError, ValueError), translation.override(self._language):
             return str(self.field.widget.format_value(self.field.prepare_value(value)) or "")
         return str(value)
 
@@ -89,14 +114,18 @@ class Scalar:
         if not text and (self.nullable or self.kind is str):
             return None if self.nullable else ""
         try:
-            return _zoned_like(self._clean(text), like)
+            with translation.override(self._language):  # the messages are lazy, so this decides only the formats
+                return _zoned_like(self._clean(text), like)
         except ValidationError as error:
             raise ValidationError(f"{' '.join(error.messages)} {self.hint}", code="invalid") from error
 
     def _clean(self, text: str) -> Any:
-        is_number = self.kind in (int, float, Decimal)
-        if (is_number and _is_vague_number(text)) or (self.kind is timedelta and _VAGUE_DURATION.fullmatch(text)):
-            raise _two_ways(text)
+        if self.kind in (int, float, Decimal):
+            text = _without_grouping(text, is_whole=self.kind is int)
+            if _is_vague_number(text):
+                raise _vague_number(text)
+        if self.kind is timedelta and _VAGUE_DURATION.fullmatch(text):
+            raise ValidationError(gettext_lazy("%(text)s can be read in two ways."), "invalid", {"text": text})
         value = self.field.clean(text)
         return with_its_thousands(text, value) if self.kind is int else value
 
@@ -130,7 +159,7 @@ class Choice(Scalar):
             return as_boolean(text)
         found = [value for value in self.values if text.casefold() in self._spellings(value)]
         if len(found) != 1:
-            raise ValidationError(self.field.error_messages["invalid_choice"] % {"value": text[:60]})
+            raise ValidationError(self.field.error_messages["invalid_choice"], params={"value": text[:60]})
         return found[0]
 
     def words(self, value: Any) -> str:
@@ -174,12 +203,26 @@ def needs_area(text: str) -> bool:
 def with_its_thousands(text: str, number: int) -> int:
     """Returns the number that was read from the text. Refuses 1.000 where Django has read it as 1."""
     if _THOUSANDS.fullmatch(text) and abs(number) < 1000:
-        raise _two_ways(text)
+        raise _vague_number(text)
     return number
 
 
-def _two_ways(text: str) -> ValidationError:
-    return ValidationError(_("%(text)s can be read in two ways.") % {"text": text}, code="invalid")
+def _vague_number(text: str) -> ValidationError:
+    message = gettext_lazy("%(text)s can be read in two ways. Leave out the thousands separator.")
+    return ValidationError(message, "invalid", {"text": text})
+
+
+def _without_grouping(text: str, *, is_whole: bool) -> str:
+    """Removes thousands separators that cannot be a decimal separator: those of 1,299.00, 1.000.000 and 1 299."""
+    found = _GROUPED.fullmatch(text)
+    if found is None:
+        return text
+    separator = found["separator"]
+    may_be_fraction = separator in ".," and not found["middle"] and not found["fraction"]
+    if may_be_fraction and not (is_whole and separator == get_format("THOUSAND_SEPARATOR")):
+        return text
+    whole = found["whole"].replace(separator, "")
+    return f"{whole}{get_format('DECIMAL_SEPARATOR')}{found['fraction']}" if found["fraction"] else whole
 
 
 def _is_vague_number(text: str) -> bool:

@@ -9,7 +9,7 @@ here.
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Sequence, Sized
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Final
@@ -40,7 +40,7 @@ from dref_django.inputs.reader import read_json, read_text, refusals_of
 from dref_django.streams.hub import get_hub
 
 from . import history, unit_of_work
-from .base import UNSET
+from .base import UNSET, BaseRef
 from .declared import declared_names, known_ref
 from .ref import ref_for
 
@@ -248,11 +248,19 @@ def encoded(name: str, text: str, *, using: str = conf.DEFAULT_ALIAS, is_json: b
 def validated(name: str, value: Any, *, using: str = conf.DEFAULT_ALIAS) -> Data:
     """Like `encoded`, for a value that has been read."""
     data, ref = _schema(name, using).encode(value), known_ref(name, using)
-    if ref is not None and value is not None:
+    if ref is not None and not _is_left_empty(ref, value):
         with refusals_of(label(name)):
             for validator in ref._validators:
                 validator(value)
     return data
+
+
+def _is_left_empty(ref: BaseRef[Any], value: Any) -> bool:
+    """Django's forms do not validate an optional input that is empty. Here a value is optional if its default is."""
+    if value is None:
+        return True
+    is_empty = isinstance(value, Sized) and not value
+    return is_empty and ref._default is not UNSET and value == ref._decode_or_fail(None)
 
 
 def put(

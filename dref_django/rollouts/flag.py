@@ -176,8 +176,10 @@ class Flag(DRef[bool]):
         """Describes the flag in words: "on for 10 %, staff", "off for everybody"."""
         return self._state(str)
 
-    def _state(self, _: Callable[[str], str]) -> str:
+    def _state(self, _: Callable[[str], str], shown: Callable[[Rollout], Rollout] | None = None) -> str:
         for_everybody, rollout = self.for_everybody.get(), self.rollout.get()
+        if rollout is not None and shown is not None:
+            rollout = shown(rollout)
         if for_everybody is None and rollout is not None:
             return _("on for {rules}").format(rules=rollout.describe(_))
         is_on = self._default if for_everybody is None else for_everybody
@@ -308,9 +310,11 @@ def running_rollout(name: str, using: str = conf.DEFAULT_ALIAS, _: Callable[[str
     return state_in_words(flag, _)
 
 
-def state_in_words(flag: Flag, translate: Callable[[str], str]) -> str:
-    """`Flag.state` in the reader's language."""
-    return flag._state(translate)
+def state_in_words(
+    flag: Flag, translate: Callable[[str], str], shown: Callable[[Rollout], Rollout] | None = None
+) -> str:
+    """`Flag.state` in the reader's language. `shown` makes the rules readable, as by naming their users."""
+    return flag._state(translate, shown)
 
 
 def declared_flags() -> list[Flag]:

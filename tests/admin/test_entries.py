@@ -99,7 +99,7 @@ def test_onlooker_changes_nothing(client_of):
 
 def test_flag_on_a_settings_form_needs_the_right_to_change_flags(client_of):
     pricer, with_the_flag = client_of("pricer"), Form(client_of("owner").get(FORM))
-    assert "It is off for everybody." in words_of(pricer.get(FORM))
+    assert "This flag is off for everybody." in words_of(pricer.get(FORM))
     assert pricer.post(FORM, with_the_flag.edited({"Is open": True})).status_code == 403
     pricer.post(FORM, Form(pricer.get(FORM)).edited({"Price": "6"}))
     assert (Kiosk.price.get(), Kiosk.is_open.get()) == (6, False)

@@ -83,7 +83,7 @@ def test_what_was_not_seen_is_not_replaced(superuser: Client) -> None:
     page = superuser.get(change_url("new-checkout"))
     checkout.set(False)  # somebody switches it off meanwhile
     answer = superuser.post(change_url("new-checkout"), form(page, **FORM), follow=True)
-    assert "Nothing was changed" in text_of(answer)
+    assert "your change was not saved" in text_of(answer)
     assert not checkout.on(7)
     assert not LogEntry.objects.exists()
 
@@ -120,7 +120,7 @@ def test_address_is_no_primary_key(superuser: Client) -> None:
     checkout = Flag("new-checkout")
     page = superuser.get(change_url("new-checkout"))
     answer = superuser.post(change_url("new-checkout"), form(page, percent="0", users="a@example.com"), follow=True)
-    assert "must be an integer" in text_of(answer)
+    assert "There is no user with the username “a@example.com”." in text_of(answer)
     assert checkout.rollout.get() is None
 
 
@@ -166,7 +166,7 @@ def test_for_some_needs_somebody(superuser):
     checkout, address = Flag("new-checkout"), change_url("new-checkout")
     checkout.set(True)
     answer = superuser.post(address, Form(superuser.get(address)).data | {"state": "some"})
-    assert "say who gets it" in text_of(answer)
+    assert "Choose who gets it" in text_of(answer)
     assert checkout.get() is True
 
 
@@ -202,7 +202,7 @@ def test_summary_of_a_rollout_is_translated_in_the_admin_only(superuser: Client)
     checkout = Flag("new-checkout")
     checkout.roll_out(groups=["a", "b"])
     with translation.override("de"):
-        assert "group a oder b" in text_of(superuser.get(f"{ROOT}flags/"))  # a word that Django translates
+        assert "Gruppe a oder b" in text_of(superuser.get(f"{ROOT}flags/"))
         assert "group a or b" in checkout.state()
 
 
@@ -241,14 +241,14 @@ def test_wrong_conditions_are_refused(superuser, line):
     checkout = Flag("new-checkout")
     page = superuser.get(change_url("new-checkout"))
     answer = superuser.post(change_url("new-checkout"), form(page, percent="5", exclude_where=line), follow=True)
-    assert "Nothing was changed: a condition is" in text_of(answer)
+    assert "is not a condition" in text_of(answer)
     assert checkout.rollout.get() is None
 
 
 def test_an_excluded_name_that_is_no_key_is_pointed_out(superuser):
     checkout = Flag("new-checkout")
     checkout.roll_out(percent=100, exclude_users=["ann", "007", 8])
-    assert "nobody who signs in: 007, ann<" in text_of(superuser.get(change_url(checkout.name)))
+    assert "nobody who logs in: 007, ann<" in text_of(superuser.get(change_url(checkout.name)))
 
 
 def test_warns_of_rules_that_give_it_to_nobody(superuser):

@@ -144,7 +144,7 @@ class TestOne:
         flag = Flag("shop.maintenance")
         assert names(superuser.get(ROOT, {"q": "shop."}), unset=True) == ["shop.maintenance"]
         page = superuser.get(change_url("shop.maintenance"))
-        assert "never set" in text_of(page)
+        assert "never been set" in text_of(page)
         assert version_in(page) == "0"
         wrong = superuser.post(change_url("shop.maintenance"), {"version": 0, "value": '"true"'})
         assert "errornote" in text_of(wrong)
@@ -188,7 +188,7 @@ class TestOne:
         mood.delete()
         answer = superuser.post(change_url("mood"), {"version": version, "value": '"mine"'})
         assert answer.status_code == 409
-        assert "no value any more" in text_of(answer)
+        assert "The value has been deleted." in text_of(answer)
         assert version_in(answer) == "0"
 
     def test_value_that_does_not_fit_is_refused(self, superuser: Client) -> None:

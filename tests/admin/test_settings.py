@@ -97,7 +97,7 @@ def test_page_shows_labels_help_and_defaults_as_text(superuser):
 
 def test_flag_with_a_rollout_does_not_pass_for_off(superuser):
     ShopSettings.paused.roll_out(percent=50)
-    assert "It is on for 50 %." in text_of(superuser.get(SHOP))
+    assert "This flag is on for 50 %." in text_of(superuser.get(SHOP))
 
 
 def test_one_mistake_saves_nothing_and_keeps_the_entries(superuser):
@@ -127,7 +127,7 @@ def test_colleagues_change_of_another_field_is_kept_and_told(superuser):
     form = Form(superuser.get(SHOP))
     ShopSettings.site.set(Site(open=False))
     page = save(superuser, {"Items in a cart": "5"}, form=form)
-    assert "Somebody else has changed Site meanwhile" in text_of(page)
+    assert "Somebody else has changed Site in the meantime" in text_of(page)
     assert ShopSettings.site.get() == Site(open=False, max_items=5)
 
 
@@ -162,7 +162,7 @@ def test_record_without_a_default_is_filled_in(superuser):
 
 def test_stored_value_that_does_not_fit_can_be_replaced(superuser):
     DRef("till.price", "").set("much")
-    assert "expected Decimal" in text_of(superuser.get(SHOP))
+    assert "The saved value is not valid." in text_of(superuser.get(SHOP))
     save(superuser, {"Price <net>": "5"})
     assert ShopSettings.price.get() == 5
 
@@ -223,8 +223,8 @@ def test_form_keeps_a_list_a_list_and_a_dict_a_dict(superuser, default, fitting)
 
     address = f"{ROOT}settings/till.rates/change/"
     for text in ('"a@example.com"', "5", "null", "[]" if isinstance(default, dict) else "{}"):
-        assert "must stay a" in text_of(save(superuser, {"Value": text}, address))
-        assert "must stay a" in text_of(superuser.post(address, {"version": 0, "value": text}))
+        assert "must be a" in text_of(save(superuser, {"Value": text}, address))
+        assert "must be a" in text_of(superuser.post(address, {"version": 0, "value": text}))
     assert Desk.rates.version() == 0
     save(superuser, {"Value": json.dumps(fitting)}, address)
     assert Desk.rates.get() == fitting
@@ -240,7 +240,7 @@ def test_validator_of_a_list_can_check_each_item(superuser):
 
 
 def test_duration_names_its_units_before_any_mistake(superuser):
-    assert "4h, 30m or 2d" in text_of(superuser.get(SHOP))
+    assert "1h 30m or 2d" in text_of(superuser.get(SHOP))
     for text, seconds in {"4h": 14400, "30m": 1800, "2d": 172800, "4": 4}.items():
         save(superuser, {"Hold": text})
         assert ShopSettings.hold.get() == timedelta(seconds=seconds)
@@ -268,16 +268,16 @@ def test_history_of_an_equal_value_reads_like_the_other_rows(superuser):
     wait = DRef("till.wait", timedelta(hours=4), history=5)
     wait.set(timedelta(hours=4))
     (change,) = superuser.get(change_url("till.wait")).context["changes"]
-    assert change["fields"] == [("", "04:00:00", "04:00:00")]
+    assert change["fields"] == [("", "4h", "4h")]
 
 
 def test_reset_says_so_and_does_not_deny_the_history(superuser):
     ShopSettings.price.set(Decimal(7))
     page = superuser.post(SHOP, Form(superuser.get(SHOP)).data | {"reset:till.price": "on"}, follow=True)
-    assert [str(message) for message in page.context["messages"]] == ["Price <net> has its default again."]
+    assert [str(message) for message in page.context["messages"]] == ["Price <net> was reset to its default."]
     for address in (f"{ROOT}settings/till.price/change/", f"{change_url('till.price')}?json=1"):
         text = text_of(superuser.get(address))
-        assert "It has its default." in text
+        assert "The default applies." in text
         assert "never set" not in text
 
 
@@ -297,7 +297,7 @@ def test_naive_time_stays_naive(superuser):
 def test_json_on_request_goes_through_the_same_reader(superuser):
     assert 'name="value"' in text_of(superuser.get(change_url("till.site"), {"json": 1}))
     page = superuser.post(change_url("till.site"), {"version": 0, "value": '{"Open": false}'})
-    assert "Do you mean 'open'?" in text_of(page)
+    assert "Did you mean 'open'?" in text_of(page)
     with pytest.raises(InvalidValue, match="greater than or equal to 1"):
         catalog.encoded("till.price", "0.50")
 

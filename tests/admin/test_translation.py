@@ -8,7 +8,7 @@ import pytest
 import dref_django
 
 TEMPLATES = sorted((Path(dref_django.__file__).parent / "templates/admin/dref_django").glob("*.html"))
-MARKUP = r"\{% blocktranslate.*?endblocktranslate %\}|\{%.*?%\}|\{\{.*?\}\}|&\w+;"
+MARKUP = r"\{% blocktranslate.*?endblocktranslate %\}|\{%.*?%\}|\{\{.*?\}\}|\{#.*?#\}|&\w+;"
 
 
 @pytest.mark.parametrize("template", TEMPLATES, ids=lambda path: path.name)

@@ -23,7 +23,7 @@ EXPECTED = {
     "health/": (200, "READY"),
     "settings/": (200, "Default: 5"),
     "flags/": (200, "on for 10 %"),
-    "flag": (200, "Who gets it"),
+    "flag": (200, "<h1>Checkout</h1>"),
 }
 
 

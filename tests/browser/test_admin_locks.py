@@ -58,7 +58,7 @@ def test_broken_lock_goes_to_the_next_one_with_a_higher_token_and_the_log_names_
 
         staff.visit("admin/logentry/")
         entry = staff.texts("#content tbody tr:first-child td")
-        assert entry[1:4] == ["breaker", "Distributed refs | distributed ref", f"lock {LOCK}"]
+        assert entry[1:4] == ["breaker", "Settings and flags | distributed ref", f"lock {LOCK}"]
         assert f"(token {before[TOKEN]})" in entry[4]
         staff.visit(LOCKS)
         staff.press(f"#content a[href*='name={LOCK}&']")

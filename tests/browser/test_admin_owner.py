@@ -69,7 +69,7 @@ def test_changes_a_price_and_flags_and_takes_each_back(owner, pictures, tmp_path
     assert shows_rules(owner)
     owner.page.evaluate("document.querySelector('#dref-percent').select()")
     owner.page.call("Input.insertText", text="10")
-    owner.page.wait_for_text("#dref-sentence", "With these rules it is on for 10 %.")
+    owner.page.wait_for_text("#dref-sentence", "With these rules, it is on for 10 %.")
     assert CHECKOUT.rollout.get() is None
     owner.press(SUBMIT)
     assert CHECKOUT.state() == "on for 10 %"

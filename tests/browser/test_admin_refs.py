@@ -95,7 +95,7 @@ def test_articles_move_are_sorted_and_an_outdated_form_is_refused(demo: Demo, ch
         visitor.post("17/like/")
         staff.fill("#id_score", "5")
         staff.press("[name=_save]")
-        assert f"it is {score + 10} now, not {score}" in staff.texts(".field-score .errorlist")[0]
+        assert f"from {score} to {score + 10}" in staff.texts(".field-score .errorlist")[0]
 
         staff.visit("example_project/article/")
         assert len(staff.texts("#content tbody th")) == 100

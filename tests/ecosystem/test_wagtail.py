@@ -174,7 +174,7 @@ class TestEdits:
         form = editor.open(url("edit", story.pk))
         story.seats.decrement()
         response = editor.send(url("edit", story.pk), form | PUBLISH | {"seats": "20"})
-        assert "Somebody has changed this meanwhile" in response.text
+        assert "Somebody else has changed this value" in response.text
         assert story.seats.get() == 9
 
     def test_by_a_program_are_published(self, story):

@@ -164,9 +164,7 @@ class TestForms:
         data = {**shown(ArticleForm(instance=article)), "views": "9"}
         article.views.increment()
         form = ArticleForm(data, instance=Article.objects.get())
-        assert form.errors == {
-            "views": ["Somebody has changed this meanwhile: it is 6 now, not 5. Load the form again."]
-        }
+        assert form.errors == {"views": ["Somebody else has changed this value from 5 to 6. Reload the form."]}
         assert 'name="initial-views" value="5"' in str(form)
 
     def test_change_between_validation_and_saving_is_a_conflict(self) -> None:
@@ -246,7 +244,7 @@ class TestAdmin:
         assert browser.post(url, data).status_code == 302
         assert article.views.get() == 9
         refused = browser.post(url, {**data, "views": "7"})
-        assert "it is 9 now, not 5" in refused.content.decode()
+        assert "from 5 to 9" in refused.content.decode()
         assert article.views.get() == 9
 
 

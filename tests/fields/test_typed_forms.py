@@ -111,16 +111,18 @@ def test_a_thousand_is_never_read_as_one(offer, settings, localized, text, value
     settings.USE_THOUSAND_SEPARATOR = True
     with translation.override("de"):
         form = modelform_factory(Article, fields=["views"], localized_fields=localized)({"views": text})
-        assert form.errors == ({} if value else {"views": [f"{text} can be read in two ways."]})
+        assert form.errors == (
+            {} if value else {"views": [f"{text} ist mehrdeutig. Bitte das Tausendertrennzeichen weglassen."]}
+        )
     assert form.cleaned_data.get("views") == value
 
 
 def test_change_meanwhile_is_noticed(offer):
     form = sent(offer, price="5")
     offer.price.set(Decimal(7))
-    assert "changed this meanwhile" in form.errors["price"][0]
+    assert "changed this value from 50.00 to 7." in form.errors["price"][0]
 
 
 def test_misspelt_key_is_refused_with_the_nearest_one():
     form = modelform_factory(Article, fields=["mood"])({"mood": '{"hapy": 1}'})
-    assert "Do you mean 'happy'?" in form.errors["mood"][0]
+    assert "Did you mean 'happy'?" in form.errors["mood"][0]

@@ -11,6 +11,7 @@ from django.utils import timezone, translation
 
 from dref_django import DRef, InvalidValue
 from dref_django.inputs.reader import read_json, read_text
+from dref_django.inputs.scalars import scalar_for
 from dref_django.testing import isolate
 from tests.inputs.shop import Carrier, Contact, Level, Point, Sale, Shipping, Site
 
@@ -34,7 +35,7 @@ class Window:
         (str, ["two\r\nlines", "two\nlines", '"two\\nlines"'], "two\nlines"),
         (str, ["5"], "5"),
         (str | None, ["null", ""], None),
-        (timedelta, ["7200", "02:00:00", '"02:00:00"', "PT2H", '"PT2H"', '"PT7200S"'], timedelta(hours=2)),
+        (timedelta, ["7200", "2,0h", "02:00:00", '"02:00:00"', "PT2H", '"PT2H"', '"PT7200S"'], timedelta(hours=2)),
         (date, ["2030-12-24", '"2030-12-24"', "12/24/2030"], date(2030, 12, 24)),
         (time, ["18:30"], time(18, 30)),
         (datetime, ["2030-12-24 18:30", "2030-12-24T18:30:00+00:00"], datetime(2030, 12, 24, 18, 30, tzinfo=UTC)),
@@ -64,7 +65,7 @@ def test_spellings_of_a_value(type_, texts, value):
 @pytest.mark.parametrize(
     ("type_", "text", "message"),
     [
-        (int, "1,000", r"^x: .*For example: 42"),
+        (int, "1,00", r"^x: .*For example: 42"),
         (int, "1.5", "whole number"),
         (int, "1.000", "two ways"),
         (int, "", "required"),
@@ -74,21 +75,26 @@ def test_spellings_of_a_value(type_, texts, value):
         (bool, "maybe", "The choices are: true, false"),
         (bool, "none", "The choices are"),
         (bool, '"false"', "expected bool"),
-        (timedelta, "2:30", "two ways. For example: 02:30:00"),
+        (timedelta, "2:30", "two ways. For example: 500ms"),
         (timedelta, "3,600", "two ways"),
         (timedelta, "1 2:30", "two ways"),
         (timedelta, "2 days, 12:00", "two ways"),
         (timedelta, "86 400", "two ways"),
         (date, "20301224.0", "For example: 2030-12-24"),
         (Carrier, "fedex", "The choices are: dhl, ups"),
-        (Site, '{"Open": false}', r"^x\.Open: Site has no such field. Do you mean 'open'\?"),
+        (Site, '{"Open": false}', r"^x\.Open: Site has no such field. Did you mean 'open'\?"),
         (Site, '{"sale": {"prize": 1}}', r"^x\.sale\.prize: .*'price'"),
         (Site, '{"zzz": 1}', "Its fields are: open, max_items, sale, tags"),
         (Site, '{"max_items": "-1"}', "cannot be negative"),
         (Site, '{"sale": {"until": "soon"}}', r"^x\.sale\.until: Enter a valid date"),
         (Site, "{'open': False}", "not JSON"),
+        (list[int], "1, 2", r"not JSON .* For example: \[1, 2\]$"),
+        (int, "1,299.50", "whole number"),
+        (Decimal, "1,29.50", "Enter a number"),
+        (Decimal, "1.299.00", "Enter a number"),
+        (Decimal, "1,299 000", "Enter a number"),
         (list[Contact], '[{"floor": 1}]', r"^x\[0\]\.mail: missing"),
-        (Shipping, '{"free_from": 5}', "Do you mean 'freeFrom'"),
+        (Shipping, '{"free_from": 5}', "Did you mean 'freeFrom'"),
         pytest.param(None, "[" * 100_000, "nested deeper", id="deep"),
         pytest.param(int, "9" * 5000, "whole number", id="long"),
     ],
@@ -112,16 +118,50 @@ def test_refusal_names_the_place_and_the_cause(type_, text, message):
         ("en", False, "1.299", "1.299"),
         ("en", True, "1,299.50", "1299.50"),
         ("en", True, "1,5", None),
+        ("en", False, "1,299", None),
     ],
 )
 def test_numbers_follow_the_language_and_are_never_guessed(settings, language, grouping, text, value):
     settings.USE_THOUSAND_SEPARATOR = grouping
     with translation.override(language):
         if value is None:
-            with pytest.raises(InvalidValue, match="two ways"):
+            with pytest.raises(InvalidValue, match={"de": "mehrdeutig", "en": "two ways"}[language]):
                 read_text("x", Decimal, text)
         else:
             assert str(read_text("x", Decimal, text)) == value
+
+
+@pytest.mark.parametrize("grouping", [False, True])
+@pytest.mark.parametrize("language", ["en", "de", "fr", "es", "pt-br", "ja"])
+def test_amount_with_one_meaning_is_taken_in_every_language(settings, language, grouping):
+    settings.USE_THOUSAND_SEPARATOR = grouping
+    texts = ["1,299.00", "1.299,00", "1 299,00", "1\u202f299,00", "1\xa0299.00", "1'299.00"]
+    with translation.override(language):
+        assert {str(read_text("x", Decimal, text)) for text in texts} == {"1299.00"}
+        assert read_text("x", float, "-1.234.567,125") == -1234567.125
+        assert {read_text("x", int, text) for text in ("1,200,000", "1.200.000", "1 200 000", "12,00,000")} == {1200000}
+
+
+@pytest.mark.parametrize(("language", "text"), [("en", "1,000"), ("de", "1.000"), ("fr", "1 000")])
+def test_whole_number_may_have_the_thousands_separator_of_its_language(language, text):
+    with translation.override(language):
+        assert read_text("x", int, text) == 1000
+
+
+@pytest.mark.parametrize(
+    ("value", "text"),
+    [
+        (timedelta(milliseconds=400), "400ms"),
+        (timedelta(minutes=90), "1h 30m"),
+        (timedelta(days=400, seconds=1.5), "400d 1s 500ms"),
+        (timedelta(minutes=-90), "-1h 30m"),
+        (timedelta(), "0s"),
+        (timedelta(microseconds=1234), "00:00:00.001234"),
+    ],
+)
+def test_duration_is_shown_as_it_is_typed(value, text):
+    assert scalar_for(timedelta).text(value) == text
+    assert read_text("x", timedelta, text) == value
 
 
 @pytest.mark.parametrize(

@@ -92,7 +92,7 @@ def test_appends_typed_input():
     log = Log("paid", type=Paid)
     position = dref("log", "paid", "--append", '{"order": 7, "amount": 49.90}').out.strip()
     refused = dref("log", "paid", "--append", '{"ordr": 8}')
-    assert (refused.code, "Do you mean 'order'" in refused.err) == (exits.USAGE, True)
+    assert (refused.code, "Did you mean 'order'" in refused.err) == (exits.USAGE, True)
     assert [(str(each.position), each.value) for each in log.read()] == [(position, Paid(7, Decimal("49.90")))]
     assert dref("log", "notes", "--append", "12", "--text", "--new", "--json").records[0]["number"] == 1
     assert values("notes") == ["12"]

@@ -19,6 +19,7 @@ from dref_django.exceptions import (
     ValueTooLarge,
     WrongKind,
 )
+from dref_django.inputs.languages import messages_in
 from dref_django.management.dref import (
     backups,
     cluster,
@@ -77,6 +78,8 @@ SUBCOMMANDS: Final[dict[str, type[BaseCommand]]] = {
     "run": command.RunCommand,
 }
 """In the order of the help text."""
+_READING_VALUES: Final = ("set", "import", "log")
+"""Their messages come from forms. Other subcommands run the project's code, which keeps the project's language."""
 _USERS_MISTAKES: Final = (CounterOverflow, InvalidName, InvalidValue, ValueTooLarge, WrongKind)
 
 
@@ -95,8 +98,10 @@ class Command(BaseCommand):
         stdout, stderr = Output(self.stdout), Output(self.stderr)
         subcommand.stdout, subcommand.stderr, subcommand.style = stdout, stderr, printable_style(self.style)
         is_awaited = stderr.isatty() and options["verbosity"] > 0 and _ends_by_itself(options)
+        silence = reporting_silence(stdout, stderr) if is_awaited else nullcontext()
+        english = messages_in("en") if options["subcommand"] in _READING_VALUES else nullcontext()
         try:
-            with reporting_silence(stdout, stderr) if is_awaited else nullcontext():
+            with silence, english:
                 subcommand.handle(**options)
         except CommandError as error:
             error.args = (printable(str(error)),)

@@ -1,0 +1,62 @@
+"""The users of a rollout by their user names. Its rules store primary keys, which never change."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Any, Final
+
+from django.contrib.auth import get_user_model
+from django.core.exceptions import ObjectDoesNotExist, ValidationError
+from django.utils.translation import gettext as _
+
+from dref_django.core.parsing import as_list
+from dref_django.exceptions import InvalidValue
+from dref_django.rollouts.audience import may_be_user_key
+from dref_django.rollouts.rollout import Rollout
+
+KEY_MARK: Final = "#"
+"""Before a key that could be taken for a user name."""
+
+
+def names_of(keys: Iterable[str]) -> dict[str, str]:
+    """What stands for each key in a form: the user's name, or the key if the name could not be typed in a list."""
+    found = {key: key if may_be_user_key(key) else KEY_MARK + key for key in keys}
+    users = get_user_model()._default_manager.in_bulk([key for key, text in found.items() if key == text])
+    names = {str(key): str(user.get_username()) for key, user in users.items()}
+    names = {key: name for key, name in names.items() if as_list(name) == [name] and not name.startswith(KEY_MARK)}
+    taken = set(names.values())
+    return {key: names.get(key) or (KEY_MARK + key if text in taken else text) for key, text in found.items()}
+
+
+def with_names(rollout: Rollout) -> Rollout:
+    """A copy to show, never to store."""
+    names = names_of(rollout.users | rollout.exclude_users)
+    users = frozenset(names[key] for key in rollout.users)
+    return replace(rollout, users=users, exclude_users=frozenset(names[key] for key in rollout.exclude_users))
+
+
+def keys_of(text: str, before: Iterable[str]) -> list[str]:
+    """Reads a list of names and keys. What the form has shown for the keys `before` keeps its meaning."""
+    shown = {name: key for key, name in names_of(before).items()}
+    return [shown.get(entry) or _key_of(entry) for entry in as_list(text)]
+
+
+def _key_of(entry: str) -> str:
+    if entry.startswith(KEY_MARK) and entry != KEY_MARK:
+        return entry.removeprefix(KEY_MARK)
+    users: Any = get_user_model()._default_manager
+    try:
+        key = str(users.get_by_natural_key(entry).pk)
+    except (ObjectDoesNotExist, ValidationError, ValueError):
+        if may_be_user_key(entry):
+            return entry
+        raise InvalidValue(_("There is no user with the username “%(name)s”.") % {"name": entry}) from None
+    other = users.filter(pk=entry).first() if key != entry and may_be_user_key(entry) else None
+    if other is not None:
+        text = _(
+            "“%(name)s” is the username of one user and the ID of another. "
+            "Enter #%(key)s for the user “%(name)s”, or #%(name)s for the user “%(other)s”."
+        )
+        raise InvalidValue(text % {"name": entry, "key": key, "other": other.get_username()})
+    return key

@@ -1,0 +1,28 @@
+"""English messages for the shell and the operator's pages, where numbers and dates keep the user's formats."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Final
+
+from django.utils import translation
+
+_of_formats: Final[ContextVar[str | None]] = ContextVar("dref_language_of_formats", default=None)
+
+
+def language_of_formats() -> str | None:
+    """The language in whose formats the user types."""
+    return _of_formats.get() or translation.get_language()
+
+
+@contextmanager
+def messages_in(language: str | None) -> Iterator[None]:
+    """Activates the language, but not its formats: a German "1,5" means what it meant outside the block."""
+    token = _of_formats.set(language_of_formats())
+    try:
+        with translation.override(language):
+            yield
+    finally:
+        _of_formats.reset(token)

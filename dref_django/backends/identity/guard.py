@@ -1,7 +1,10 @@
-"""Checks in the background that a back end's store stays the same, and whole, while this process uses it.
+"""Checks in the background that a backend's store stays the same, and whole, while this process uses it.
 
-Use starts a check, and renewals and heartbeats count as use. So an idle process sends nothing. The database is asked
-once per process, when the id has changed, by one of the processes that change values per `PERIOD`, and at their exit.
+A check (`Guard._check`) has three steps: is the latest change of this process still stored, has the store the same id
+as before, and has its tally not fallen? Only some checks also *compare* id and tally with the project's database: the
+first, one after the id has changed, one per `PERIOD` among all processes that change values, and one at their exit.
+
+Use starts a check, and renewals and heartbeats count as use. So an idle process sends nothing.
 """
 
 from __future__ import annotations
@@ -46,63 +49,82 @@ PATIENCE: Final = 2.0
 PERIOD: Final = 60_000_000
 """Microseconds by which the database's tally may be behind while values change."""
 STORING: Final = (Add, Append, Write)
+AT_ONCE: Final = 0.0
+NEVER: Final = math.inf
+"""The two ends of the monotonic clock, for `Guard.due` and `Guard._compare_at`."""
 
 
 class Guard:
+    """Watches the store of one backend. All checks of the process run on one thread."""
+
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         self._supervisor = Supervisor(WORK, backend.params.alias, expected=(DatabaseError,))
-        self._seen: store_id.StoreId | None = None
         self.is_restoring = False
         """A restore does not raise the tally: to try a backup in a spare store is not to move there."""
-        self._tally = 0  # the highest that the store is known to have had
+        self._seen: store_id.StoreId | None = None
+        """The id that the last check has found."""
+        self._tally = 0
+        """The highest tally that the store is known to have had."""
         self._holds_values = False
+        """Whether the store is known to have had a value. Until then it has nothing to lose."""
         self._exchange: Loss | None = None
+        """Set while the store is not the expected one."""
         self._loss: Loss | None = None
-        self._compare_at = 0.0
+        """What is reported: the exchange, or else damage to the expected store."""
+        self._compare_at = AT_ONCE
+        """From when on a check asks the database: `NEVER` after a success, a time after a failure."""
         self._is_postponed = False
+        """The last check could not compare, because the site was using SQLite."""
         self._start_anew()
         _guards.add(self)
 
     def _start_anew(self) -> None:
-        """Also in a forked child, which keeps what its parent has found out."""
-        self.due = 0.0
+        """Sets the state that a forked child does not inherit. The child keeps what its parent has found out."""
+        self.due = AT_ONCE
         """The monotonic time from which use starts the next check."""
         self.refresh_copies: Callable[[bool], None] | None = None
         """Set by the hub. Called with whether this is another store, whose versions may be lower."""
         self._queued: Waker | None = None
+        """The end of the check that waits for the thread, if one does."""
         self._last: Waker | None = None
+        """The end of the newest check, which may be waiting, running or over."""
         self._callers: Sequence[BaseDatabaseWrapper] = ()
-        self._change: AcknowledgedChange | None = None  # the latest, until the tally has risen for it
+        """The latest caller's database connections. On SQLite, our write must not fall into their transactions."""
+        self._change: AcknowledgedChange | None = None
+        """The latest change of a value by this process, until the tally has risen for it."""
         self._is_tally_remembered = True
 
     # --- from any thread ------------------------------------------------------------------------------------------
 
     def is_active(self) -> bool:
-        """Tests exchange stores on purpose, count queries, and drop their database."""
+        """Whether checks run. Not in tests, which exchange stores on purpose, count queries and drop their database."""
         return apps.ready and not conf.is_test_run()
 
     def note_use(self, commands: Sequence[Command], replies: Sequence[Reply], started: float) -> None:
-        """The back end calls this after each batch. Does not block."""
+        """Notes the changes of a batch, and starts a check if one is due. Called after each batch; does not block."""
         for command, reply in zip(commands, replies, strict=False):
             if isinstance(command, STORING) and reply.status is Status.APPLIED:
                 self._note_change(command.name, reply.version)
         if started >= self.due and apps.ready:
             self._rest()
-            if self._compare_at < math.inf or not self._holds_values:
+            may_write_to_database = self._compare_at != NEVER or not self._holds_values
+            if may_write_to_database:
                 self._callers = connections.all(initialized_only=True) or self._callers
             self.check_soon()
 
     def _note_change(self, name: str, version: int) -> None:
+        """Keeps the change of a value, so that the next check can look for it."""
         if self.is_restoring or group_of(name).kind is not GroupKind.VALUE:
             return
         if self._change is None and not self._holds_values:
-            self.due = 0.0
+            self.due = AT_ONCE  # the store's first value: the database must remember it now
         if self._backend.is_joined():
-            name = ""  # the database may still roll it back
+            name = ""  # the database may still roll it back, so no check looks for it
         self._change = AcknowledgedChange(name, version)
 
     def check_soon(self) -> None:
+        """Starts a check without waiting for it, if this process may start a thread."""
         if self.is_active() and not lifecycle.is_exiting() and not is_uwsgi_master():
             self._enqueue()
 
@@ -113,6 +135,7 @@ class Guard:
         return self._loss
 
     def _enqueue(self) -> None:
+        """Hands a check to the thread, unless one is waiting there."""
         if self._queued is None:
             done = Waker()
             try:
@@ -124,19 +147,33 @@ class Guard:
         _worker.start()
 
     def _wait(self, timeout: float) -> None:
+        """Waits for the end of the newest check."""
         if self._last is not None:
             self._last.wait(timeout)
 
     def _rest(self) -> None:
+        """Lets use start no check for a part of a heartbeat."""
         self.due = time.monotonic() + self._backend.params.heartbeat / CHECKS
+
+    def _check_at_exit(self) -> None:
+        """Runs a last check if the database lacks something: a short command must also leave its store remembered."""
+        deadline = time.monotonic() + PATIENCE
+        self._wait(PATIENCE)
+        has_changed = self._change is not None or not self._is_tally_remembered
+        if self._is_postponed or (has_changed and self._last is not None):
+            self._compare_at = AT_ONCE
+            self._enqueue()
+            self._wait(max(0.0, deadline - time.monotonic()))
 
     # --- on the thread --------------------------------------------------------------------------------------------
 
     def _run(self, done: Waker) -> None:
-        self._queued, self.due = None, math.inf  # the check's own reads are no use
+        """Runs one check, reports its failure, and sets `done`."""
+        self._queued = None
+        self.due = NEVER  # the check's own reads must not start another check
         try:
             self._check()
-        except DRefError as error:  # callers and the health check report a back end that fails
+        except DRefError as error:  # callers and the health check report a backend that fails
             logger.info("dref: the id of the store cannot be read yet: %s", error)
         except Exception as error:
             self._compare_later()
@@ -146,15 +183,20 @@ class Guard:
             done.set()
 
     def _check(self) -> None:
-        backend, change = self._backend, self._change
+        """Looks for a lost change, another id and a lower tally, in this order."""
+        backend = self._backend
+        change = self._change
         if self._seen is None:
             damage.begin(backend)
+
+        # The change is read before the id: if the id is still the same, this very store has lost it.
         is_lost = change is not None and bool(change.name) and damage.has_lost(backend, change)
         found = store_id.identify(backend)
         before = self._seen or found
-        self._holds_values = self._holds_values or is_lost
+        if is_lost:
+            self._holds_values = True
         if found != before:
-            self._compare_at = 0.0
+            self._compare_at = AT_ONCE
             self._follow(before.id, found.id)
         self._seen = found
         if is_lost:
@@ -163,64 +205,84 @@ class Guard:
             if found.id == before.id:
                 damage.note(backend, Cause.SET_BACK)
 
+        # The database learns of a store at its first value, and of its tally at the first change of each period.
         tally = damage.tally(backend)
         if (tally.number or change) and not self._holds_values:
-            self._holds_values, self._compare_at = True, 0.0
+            self._holds_values = True
+            self._compare_at = AT_ONCE
         is_first_of_period = change is not None and change.version // PERIOD > tally.version // PERIOD
-        if is_first_of_period and self._compare_at == math.inf:  # else the database has failed, and gets its pause
-            self._compare_at = 0.0
+        if is_first_of_period and self._compare_at == NEVER:  # else the database has failed, and gets its pause
+            self._compare_at = AT_ONCE
+
+        self._is_postponed = False
         try:
-            self._is_postponed = False
-            self._compare(found.id, change)
+            if time.monotonic() < self._compare_at:
+                self._examine(found.id, change)
+            else:
+                self._compare(found.id, change)
         except database.Busy:
             self._is_postponed = True
 
     def _forget(self, change: AcknowledgedChange | None) -> None:
+        """Drops the change that was checked, unless a caller has noted a newer one meanwhile."""
         if self._change is change:
             self._change = None
 
     def _follow(self, before: int, found: int) -> None:
-        """Reacts to another store, or to a restore. Needs no database, which may be down."""
-        if found != before:
+        """Reacts to another store or, with equal ids, to a restore or `accept`. Works while the database is down."""
+        is_another = found != before
+        if is_another:
             self._backend.verify_leases()
         if self.refresh_copies is not None:
-            self.refresh_copies(found != before)
+            self.refresh_copies(is_another)
+
+        # After several exchanges, the first store is still the one that has the values.
         expected = before if self._exchange is None else self._exchange.expected
         if store_id.continues(self._backend, found, expected):
             self._exchange = None
-        elif found != before and (self._holds_values or self._exchange is not None):
+        elif is_another and (self._holds_values or self._exchange is not None):
             store_id.note_replaced(self._backend, found, expected)
             self._exchange = exchange(self._backend, expected, found)
-        if found != before:
-            self._tally, self._holds_values = 0, False
+
+        if is_another:
+            self._tally = 0
+            self._holds_values = False
         if self._exchange is not None:
             self._report(self._exchange)
 
     def _compare(self, found: int, change: AcknowledgedChange | None) -> None:
-        if time.monotonic() < self._compare_at:
-            self._examine(found, change)
-            return
-        using, remembered = database_in_use(), None
+        """Examines the store against what the database remembers, and brings the database up to date."""
+        using = database_in_use()
+        remembered = None  # stays so without a database, and before `migrate`
         with nullcontext() if using is None else database.briefly(using):
             if using is not None:
-                remembered = database.remembered(using, self._backend.params.alias)
-            if using is not None and remembered is not None:
-                self._tally = max(self._tally, database.tally(using, store_id.label(found)))
-                self._holds_values = self._holds_values or found in remembered.values()
+                remembered = self._recall(using, found)
             self._exchange = compare(self._backend, found, remembered)
             self._examine(found, change)
             if using is not None and remembered is not None:
-                self._remember(using, found, remembered.get(self._backend.params.key_prefix))
+                self._remember_store(using, found, remembered.get(self._backend.params.key_prefix))
+                self._remember_tally(using, found)
         self._supervisor.recovered()
-        self._compare_at, self._callers = math.inf, ()
-        if remembered is None or self._exchange is not None:
+        self._compare_at = NEVER
+        self._callers = ()
+        if remembered is None or self._exchange is not None:  # `migrate` or `accept` may change the answer
             self._compare_later()
 
     def _compare_later(self) -> None:
+        """Lets the database be asked again after a pause."""
         self._compare_at = time.monotonic() + DATABASE_RETRY * self._backend.params.heartbeat
 
+    def _recall(self, using: str, found: int) -> dict[str, int] | None:
+        """Takes over what the database knows of this store. Returns its ids by key prefix; None if it has no table."""
+        remembered = database.remembered(using, self._backend.params.alias)
+        if remembered is not None:
+            self._tally = max(self._tally, database.tally(using, store_id.label(found)))
+            if found in remembered.values():
+                self._holds_values = True
+        return remembered
+
     def _examine(self, found: int, change: AcknowledgedChange | None) -> None:
-        """Looks for damage, and only then raises the tally, which would hide it."""
+        """Looks for evictions and a lower tally. Only then raises the tally for the change, which would hide a fall."""
         cause = damage.find(self._backend, self._tally, evictions=self._holds_values)
         damaged = None if cause is None else Loss(self._backend.params.alias, found, found, cause)
         self._report(self._exchange or damaged)
@@ -232,25 +294,31 @@ class Guard:
             self._forget(change)
         self._tally = max(self._tally, tally.number)
 
-    def _remember(self, using: str, found: int, former: int | None) -> None:
-        """A store is remembered from its first value on, or when it has taken the place of the remembered one."""
+    def _remember_store(self, using: str, found: int, former: int | None) -> None:
+        """Writes the id to the database at the store's first value, or when it has taken the place of `former`."""
         backend = self._backend
-        if former is None and not self._holds_values and backend.slot(store_id.ID) is None:  # a cluster lists slowly
-            self._holds_values = store_id.holds_values(backend)  # an earlier release, or a copy, has written them
+        # An earlier release or a copy may have written values without a tally. A Redis Cluster lists too slowly.
+        if former is None and not self._holds_values and backend.slot(store_id.ID) is None:
+            self._holds_values = store_id.holds_values(backend)
         is_first = former is None and self._holds_values and self._exchange is None
-        if is_first or (former is not None and has_taken_over(backend, found, former)):
-            alias, prefix = backend.params.alias, backend.params.key_prefix
-            with database.between_transactions(self._callers):
-                kept = database.remember(using, alias, prefix, found, replace=not is_first)
-            if kept != found:
-                self._exchange = compare(backend, found, {prefix: kept})
-                self._report(self._exchange)
-        # On SQLite a write fails the transactions that have read, so a running process keeps the tally to itself.
+        is_successor = former is not None and has_taken_over(backend, found, former)
+        if not (is_first or is_successor):
+            return
+        prefix = backend.params.key_prefix
+        with database.between_transactions(self._callers):
+            kept = database.remember(using, backend.params.alias, prefix, found, replace=is_successor)
+        if kept != found:  # a process with another store was faster
+            self._exchange = compare(backend, found, {prefix: kept})
+            self._report(self._exchange)
+
+    def _remember_tally(self, using: str, found: int) -> None:
+        """Writes a raised tally to the database; on SQLite only at exit, as a write fails others' transactions."""
         if not self._is_tally_remembered and (lifecycle.is_exiting() or connections[using].vendor != "sqlite"):
             database.raise_tally(using, store_id.label(found), self._tally)
             self._is_tally_remembered = True
 
     def _report(self, loss: Loss | None) -> None:
+        """Sets what `loss()` returns, and logs a loss once per store."""
         if loss is not None and (self._loss is None or loss.found != self._loss.found):
             logger.error("dref: %s", loss, extra={"dref_event": "store_lost", "dref_alias": loss.alias})
         self._loss = loss
@@ -270,7 +338,7 @@ _worker: Final[JobThread[tuple[Guard, Waker]]] = JobThread(
 
 
 def _finish_checks(*_: object) -> None:
-    """A child would inherit the locks of a running check (imports, SQLite), and a closed back end would reconnect."""
+    """Waits for running checks: a forked child would inherit their locks, and a closed backend would reconnect."""
     for guard in list(_guards):
         guard._wait(PATIENCE)
 
@@ -288,15 +356,8 @@ def _after_fork() -> None:
 
 
 def _at_exit() -> None:
-    """A short command must also remember its store and tally, or report a loss."""
     for guard in list(_guards):
-        deadline = time.monotonic() + PATIENCE
-        guard._wait(PATIENCE)
-        has_changed = guard._change is not None or not guard._is_tally_remembered
-        if guard._is_postponed or (has_changed and guard._last is not None):
-            guard._compare_at = 0.0
-            guard._enqueue()
-            guard._wait(max(0.0, deadline - time.monotonic()))
+        guard._check_at_exit()
 
 
 lifecycle.register(

@@ -37,15 +37,19 @@ INTERRUPTED: Final = "its process has ended, or lost its lease, before the handl
 
 class StepOutcome(Enum):
     HANDLED = auto()
+    """The handler has returned for one event."""
     MOVED = auto()
     """Something else has changed, and the next step can follow at once."""
     FAILED = auto()
+    """The handler has raised."""
     WAITING = auto()
     """For the next try of an event that has failed."""
     IDLE = auto()
+    """No event is pending."""
     STOPPED = auto()
     """Until an operator acts."""
     DEPOSED = auto()
+    """Another holder has claimed the checkpoint."""
 
 
 class StepResult(NamedTuple):
@@ -79,25 +83,38 @@ class ConsumerRunner:
         self._call = call or consumer.handler
         self._stored = Stored(consumer.log, consumer.names)
         self._token = 0
-        self._tokens: deque[int] = deque(maxlen=10)  # of this runner's claims, including those whose reply was lost
+        """Of the term in which this runner has last claimed the checkpoint; 0 before the first."""
+        self._tokens: deque[int] = deque(maxlen=10)
+        """Of its recent claims, including those whose reply was lost."""
         self._running: Running | None = None
+        """The latest try for which the handler was called."""
         self._unwritten: Rule | None = None
+        """The result of a try, until it is stored."""
         self._ahead: deque[Event[Any]] = deque()
+        """Events that were read in advance. They follow the position `_ahead_of`."""
         self._ahead_of: Position | None = None
-        self._seen: Position | None = None  # the newest event that this runner knows the log to have had
+        self._seen: Position | None = None
+        """The newest event that this runner knows the log to have had."""
 
     def step(self, token: int) -> StepResult:
-        """Does the next thing as the holder of the term `token`."""
+        """As the holder of the term `token`, handles at most one event."""
         self.settle()
-        if token != self._token and (refusal := self._claim(token)) is not None:
-            return refusal
+        if token != self._token:
+            refusal = self._claim(token)
+            if refusal is not None:
+                return refusal
+
+        # A checkpoint with a try was just written by this runner, so it need not be read again.
         checkpoint = self._stored.get()
-        if checkpoint is None or checkpoint.running is None or self._stored.was_set_back:  # else it has just written it
+        if checkpoint is None or checkpoint.running is None or self._stored.was_set_back:
             checkpoint = self.look()
         if checkpoint is None or checkpoint.token != token:
             return StepResult(StepOutcome.DEPOSED)
         self.checkpoint = checkpoint
-        return self._retry(checkpoint) if checkpoint.asked else self._go_on(checkpoint)
+
+        if checkpoint.asked:
+            return self._retry(checkpoint)
+        return self._go_on(checkpoint)
 
     def look(self) -> Checkpoint | None:
         """Reads the checkpoint. If the back end has lost events that this runner has seen, that stops the consumer.
@@ -110,22 +127,22 @@ class ConsumerRunner:
             checkpoint = self._stored.get()
             self._stored.was_set_back = False
         if checkpoint is not None:
-            self.checkpoint, self._seen = checkpoint, checkpoint.position
+            self.checkpoint = checkpoint
+            self._seen = checkpoint.position
         return checkpoint
 
     def settle(self) -> None:
         """Stores the result of the last try, if the back end was away then."""
         if self._unwritten is not None:
             self._stored.change(self._unwritten)
-            self._unwritten, self.checkpoint = None, self._stored.get() or self.checkpoint
+            self.checkpoint = self._stored.get() or self.checkpoint
+            self._unwritten = None
 
     def leave(self) -> None:
         """Takes back the try that was stored in advance, so that the next holder does not count it as failed."""
         self.settle()
         if self._token:
-            self._stored.change(
-                lambda now: replace(now, running=None) if now.token == self._token and now.running else None
-            )
+            self._stored.change(self._without_try)
 
     def abandon(self, error: str) -> None:
         """Called on another thread: counts the try that hangs as failed. Its result is ignored after that."""
@@ -135,27 +152,36 @@ class ConsumerRunner:
     # --- what comes next ------------------------------------------------------------------------------------------
 
     def _stop_if_lost(self, seen: Position | None) -> None:
-        """If the log still has all events, the older checkpoint holds: the handler's rows may have gone back, too."""
+        """After the store went back: stops the consumer if the log has lost the event `seen`.
+
+        If the log still has it, the older checkpoint holds: the handler's rows may have gone back, too.
+        """
         self._ahead.clear()
         if seen is not None and any(event.gap for event in self._log.read(after=seen, limit=1)):
             self._stored.change(lambda now: now.stopped_at(seen))
 
     def _claim(self, token: int) -> StepResult | None:
-        """Returns None if the checkpoint now has this token."""
+        """Writes the token into the checkpoint. Returns None on success, else the result of this step."""
         old = self.look()
         if old is None and self.checkpoint is None:
             why = why_undecided(self.consumer)
             if why:
                 return self._stop(why)
         new = old or self.checkpoint or self._first_checkpoint()
-        died = old.running if old is not None and old.token not in self._tokens else None
+
+        # A try that another holder has left unfinished counts as failed: the event may have killed that process.
+        died = None
+        if old is not None and old.token not in self._tokens:
+            died = old.running
         if died is not None:
             new = new.after_failure(died, INTERRUPTED, now_of(self._log))
+
         if token not in self._tokens:
-            self._tokens.append(token)
+            self._tokens.append(token)  # before the write, whose reply may be lost
         new = replace(new, token=token, running=None)
         if not self._stored.write(new):
             return StepResult(StepOutcome.MOVED)
+
         if old is None and self.checkpoint is not None:
             self._report(logging.WARNING, "restored", "has stored its checkpoint again, which the back end had lost")
         elif died is not None:
@@ -166,17 +192,15 @@ class ConsumerRunner:
         return None
 
     def _first_checkpoint(self) -> Checkpoint:
-        second = dead_letters.dead_letter_log_name(self._log, self.consumer.name)
+        """Returns the checkpoint of a new consumer. One that starts at the oldest event misses none that are gone."""
+        aside_log = dead_letters.dead_letter_log_name(self._log, self.consumer.name)
         if self.consumer.start == "newest":
-            return Checkpoint(self._log.info().last, second)
-        return Checkpoint(origin(self._log.name), second, accepts_gap=True)
+            return Checkpoint(self._log.info().last, aside_log)
+        return Checkpoint(origin(self._log.name), aside_log, accepts_gap=True)
 
     def _go_on(self, checkpoint: Checkpoint) -> StepResult:
-        if not self._ahead or self._ahead_of != checkpoint.position:
-            self._ahead = deque(self._log.read(after=checkpoint.position, limit=AHEAD))
-            self._ahead_of = checkpoint.position
-        if self._ahead and not self._ahead[0].gap:
-            self._seen = self._ahead[-1].position
+        """Tries the event after the checkpoint, unless there is none, events are missing, or it has just failed."""
+        self._read_ahead(checkpoint.position)
         if checkpoint.accepts_gap:
             return self._pass_gap(checkpoint)
         if not self._ahead:
@@ -184,6 +208,7 @@ class ConsumerRunner:
             self.leave()
             self.why_stopped = ""
             return StepResult(StepOutcome.IDLE)
+
         event = self._ahead.popleft()
         self._ahead_of = event.position
         if event.gap:
@@ -191,29 +216,43 @@ class ConsumerRunner:
             self._ahead.clear()
             return self._stop(why_at_gap(self.consumer.label, checkpoint, event.position))
         self.why_stopped = ""
+
         if checkpoint.failure is not None:
-            step = self._hold_back(checkpoint, event, checkpoint.failure)
-            if step:
-                return step
+            held_back = self._hold_back(checkpoint, event, checkpoint.failure)
+            if held_back is not None:
+                return held_back
         return self._try(checkpoint, event)
 
+    def _read_ahead(self, position: Position) -> None:
+        """Fills `_ahead` with the events after `position`, unless it has them."""
+        if not self._ahead or self._ahead_of != position:
+            self._ahead = deque(self._log.read(after=position, limit=AHEAD))
+            self._ahead_of = position
+        if self._ahead and not self._ahead[0].gap:
+            self._seen = self._ahead[-1].position
+
     def _pass_gap(self, checkpoint: Checkpoint) -> StepResult:
-        position = self._ahead.popleft().position if self._ahead and self._ahead[0].gap else checkpoint.position
+        """Moves the checkpoint past missing events, which an operator or a new consumer has accepted."""
+        position = checkpoint.position
+        if self._ahead and self._ahead[0].gap:
+            position = self._ahead.popleft().position
         if position == origin(self._log.name) and self._log.info().bounds.ttl:
             position = replace(position, key=key_of_start(self._log._bind().now()))  # shows if a whole log has expired
-        self._ahead_of, lost = position, position.number - checkpoint.position.number
+        self._ahead_of = position
+        lost = position.number - checkpoint.position.number
         if self._stored.write(checkpoint.moved(position)) and checkpoint.position.number and lost > 0:
             self._report(logging.WARNING, "changed", f"has missed {counted(lost)} more since the gap was accepted")
         return StepResult(StepOutcome.MOVED)
 
     def _stop(self, why: str) -> StepResult:
+        """Reports why the consumer cannot go on, once per stop."""
         if not self.why_stopped:
             reports.stopped(self.consumer.label, why)
         self.why_stopped = why
         return StepResult(StepOutcome.STOPPED)
 
     def _hold_back(self, checkpoint: Checkpoint, event: Event[Any], failure: Failure) -> StepResult | None:
-        """Sets the event aside, or waits for its next try. None: that is due."""
+        """Sets a failed event aside after its last try, or waits for its next. Returns None if that is due."""
         pause = self.consumer.pause_after(failure.tries)
         passed = (now_of(self._log) - failure.at).total_seconds()
         is_due = not 0 <= passed < pause  # negative: the clock of the host that has tried it was ahead
@@ -223,13 +262,16 @@ class ConsumerRunner:
                     text = f"has set event {event.position.number} aside after try {failure.tries}: {failure.error}"
                     self._report(logging.ERROR, "set_aside", text, event.position)
                 return StepResult(StepOutcome.MOVED)
-            except ValueError as error:
+            except ValueError as error:  # the log of dead letters does not take it
                 if is_due:
                     text = f"cannot set event {event.position.number} aside, and goes on trying it: {error}"
                     self._report(logging.ERROR, "failed", text, event.position)
-        return None if is_due else StepResult(StepOutcome.WAITING, pause - passed)
+        if is_due:
+            return None
+        return StepResult(StepOutcome.WAITING, pause - passed)
 
     def _retry(self, checkpoint: Checkpoint) -> StepResult:
+        """Tries the first of the events that were set aside and that an operator has asked for."""
         place = checkpoint.asked[0]
         for found in dead_letters.read(self._log, checkpoint, [place]):
             return self._try(checkpoint, found.event, place)
@@ -241,12 +283,15 @@ class ConsumerRunner:
     # --- one try --------------------------------------------------------------------------------------------------
 
     def _try(self, checkpoint: Checkpoint, event: Event[Any], place: Position | None = None) -> StepResult:
-        running = checkpoint.running
+        """Stores the try, calls the handler and stores the result. `place` is that of an event set aside."""
+        running = checkpoint.running  # the previous step may have stored it in advance
         if running is None or (running.position, running.aside) != (event.position, place):
             running = self._new_try(event, place)
             if not self._stored.write(replace(checkpoint, running=running)):
                 return StepResult(StepOutcome.MOVED)
-        self._running, succeeded = running, partial(self._succeeded, running)
+        self._running = running
+        succeeded = partial(self._succeeded, running)
+
         try:
             if self.consumer.atomic:
                 self._call_atomically(event, succeeded)
@@ -262,15 +307,20 @@ class ConsumerRunner:
             self._report(logging.ERROR, "failed", text, running.position, failed.__cause__)
             return StepResult(StepOutcome.HANDLED, error=failed.__cause__)
         except BaseException as error:
-            self._stored.doubt()
-            self._report_failure(running, checkpoint.after_failure(running, "", running.since), text_of(error), error)
+            self._stored.doubt()  # a checkpoint that was written in the handler's transaction is rolled back
+            after = checkpoint.after_failure(running, "", running.since)  # only for the number of this try
+            self._report_failure(running, after, text_of(error), error)
             self._store(partial(self._failed, running, text_of(error)))
-            return StepResult(StepOutcome.FAILED if place is None else StepOutcome.MOVED, error=error)
+            outcome = StepOutcome.FAILED if place is None else StepOutcome.MOVED  # one set aside holds nothing up
+            return StepResult(outcome, error=error)
         self._store(succeeded)  # nothing is left to do if the handler's transaction has stored it
         return StepResult(StepOutcome.HANDLED)
 
     def _call_atomically(self, event: Event[Any], succeeded: Rule) -> None:
-        """The checkpoint is written last, so that a handler which hangs does not keep its row locked."""
+        """Calls the handler and moves the checkpoint in one transaction of the database.
+
+        The checkpoint is written last, so that a handler which hangs does not keep its row locked.
+        """
         backend = self._log._bind().backend
         params = backend.params if backend.supports_join else conf.configuration(self._log.using).params
         database = params.database_alias
@@ -279,7 +329,7 @@ class ConsumerRunner:
         committed = threading.Event()
         try:
             with transaction.atomic(using=database):
-                if joins:
+                if joins:  # the first hook: an error after it comes from one of the handler's hooks
                     transaction.on_commit(committed.set, using=database)
                 checked_result("consumer", self._call(event))
                 connections[database].validate_no_broken_transaction()  # else it would roll back without an error
@@ -293,25 +343,42 @@ class ConsumerRunner:
             raise
 
     def _new_try(self, event: Event[Any], place: Position | None = None) -> Running:
+        """Returns the record of a try that begins now, on this host."""
         return Running(event.position, now_of(self._log), this_holder()["host"], place)
 
+    # --- rules: each returns the checkpoint that replaces `now`, or None if the try is no longer this runner's -----
+
     def _succeeded(self, running: Running, now: Checkpoint) -> Checkpoint | None:
+        """Ends the try, and begins that of the next event in the same write."""
         if (now.token, now.running) != (self._token, running):
             return None
         new = now.after_success(running)
         has_next = running.aside is None and not new.asked and self._ahead and not self._ahead[0].gap
-        return replace(new, running=self._new_try(self._ahead[0])) if has_next else new
+        if has_next:
+            return replace(new, running=self._new_try(self._ahead[0]))
+        return new
 
     def _failed(self, running: Running, error: str, now: Checkpoint) -> Checkpoint | None:
+        """Counts the try as failed."""
         if (now.token, now.running) != (self._token, running):
             return None
         return now.after_failure(running, error, now_of(self._log))
 
+    def _without_try(self, now: Checkpoint) -> Checkpoint | None:
+        """Takes the try back without counting it."""
+        if now.token != self._token or not now.running:
+            return None
+        return replace(now, running=None)
+
+    # --- results --------------------------------------------------------------------------------------------------
+
     def _store(self, result: Rule) -> None:
+        """Stores the result of a try. If the backend is away, `settle` does so later."""
         self._unwritten = result
         self.settle()
 
     def _report_failure(self, running: Running, new: Checkpoint, why: str, error: BaseException | None = None) -> None:
+        """Logs a failed try. `new` is the checkpoint that counts it."""
         how = "which stays set aside" if running.aside or new.failure is None else f"try {new.failure.tries}"
         text = f"has failed at event {running.position.number}, {how}: {why}"
         self._report(logging.ERROR, "failed", text, running.position, error)

@@ -115,13 +115,15 @@ def test_column_outlives_late_changes_and_a_lost_store(site):
 
 @pytest.mark.trial
 def test_a_copy_made_between_the_two_releases_is_migrated_on_an_empty_store(site):
-    def on_copy(name, program, **store):
-        shutil.copy(site.folder / "live.db", site.folder / name)
+    def on_copy(name, program, of="live.db", **store):
+        shutil.copy(site.folder / of, site.folder / name)
         own = site.settings["DREF_BACKENDS"]["default"] | {"KEY_PREFIX": site.folder.name + name}
         site.run(
             TOOLS + "        " + program, DATABASES={"default": sqlite(name)}, DREF_BACKENDS={"default": store or own}
         )
 
+    site.run('Counter("visits").increment()')  # from now on the database remembers its store
+    shutil.copy(site.folder / "live.db", site.folder / "older.db")
     site.migration("shop.0002", "shop.0001_initial", COPY, atomic=False)
     site.run('manage("migrate")')
     site.models(REF.replace("views", "hits"))
@@ -129,6 +131,7 @@ def test_a_copy_made_between_the_two_releases_is_migrated_on_an_empty_store(site
     site.migration("shop.0004", "shop.0003", 'RenameRefField("Article", "views", "hits")')
     has = 'succeeds("migrate"); assert Article.hits.at(1).get() == %d'
     on_copy("ci", has % 41)
+    on_copy("older", has % 41, of="older.db")
 
     site.run('django.db.connection.cursor().execute("UPDATE shop_article SET views = 43")')
     on_copy("review", 'refused("migrate", "dref accept"), succeeds("dref accept"); ' + has % 43)

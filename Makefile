@@ -15,7 +15,7 @@
 #                               (DREF_SCREENSHOTS=docs/images writes the README's pictures)
 #   make compose                the recipe of compose.yaml on a real container engine; wants docker with compose
 #   make compatibility          back ends and fields on each row of the table in docs/reference/versions.md, oldest to newest;
-#                               COMPATIBILITY_ARGS=--newest tests the last row only; wants micromamba
+#                               COMPATIBILITY_ARGS=--newest: the last row, without trials of servers; wants micromamba
 #   make soak                   Raft clusters under simulated faults, the cores and whole nodes, then locks in real
 #                               processes on each back end, ten minutes each; SOAK_ARGS="--seconds 3600"; wants faketime
 #   make lint                   ruff on everything, mypy on all but the tests
@@ -95,7 +95,7 @@ trials: $(STAMP) servers proxies
 
 # A quick answer while one works. It leaves out fields, live pages, the admin and all else that `make test` has.
 check: lint servers
-	$(BIN)/python -m pytest tests/core tests/streams tests/refs tests/locks tests/project -n 3 --dist worksteal -q -m "not trial" \
+	$(BIN)/python -m pytest tests/core tests/streams tests/refs tests/locks tests/project -n 3 --dist worksteal -q -m "not trial and not matrix" \
 		-k "not redis and not postgres and not raft and not nodes and not cluster and not tutorial" $(PYTEST_ARGS)
 
 ecosystem: $(STAMP) $(VENV)/.extra-ecosystem servers

@@ -26,7 +26,9 @@ TESTS = [
     "tests/rollouts/test_caches.py",
 ]
 """What speaks to the servers or to other processes, and what stands closest to Django."""
-CHOICE = ["-k", "not RaftCluster"]  # the conformance suite on three nodes takes long, and tells no more here
+CHOICE = "not RaftCluster"  # the conformance suite on three nodes takes long, and tells no more here
+SHORT_CHOICE = f"{CHOICE} and not (trial and backends and not TestSeveralProcesses)"
+"""For `--newest`, which runs with each change. Faults of servers are tried on every row before a release."""
 
 
 @dataclass(frozen=True)
@@ -57,35 +59,45 @@ def make_environment(environment: Path, *programs: str) -> None:
 
 
 def install(row: Row, environment: Path) -> None:
-    """Development's exact versions, then the row's in their place."""
+    """Development's exact versions, then the row's in their place. Does nothing if they are installed already."""
+    stamp = environment / ".installed"
+    wanted = f"{row}\n{(ROOT / 'pyproject.toml').read_text()}{(ROOT / '.ci/constraints.txt').read_text()}"
+    if stamp.exists() and stamp.read_text() == wanted:
+        return
+    shutil.rmtree(environment, ignore_errors=True)
     server, version = row.redis.lower().split()
     programs = [f"{server}-server={version}", f"postgresql={row.postgres}"]
     make_environment(environment, f"python={row.python}", "pip", *programs)
     pip = [str(environment / "bin/python"), "-m", "pip", "install", "--quiet", "--root-user-action", "ignore"]
     run(*pip, "--editable", ".[dev]", "--constraint", ".ci/constraints.txt")
     run(*pip, f"django=={row.django}", f"redis=={row.redis_py}", f"psycopg[binary]=={row.psycopg}")
+    stamp.write_text(wanted)
 
 
-def test(row: Row, environment: Path) -> None:
+def test(row: Row, environment: Path, choice: str) -> None:
     programs = environment / "bin"
     redis = programs / f"{row.redis.lower().split()[0]}-server"
     servers = {"DREF_TEST_REDIS_PROGRAM": str(redis), "DREF_TEST_POSTGRES_PROGRAMS": str(programs)}
-    run(str(programs / "python"), "-m", "pytest", *TESTS, *CHOICE, "-n", "4", "--dist", "worksteal", "-q", **servers)
+    options = ["-k", choice, "-n", "4", "--dist", "worksteal", "-q"]
+    run(str(programs / "python"), "-m", "pytest", *TESTS, *options, **servers)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--newest", action="store_true", help="only the last row")
-    rows = table()[-1:] if parser.parse_args().newest else table()
+    parser.add_argument("--newest", action="store_true", help="only the last row, and no trials of servers")
+    parser.add_argument("--install-only", action="store_true", help="make the environments, and run no test")
+    options = parser.parse_args()
+    rows = table()[-1:] if options.newest else table()
     if not shutil.which("micromamba"):
         sys.exit("make compatibility needs micromamba: https://mamba.readthedocs.io")
     failed = []
-    for number, row in enumerate(rows, 1):
+    for row in rows:
         print(f"== {row}", flush=True)
-        environment = ROOT / "build/compatibility" / str(number)
+        environment = ROOT / "build/compatibility" / str(table().index(row) + 1)
         try:
             install(row, environment)
-            test(row, environment)
+            if not options.install_only:
+                test(row, environment, SHORT_CHOICE if options.newest else CHOICE)
         except subprocess.CalledProcessError as error:
             print(error, flush=True)
             failed.append(row)

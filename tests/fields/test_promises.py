@@ -3,8 +3,12 @@
 import pytest
 from django.core.management import call_command
 from django.db import transaction
+from django.forms import modelform_factory
+from django.http import HttpResponse
 
 from dref_django.fields import DRefField
+from dref_django.testing import ManualClock, isolate
+from tests.admin.forms import Form
 from tests.fields.shop.models import Article
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("memory")]
@@ -34,3 +38,16 @@ def test_dumpdata_and_loaddata_carry_the_values(tmp_path):
     call_command("loaddata", tmp_path / "shop.json", verbosity=0)
     article = Article.objects.get()
     assert (article.views.get(), article.reactions.get()) == (5, {"up": 2})
+
+
+def test_edit_in_a_form_keeps_the_time_to_live():
+    clock = ManualClock()
+    with isolate(clock=clock):
+        article = Article.objects.create(title="a")
+        article.label.set("Sale", ttl=60)
+        form_class = modelform_factory(Article, fields=["label"])
+        shown = Form(HttpResponse(f"<form novalidate>{form_class(instance=article)}</form>")).data
+        form_class(shown | {"label": "Big sale"}, instance=article).save()
+        assert article.label.get() == "Big sale"
+        clock.advance(61)
+        assert article.label.get() == ""

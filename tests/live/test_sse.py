@@ -49,8 +49,9 @@ class Events:
                 return message
 
     async def expect(self, type_: str, **fields: Any) -> dict[str, Any]:
-        while (message := await self.hear())["type"] == "ping" != type_:
-            pass
+        async with asyncio.timeout(TIMEOUT):  # each ping would start the wait anew
+            while (message := await self.hear())["type"] == "ping" != type_:
+                pass
         assert {"type": type_, **fields}.items() <= message.items(), message
         return message
 

@@ -32,6 +32,25 @@ def test_renewed_lease_counts_from_the_request_not_from_the_reply(scripted, cloc
         assert held.remaining() == pytest.approx(900 - 200)
 
 
+def test_grant_to_a_waiter_that_took_longer_than_the_lease_is_asked_for_again(scripted, clock):
+    holder = lock("a", ttl=FOR_EVER).acquire()
+    requests = []
+
+    def free_it_and_then_answer_late(commands):
+        if not isinstance(commands[0], Acquire):
+            return
+        requests.append(commands)
+        if len(requests) == 1:
+            lock("a").release(holder)
+        elif len(requests) == 2:
+            clock.advance(101, announce=False)
+
+    scripted.after_send = free_it_and_then_answer_late
+    with lock("a", ttl=100, timeout=PATIENCE) as held:
+        assert held.remaining() == pytest.approx(90)
+    assert len(requests) == 3
+
+
 def test_several_names_are_always_taken_in_the_same_order(scripted):
     names = list("hcfadgbe")
     with lock(*names):

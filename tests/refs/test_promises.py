@@ -1,10 +1,12 @@
-"""Promises of refs that otherwise only a race would test. Here the other writer comes at a fixed moment."""
+"""Promises of refs. Where another writer is needed, it comes at a fixed moment, so that no test depends on a race."""
 
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
+from django.db.transaction import atomic
 
-from dref_django import DRef
+from dref_django import Counter, DRef, transaction
 
 pytestmark = pytest.mark.usefixtures("dref_isolated")
 
@@ -31,6 +33,28 @@ def test_update_loses_nothing_however_often_others_are_first():
         return old + 1
 
     assert ref.update(add_one) == 1001
+
+
+async def test_on_commit_of_an_inner_async_block_that_fails_is_dropped():
+    mails = Counter("mails")
+    async with transaction():
+        mails.on_commit().increment()
+        with suppress(ValueError):
+            async with transaction():
+                mails.on_commit().increment(10)
+                raise ValueError
+    assert await mails.aget() == 1
+
+
+@pytest.mark.django_db(transaction=True)
+def test_on_commit_compares_with_the_value_as_it_was_at_the_call():
+    names = DRef("names", default=list)
+    names.set(["ada"])
+    with atomic():
+        seen = names.get()
+        names.on_commit().compare_and_set(seen, ["bob"])
+        seen.clear()
+    assert names.get() == ["bob"]
 
 
 def in_another_thread(function, *arguments):

@@ -26,6 +26,19 @@ async def test_page_without_tls_is_refused_by_a_site_with_tls():
             pass
 
 
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.usefixtures("default_policy")
+async def test_user_of_a_token_who_is_deleted_loses_the_rights_with_the_next_recheck(limits):
+    limits(RECHECK=0.05)
+    ann = await User.objects.acreate(username="ann", is_staff=True, is_superuser=True)
+    async with Client(ann) as client:
+        await client.expect("hello")
+        await client.watch("views")
+        await client.expect("snapshot")
+        await User.objects.all().adelete()
+        await client.expect("error", code="forbidden", names=["views"])
+
+
 def holding(user):
     """The rights of a page that was rendered for the user of a token, who has no session."""
     rights = HeldRights(AsRendered(), "default", None)

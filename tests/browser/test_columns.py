@@ -66,13 +66,17 @@ class Uvicorn(Server):
         return self.log_tail(100).count("Started server process") == 2
 
 
-@pytest.fixture
-def ticket(django_db_blocker, request, monkeypatch):
-    monkeypatch.setattr(columns, "listed", {})
+@pytest.fixture(autouse=True)
+def _isolated(django_db_blocker):
     with django_db_blocker.unblock(), isolate():
-        track(Ticket, live=COLUMNS)
-        request.getfixturevalue("database")
-        yield Ticket.objects.create()
+        yield
+
+
+@pytest.fixture
+def ticket(database, monkeypatch):  # noqa: F811
+    monkeypatch.setattr(columns, "listed", {})
+    track(Ticket, live=COLUMNS)
+    return Ticket.objects.create()
 
 
 @pytest.fixture

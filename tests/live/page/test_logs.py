@@ -95,8 +95,9 @@ class Page:
         return json.loads(await asyncio.wait_for(self.messages.get(), TIMEOUT))
 
     async def expect(self, type_, **fields):
-        while (message := await self.hear())["type"] == "ping":
-            await self.say("pong", ping=message["ping"])
+        async with asyncio.timeout(TIMEOUT):
+            while (message := await self.hear())["type"] == "ping":
+                await self.say("pong", ping=message["ping"])
         assert {"type": type_, **fields}.items() <= message.items(), message
         return message
 

@@ -34,7 +34,9 @@ def get_asgi_application(websocket_urlpatterns: Iterable[Any] | str = ()) -> App
     the site's own origins. A websocket on any other path is refused with 403.
     """
     django.setup(set_prefix=False)
-    http: Application = _Handler()
+    from .live.shared_renders import SharedRenders
+
+    http: Application = SharedRenders(_Handler())
     if settings.DEBUG and settings.STATIC_URL and apps.is_installed("django.contrib.staticfiles"):
         from django.contrib.staticfiles.handlers import ASGIStaticFilesHandler
 

@@ -1,6 +1,6 @@
 """The tag `dref_block`: a part of a page that is rendered again when one of its refs changes.
 
-It writes two empty `<template>` elements around its content; `dref-block.js` says what is in them.
+It writes two empty `<template>` elements around its content, and a `<link>` before them. `dref-block.js` explains them.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ import hashlib
 import json
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import nullcontext
 from typing import Any, Final, NamedTuple
 
 from django import template
@@ -16,11 +17,13 @@ from django.db.models import Model
 from django.template import Context
 from django.template.base import FilterExpression, Parser, Token, token_kwargs
 from django.utils.html import format_html
-from django.utils.safestring import SafeString
+from django.utils.safestring import SafeString, mark_safe
+from django.utils.translation import get_language
 
 from dref_django.core.addresses import full_path
 from dref_django.core.clock import clock
 from dref_django.core.hooks.current_request import CurrentRequest, served
+from dref_django.live import shared_renders
 from dref_django.live.sources import changed
 from dref_django.logs.log import Log
 from dref_django.logs.pages import log_of, open_name
@@ -29,7 +32,10 @@ from dref_django.refs.in_templates import value_of
 from dref_django.refs.internal import hub_of
 from dref_django.refs.ref import DRef
 
-from .elements import RefArgument, as_ref, carried, warn_once
+from . import shared
+from .arguments import RefArgument, warn_once
+from .columns import Column
+from .elements import as_ref, carried
 from .rights import showing
 
 CLOCK_SKEW: Final = 60.0
@@ -37,22 +43,27 @@ CLOCK_SKEW: Final = 60.0
 
 _IN_COMMENT: Final = {ord("<"): r"\u003c", ord(">"): r"\u003e"}
 """The page keeps a block's state in a comment."""
-_MARKED: Final = '<template data-dref-block="{}"></template>{}<template data-dref-block></template>'
+_MARKED: Final = '{}<template data-dref-block="{}"></template>{}<template data-dref-block></template>'
+_WITNESS: Final = mark_safe("<link data-dref-witness/>")
+"""A browser moves it in front of the block's table. So it outlasts a script that removes the marks, like DataTables."""
 
 
 def dref_block(parser: Parser, token: Token) -> BlockNode:
     """Renders its content again, by a request to the page's own view, when one of the refs or logs has changed.
 
     `key` tells the blocks of a loop apart, where the loop is not over rows. `url` is the path that renders the block;
-    the default is that of the current request.
+    the default is that of the current request. With `shared=True` all pages get one rendering, made for an anonymous
+    visitor.
     """
     _, *bits = token.split_contents()
     refs = []
     while bits and not token_kwargs(bits[:1], parser):
         refs.append(RefArgument(parser.compile_filter(bits.pop(0))))
     options = token_kwargs(bits, parser)
-    if not refs or bits or options.keys() - {"key", "url"}:
-        raise template.TemplateSyntaxError("dref_block takes one or more refs or their names, and then key= or url=.")
+    if not refs or bits or options.keys() - {"key", "url", "shared"}:
+        raise template.TemplateSyntaxError(
+            "dref_block takes one or more refs or their names, and then key=, url= or shared=."
+        )
     rest: list[Any] = [token, *reversed(parser.tokens)]
     content = parser.parse(("enddref_block",))
     parser.delete_first_token()
@@ -96,6 +107,8 @@ class BlockNode(template.Node):
 
     def render(self, context: Context) -> SafeString:
         refs = [_watched(each.resolve(context)) for each in self._refs]
+        if any(isinstance(ref, Column) and not ref.name for ref in refs):
+            raise template.TemplateSyntaxError("dref_block cannot follow a column of a row that is not saved.")
         if not all(ref.name for ref in refs):
             raise template.TemplateSyntaxError(
                 "dref_block got an empty name. Is its variable missing from the context?"
@@ -113,14 +126,19 @@ class BlockNode(template.Node):
         url = _checked(options["url"]) if "url" in options else _url_of(request, serving)
         with showing(context):
             watched = [(ref, carried(ref, prefix=changed.PREFIX, view=url)) for ref in refs]
-        state = {
+        state: dict[str, Any] = {
             "id": _digest(identity),
             "url": url,
             "refs": [{**each, "seen": _version_before(ref, serving)} for ref, each in watched],
             "refresh": refresh,
         }
+        is_shared = bool(options.get("shared")) or shared.is_inside.get()
+        if is_shared and url:
+            state["shared"] = {"signature": shared_renders.sign(url), "language": get_language() or ""}
+        with shared.without_visitor(context) if is_shared else nullcontext():
+            content = self.nodelist.render(context)
         text = json.dumps(state, separators=(",", ":")).translate(_IN_COMMENT)
-        return format_html(_MARKED, text, self.nodelist.render(context))
+        return format_html(_MARKED, "" if refresh else _WITNESS, text, content)
 
 
 def _watched(given: object) -> DRef[Any]:
@@ -159,6 +177,8 @@ def _version_before(ref: DRef[Any], serving: CurrentRequest | None) -> int | Non
 
     The current version would not do. The view may have read its rows before a commit that has raised it since.
     """
+    if isinstance(ref, Column):  # the page compares the digest of its value
+        return None
     if log_of(ref.name) is None:  # the page of a log is no value
         value_of(ref)  # fills the near cache
     near = hub_of(ref).copy_of(ref.name)

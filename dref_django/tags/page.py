@@ -22,6 +22,7 @@ STATES: Final = ("idle", "connecting", "connected", "reconnecting", "stale")
 # rewrite imports: a browser would take an old module from its cache.
 MODULES: Final = ("connection", "elements", "format", "logs", "marks")
 MODULES_ON_DEMAND: Final = ("block", "changes", "chart", "events", "series", "morph", "rights")
+LIBRARIES: Final = {"idiomorph": "vendor/idiomorph/idiomorph.js", "uplot": "vendor/uplot/uPlot.js"}
 
 
 def dref_status(text: str = "", **options: Any) -> SafeString:
@@ -52,6 +53,7 @@ def dref_script(context: Context, nonce: str = "") -> SafeString:
         own["data-dref-events-url"] = root + bounds.events_url
     modules = {name: static(f"dref_django/dref-{name}.js") for name in (*MODULES, *MODULES_ON_DEMAND)}
     own |= {f"data-dref-{name}": address for name, address in modules.items()}
+    own |= {f"data-dref-{name}": static(f"dref_django/{file}") for name, file in LIBRARIES.items()}
     allowed = {} if found is None else {"nonce": found}
     preloads = ([attributes_of({"rel": "modulepreload", "href": modules[name]}, allowed)] for name in MODULES)
     links = format_html_join("", "<link{}>", preloads)

@@ -34,6 +34,8 @@ PROBE = """
 window.busy = 0;
 window.frames_ = [];
 window.waits = [];
+window.warned = [];
+console.warn = (text) => warned.push(text);
 const later = setTimeout;
 window.setTimeout = (call, ms, ...more) => {
   if (call.name !== "refresh") return later(call, ms, ...more);

@@ -16,6 +16,8 @@ from dref_django.live.policy import AsRendered
 from tests.browser.test_blocks import LIVE, STALE, change, pytestmark, rest, site, visit  # noqa: F401
 
 HTMX = '<script src="/npm/htmx.org/dist/htmx.js"></script>'
+HTMX_4 = '<script src="/npm/htmx4/dist/htmx.js"></script>'
+BOTH_HTMX = pytest.mark.parametrize("htmx", [HTMX, HTMX_4], ids=["htmx 2", "htmx 4"])
 ALPINE = '<script defer src="/npm/alpinejs/dist/cdn.js"></script>'
 TURBO = '<script src="/npm/@hotwired/turbo/dist/turbo.es2017-umd.js" data-turbo-eval="false"></script>'
 BOOTSTRAP = (
@@ -63,10 +65,11 @@ def is_visible(selector):
     return f"document.querySelector('{selector}').checkVisibility()"
 
 
+@BOTH_HTMX
 @pytest.mark.parametrize("ids", [True, False], ids=["ids", "no ids"])
-def test_htmx_button_acts_on_its_own_row(desk, visit, ids):
+def test_htmx_button_acts_on_its_own_row(desk, visit, ids, htmx):
     button = '<td><button hx-post="/part/close/{{ n }}" hx-swap="none">Close</button></td>'
-    page = visit(HTMX + table(button, ids))
+    page = visit(htmx + table(button, ids))
     for numbers, clicked in [("432", "4"), ("53", "5"), ("63", "3")]:
         show(desk, page, numbers)
         page.click(f"[data-n='{clicked}'] button")
@@ -76,9 +79,10 @@ def test_htmx_button_acts_on_its_own_row(desk, visit, ids):
     assert not page.complaints
 
 
-def test_rows_that_htmx_loads_are_live(desk, visit):
+@BOTH_HTMX
+def test_rows_that_htmx_loads_are_live(desk, visit, htmx):
     desk.parts["rows"] = rows("<td>{% dref_flag changed %}<div>changed</div>{% enddref_flag %}</td>")
-    page = visit(HTMX + '<table><tbody hx-get="/part/rows" hx-trigger="load"></tbody></table>')
+    page = visit(htmx + '<table><tbody hx-get="/part/rows" hx-trigger="load"></tbody></table>')
     page.wait_for(f"{ROWS} === '321'")
     show(desk, page, "432")
     show(desk, page, "5")
@@ -107,16 +111,17 @@ def test_rows_that_a_turbo_frame_loads_are_live(desk, visit):
     show(desk, page, "4")
 
 
+@BOTH_HTMX
 @pytest.mark.parametrize("target", ["tr", "td"])
-def test_form_that_htmx_has_swapped_in_stays_until_it_is_saved(desk, visit, target):
+def test_form_that_htmx_has_swapped_in_stays_until_it_is_saved(desk, visit, target, htmx):
     swap = f'hx-target="closest {target}" hx-swap="outerHTML"'
     cell = f'<td><button hx-get="/part/edit" {swap}>Edit</button> {{{{ text }}}}</td>'
     form = f'<td><form hx-post="/part/save" {swap}><input name="title"><button>Save</button></form></td>'
     around = '<tr id="t2"><th>2</th>%s</tr>' if target == "tr" else "%s"
     desk.parts = {"edit": around % form, "save": around % "<td>saved</td>"}
-    page = visit(HTMX + table(cell))
+    page = visit(htmx + table(cell))
     page.click("#t2 button")
-    page.wait_for("document.forms[0]")
+    page.wait_for("document.forms.length")
     show(desk, page, "4321", text="second")
     page.click("input")
     page.call("Input.insertText", text="Draft")
@@ -129,10 +134,11 @@ def test_form_that_htmx_has_swapped_in_stays_until_it_is_saved(desk, visit, targ
     page.wait_for(LIVE)
 
 
-def test_what_htmx_has_loaded_into_a_row_stays_until_the_server_changes_that_place(desk, visit):
+@BOTH_HTMX
+def test_what_htmx_has_loaded_into_a_row_stays_until_the_server_changes_that_place(desk, visit, htmx):
     desk.parts["more"] = "loaded"
     lazy = '<td class="lazy" hx-get="/part/more" hx-trigger="load">wait</td>'
-    page = visit(HTMX + table(lazy + '<td class="more" hx-get="/part/more">{{ text }}</td>'))
+    page = visit(htmx + table(lazy + '<td class="more" hx-get="/part/more">{{ text }}</td>'))
     page.click("#t2 .more")
     page.wait_for_text("#t2 .more", "loaded")
     show(desk, page, "432")

@@ -7,7 +7,10 @@
  *   url       of the view that renders it; "" for this page's, null if it cannot be asked again
  *   refs      what is watched (live/sources/changed.py), each with the version `seen` that the block shows; null if unknown
  *   refresh   the token of the request that rendered it
+ *   shared    { signature, language } if all pages get the same rendering (live/shared_renders.py)
+ *   fills     whether the block was alone in its parent element
  *   problem   why it is stale
+ * A <link data-dref-witness> stands before the first mark. In a table the parser moves it in front of the table.
  */
 
 const OPEN = "dref-block ";
@@ -16,6 +19,7 @@ const CLOSE = "/dref-block";
 // Milliseconds.
 const GATHER = 100; // for the rest of a burst
 const SPREAD = 20; // of a random wait, for each page that watches the same
+const SHARED_SPREAD = 0.5;
 const MOST_SPREAD = 10000;
 const PAUSE = 1000; // between two requests, or twice the time that the last one took
 const LONGEST_PAUSE = 30000; // after failures
@@ -28,17 +32,22 @@ const PROBLEMS = {
   failed: "the request for it failed",
   slow: "its view has not answered yet",
   redirected: "its view answered with a redirect",
-  missing: "its view no longer renders it, or its template has changed; load the page again",
+  missing: "its view no longer renders it (if it is shared: for an anonymous visitor), or its template has changed; load the page again",
   cached: "it came from a cache; do not cache the HTML around a block",
   posted: "its page answered a POST, which is not repeated; give the block a url=",
+  private: "it is shared, but its view does not show it to an anonymous visitor; remove shared=True, or give it a public url=",
+  removed: "a script has taken over its rows and removed its marks, as DataTables does; such a table cannot be a block",
 };
 
 const watched = new Map(); // by keyOf(ref): { standIn, stop, heard: { version, cause, pages } }
-const views = new Map(); // by URL: { timer, isBusy, fails, pause, endedAt, wasForEchoes }
+const views = new Map(); // by urlOf(block): { timer, isBusy, fails, pause, endedAt, wasForEchoes }
 const marked = new WeakSet(); // elements that have data-dref-stale from us
 const standIn = document.createElement("div"); // for all blocks, in the page's status
 const held = new Map(); // by element that a refresh has left as it is: { isInUse(), start } of its block
 const heldStandIn = document.createElement("div");
+const owners = new WeakMap(); // by row: the first mark of the block in which it was last seen
+const orphans = new Set(); // tables and rows whose block has lost its marks
+let known = []; // the blocks at the last review, each with its `parent` and `rows`
 let recheck = 0;
 let core;
 let changes; // dref-changes.js
@@ -48,7 +57,11 @@ export function start(given, changesModule) {
   const isText = (node) => node.nodeType === Node.TEXT_NODE;
   const matters = ({ type, target, addedNodes, removedNodes }) =>
     type === "characterData" ? !isText(target) : ![...addedNodes, ...removedNodes].every(isText);
-  const observer = new MutationObserver((records) => records.some(matters) && review());
+  const observer = new MutationObserver((records) => {
+    if (!records.some(matters)) return;
+    doubtRepeatedRows(records);
+    review();
+  });
   observer.observe(document, { childList: true, characterData: true, subtree: true });
   document.addEventListener("visibilitychange", hurry);
   document.addEventListener("htmx:beforeHistorySave", () => changes.unnoted(markWithTemplates));
@@ -73,6 +86,12 @@ function blocksIn(page) {
 }
 
 function markWithComments(page) {
+  for (const witness of [...page.querySelectorAll("link[data-dref-witness]")].reverse()) {
+    const next = witness.nextElementSibling;
+    const table = next?.matches("table") ? next : next?.querySelector("table");
+    if (table && !next.querySelector("template[data-dref-block]")) orphans.add(table);
+    witness.remove();
+  }
   for (const marker of page.querySelectorAll("template[data-dref-block]")) {
     const state = marker.getAttribute("data-dref-block");
     marker.replaceWith(document.createComment(state ? OPEN + state : CLOSE));
@@ -108,16 +127,91 @@ function contentOf({ start, end }) {
   return nodes;
 }
 
+// --- what other scripts do with a block ---
+
+const LISTS = "tbody, ul, ol";
+const rowsOf = (block) => contentOf(block).filter((node) => node.nodeType === Node.ELEMENT_NODE);
+const kindOf = (row) => `${row.localName} ${row.classList[0]}`;
+const isAlone = ({ start, end }) =>
+  !start.previousElementSibling && !end.nextElementSibling && Boolean(start.parentElement?.matches(":not(body, head)"));
+
+/** Takes in the rows that a script has put or moved beside the marks. The fresh rows would else repeat them. */
+function gather(block, partner) {
+  const { start, end, state } = block;
+  const parent = start.parentNode;
+  // A script may have moved the rows before we saw them. Only the page's own view says what else the parent has.
+  const isOwnPage = urlOf(block).split("#")[0] === location.href.split("#")[0];
+  const fills = state.fills || (isOwnPage && isAlone(partner) && partner.start.parentNode.nodeName === parent.nodeName);
+  const ids = new Set(rowsOf(partner).map((row) => row.getAttribute("id")).filter(Boolean));
+  const kinds = new Set([...rowsOf(block), ...rowsOf(partner)].map(kindOf));
+  const taken = new Set(known.filter((each) => each.parent === parent).flatMap(rowsOf));
+  const isRow = (each) => fills && !each.matches("script, template") && (parent.matches(LISTS) || kinds.has(kindOf(each)));
+  const isStray = (each) => !taken.has(each) && (owners.get(each) === start || ids.has(each.getAttribute("id")) || isRow(each));
+  const first = start.nextSibling;
+  for (const row of [...parent.children].filter(isStray)) {
+    const isBefore = start.compareDocumentPosition(row) & Node.DOCUMENT_POSITION_PRECEDING;
+    (parent.moveBefore ?? parent.insertBefore).call(parent, row, isBefore ? first : end);
+  }
+}
+
+/** A script may add a row that a refresh has brought already. The server knows whether there are two. */
+function doubtRepeatedRows(records) {
+  const moved = new Set(records.flatMap(({ removedNodes }) => [...removedNodes]));
+  const isNew = (node) => node.matches && node.isConnected && !moved.has(node) && changes.inserted.has(node);
+  const added = new Set(records.flatMap(({ addedNodes }) => [...addedNodes]).filter(isNew));
+  const nameOf = (row) => row.getAttribute("id") ?? (row.matches("tr, li") ? row.textContent.replace(/\s/g, "") : "");
+  for (const parent of new Set([...added].map((row) => row.parentNode))) {
+    const rows = [...parent.children];
+    const names = new Set(rows.filter((row) => !added.has(row)).map(nameOf).filter(Boolean));
+    if (!rows.some((row) => added.has(row) && names.has(nameOf(row)))) continue;
+    for (const block of known.filter((each) => each.parent === parent || each.rows.some((row) => row.contains(parent)))) {
+      changes.servedChildren.delete(parent);
+      askAgain(block);
+    }
+  }
+}
+
+const askAgain = (block) => save(block, { refs: block.state.refs.map((ref) => ({ ...ref, seen: null })) });
+
+/** Compares the blocks with those of the last review. */
+function noteReplacements(blocks) {
+  const gone = known.filter(({ start, end }) => !start.isConnected || !end.isConnected);
+  for (const block of blocks) {
+    // The answer to a POST has no URL. It keeps that of the block whose place it takes.
+    const { url, shared } = (block.state.url === null && gone.find(({ state }) => state.id === block.state.id)?.state) || {};
+    const refs = block.state.refs.map((ref) => ({ "data-view": url, ...ref }));
+    if (typeof url === "string") save(block, { url, shared, refs });
+    if (block.state.fills === undefined) save(block, { fills: isAlone(block) });
+    Object.assign(block, { parent: block.start.parentNode, rows: rowsOf(block) });
+    for (const row of block.rows) owners.set(row, block.start);
+  }
+  known = blocks;
+  for (const { parent, rows } of gone.filter(({ parent }) => parent.matches?.(LISTS))) {
+    for (const each of [...rows, parent.closest("table.dataTable")]) if (each) orphans.add(each);
+  }
+  const hasBlock = (each) => blocks.some(({ start, rows }) => each.contains(start) || rows.some((row) => row.contains(each)));
+  for (const each of orphans) {
+    if (each.isConnected && !hasBlock(each)) continue;
+    orphans.delete(each);
+    if (each.dataset.drefStale === "removed" && marked.delete(each)) delete each.dataset.drefStale;
+  }
+}
+
+// --- keeping blocks current ---
+
 /** Changes the state. "<" and ">" are escaped as by the server, since the page may be turned into HTML again. */
 function save(block, changes) {
   const text = JSON.stringify(Object.assign(block.state, changes));
   block.start.data = OPEN + text.replaceAll("<", "\\u003c").replaceAll(">", "\\u003e");
 }
 
-/** Always of this origin, whatever the comment says: the answer becomes part of the page. */
-function urlOf({ state: { url } }) {
+/**
+ * Always of this origin, whatever the comment says: the answer becomes part of the page. A shared block needs a request
+ * of its own, so its URL has a fragment.
+ */
+function urlOf({ state: { url, shared } }) {
   if (url === "") return location.href.split("#")[0];
-  return url?.startsWith("/") ? location.origin + url : null;
+  return url?.startsWith("/") ? location.origin + url.split("#")[0] + (shared ? "#shared" : "") : null;
 }
 
 const keyOf = (ref) => `${ref["data-using"]} ${ref.name}`;
@@ -139,6 +233,7 @@ const refsAt = (versions, { state }) =>
 /** Compares the blocks with what was heard: watches their refs, marks them, and plans requests. */
 function review() {
   const blocks = blocksIn(document);
+  noteReplacements(blocks);
   watchAll(new Map(blocks.flatMap(({ state }) => state.refs.map((ref) => [keyOf(ref), ref]))));
   const reasons = new Map(); // by element
   for (const block of blocks) {
@@ -149,13 +244,15 @@ function review() {
     const reason = block.state.problem ?? refused;
     for (const node of contentOf(block)) if (node.dataset) reasons.set(node, reasons.get(node) ?? reason);
   }
+  if ([...orphans].some((each) => !marked.has(each))) console.warn(`dref: a block is stale: ${PROBLEMS.removed}.`, ...orphans);
+  for (const each of orphans) reasons.set(each, "removed");
   for (const [element, reason] of reasons) {
     if (reason) {
       marked.add(element);
       element.dataset.drefStale = reason;
     } else if (marked.delete(element)) delete element.dataset.drefStale;
   }
-  core.markStale(standIn, blocks.map(({ state }) => state.problem).find(Boolean));
+  core.markStale(standIn, orphans.size ? "removed" : blocks.map(({ state }) => state.problem).find(Boolean));
 }
 
 function watchAll(refs) {
@@ -184,7 +281,8 @@ function plan(url, { state }) {
   if (view.timer || view.isBusy || document.hidden) return;
   const pages = Math.max(...state.refs.map((ref) => heardOf(ref)?.pages ?? 1));
   const wait = Math.max(GATHER, view.endedAt + view.pause - performance.now());
-  view.timer = setTimeout(refresh, wait + Math.random() * Math.min(pages * SPREAD, MOST_SPREAD), url, view);
+  const spread = Math.min(pages * (state.shared ? SHARED_SPREAD : SPREAD), MOST_SPREAD);
+  view.timer = setTimeout(refresh, wait + Math.random() * spread, url, view);
 }
 
 /** Ends the long pauses after failures. */
@@ -221,16 +319,19 @@ async function refresh(url, view) {
     return behind.forEach((block) => save(block, { refs: refsAt(versions, block) }));
   }
   view.isBusy = true;
-  const token = Math.random().toString(36).slice(2, 14).padEnd(1, "0");
+  const { shared } = behind[0].state;
+  const token = shared ? sharedToken(blocksOf(url), versions) : Math.random().toString(36).slice(2, 14).padEnd(1, "0");
+  const headers = { "DRef-Refresh": token, ...(shared && { "DRef-Shared": shared.signature, "Accept-Language": shared.language }) };
   const slow = setTimeout(() => failAll(url, "slow"), SLOW);
   try {
-    const [page, { morph }] = await Promise.all([render(url, view, token), core.load("morph")]);
+    const [page, { morph }] = await Promise.all([render(url.split("#")[0], view, headers), core.load("morph")]);
     show(blocksOf(url), blocksIn(page), { token, versions, morph });
     view.fails = 0;
-    document.dispatchEvent(new CustomEvent("dref:refresh", { detail: { url } }));
+    document.dispatchEvent(new CustomEvent("dref:refresh", { detail: { url: url.split("#")[0] } }));
   } catch (error) {
     view.fails++;
-    failAll(url, error.problem ?? "failed", error.message);
+    const needsUser = shared && (error.problem === "redirected" || [401, 403].includes(error.status));
+    failAll(url, needsUser ? "private" : (error.problem ?? "failed"), error.message);
   }
   clearTimeout(slow);
   const endedAt = performance.now();
@@ -239,32 +340,38 @@ async function refresh(url, view) {
   review();
 }
 
-const problem = (name, message = "") => Object.assign(new Error(message), { problem: name });
+/** The same on all pages that have heard of the same changes. Versions are times, so nobody can ask for the next one. */
+function sharedToken(blocks, versions) {
+  const keys = new Set(blocks.flatMap(({ state }) => state.refs.map(keyOf)));
+  return [...keys].reduce((sum, key) => sum + BigInt(versions.get(key) ?? 0), 0n).toString(36);
+}
+
+const problem = (name, message = "", status = 0) => Object.assign(new Error(message), { problem: name, status });
 
 /** The view's answer as nodes. In a document, rows without their table would lose their tags, as a partial has them. */
-async function render(url, view, token) {
+async function render(url, view, headers) {
   if (!view.isPartial) {
-    const page = await download(url, token, "document");
+    const page = await download(url, headers, "document");
     view.isPartial = !page.doctype && Boolean(page.querySelector(":is(head, body) > template[data-dref-block]"));
     if (!view.isPartial) return page;
   }
   const partial = document.createElement("template");
-  partial.innerHTML = await download(url, token, "text");
+  partial.innerHTML = await download(url, headers, "text");
   return partial.content;
 }
 
 /** Not fetch(): under Trusted Types only XMLHttpRequest turns an answer into a document without a policy. */
-function download(url, token, responseType) {
+function download(url, headers, responseType) {
   return new Promise((resolve, reject) => {
     const request = Object.assign(new XMLHttpRequest(), { responseType, timeout: TIMEOUT });
     request.open("GET", url);
     request.setRequestHeader("Accept", "text/html");
     request.setRequestHeader("Cache-Control", "no-cache");
-    request.setRequestHeader("DRef-Refresh", token);
+    for (const [name, value] of Object.entries(headers)) request.setRequestHeader(name, value);
     request.onloadend = () => {
       const { status, response, responseURL } = request;
       if (status && responseURL !== new URL(url).href) reject(problem("redirected", responseURL));
-      else if (status !== 200 || !response) reject(problem("failed", `status ${status}`));
+      else if (status !== 200 || !response) reject(problem("failed", `status ${status}`, status));
       else resolve(response);
     };
     request.send();
@@ -300,7 +407,7 @@ function reviewHeld() {
     if (isInUse()) continue;
     release(element);
     const block = blocksIn(document).find((each) => each.start === start);
-    if (block) save(block, { refs: block.state.refs.map((ref) => ({ ...ref, seen: null })) });
+    if (block) askAgain(block);
   }
   core.markStale(heldStandIn, held.size > 0 && "held");
   clearTimeout(recheck);
@@ -325,8 +432,9 @@ function show(old, fresh, { token, versions, morph }) {
   }
   for (const [block, partner] of pairs) {
     if (partner?.state.refresh === token) {
+      changes.unnoted(() => gather(block, partner));
       replaceContent(block, contentOf(partner), morph);
-      save(block, { refs: partner.state.refs, problem: undefined });
+      save(block, { refs: partner.state.refs, shared: partner.state.shared, problem: undefined });
     } else if (isBehind(block)) {
       save(block, { refs: refsAt(versions, block) }); // it is asked for again with the next change
       fail(block, partner ? "cached" : "missing");

@@ -22,7 +22,7 @@ const typed = new WeakSet(); // fields with text that was not sent yet
 const sent = new WeakSet();
 
 const isOurs = (node) => node.matches?.("dref-value, dref-chart, dref-status, dref-progress, dref-progress > progress");
-const isMarker = (node) => node.nodeType === Node.COMMENT_NODE || node.matches?.("template[data-dref-block]");
+const isMarker = (node) => node.nodeType === Node.COMMENT_NODE || node.matches?.("template[data-dref-block], link[data-dref-witness]");
 
 function note(records) {
   for (const record of records) {
@@ -100,7 +100,7 @@ function noteSending({ target }) {
 }
 
 document.addEventListener("input", noteTyping, true);
-for (const type of ["submit", "htmx:beforeSend"]) document.addEventListener(type, noteSending, true);
+for (const type of ["submit", "htmx:beforeSend", "htmx:before:request"]) document.addEventListener(type, noteSending, true);
 
 // htmx gives new elements the attributes of the old ones for a moment, for CSS transitions.
 document.addEventListener("htmx:load", ({ target }) => {

@@ -1,6 +1,8 @@
 /* dref-chart.js: what <dref-chart> draws. dref.js loads it when there is one on the page. Apache-2.0; uPlot is MIT. */
 
-import uPlot from "./vendor/uplot/uPlot.js";
+// The page has the library's address, which may contain a hash.
+const named = document.querySelector("script[data-dref-uplot]")?.dataset.drefUplot;
+const { default: uPlot } = await import(named ?? "./vendor/uplot/uPlot.js");
 
 const UNITS = { "": 1, ms: 0.001, s: 1, m: 60, h: 3600, d: 86400, w: 604800, y: 31536000 };
 const POINTS = 600; // the window is cut into so many pieces; of the changes within one the last counts

@@ -1,7 +1,7 @@
 /* dref-elements.js: the elements that the template tags write. dref.js loads it. Apache-2.0. */
 
 const TEXT = { childList: true, characterData: true, subtree: true };
-const BLOCK = "template[data-dref-block]";
+const BLOCK = "template[data-dref-block], link[data-dref-witness]";
 const DECIMAL = /^-?\d+(\.\d+)?(e[-+]?\d+)?$/i;
 
 const WORDS = {
@@ -139,7 +139,7 @@ export function define(core, OPTIONS) {
     }
 
     restore() {
-      const state = status.state === "connected" && status.stale ? "stale" : status.state;
+      const state = ["connected", "idle"].includes(status.state) && status.stale ? "stale" : status.state;
       const since = new Intl.DateTimeFormat(language(), { timeStyle: "medium" }).format(status.since);
       const text = (this.getAttribute(state) ?? WORDS[state]).replace("{since}", since);
       if (this.textContent === text && this.dataset.state === state) return;

@@ -1,12 +1,15 @@
 /* dref-morph.js: changes a part of the page into its new HTML, and keeps what the visitor has done there. Apache-2.0.
  *
  * Elements that stay are changed in place, by Idiomorph, so they keep their focus and scroll position. Two rules:
- *   1. What a script has changed stays, until the server changes the same attribute or children.
+ *   1. What a script has changed stays, until the server changes the same attribute or children. A control whose
+ *      widget goes is plain again, so that the script can start the widget anew.
  *   2. What the visitor has opened or is writing in stays, whatever the server says. If the new HTML has no place for
  *      it, its row is held: left as it is for now.
  */
 
-import { Idiomorph } from "./vendor/idiomorph/idiomorph.js";
+// The page has the library's address, which may contain a hash.
+const named = document.querySelector("script[data-dref-idiomorph]")?.dataset.drefIdiomorph;
+const { Idiomorph } = await import(named ?? "./vendor/idiomorph/idiomorph.js");
 
 const KEY = "dref-key:"; // begins the ids that controls and rows have during a change
 const CONTROLS = "input:not([type=hidden]), textarea, select";
@@ -42,6 +45,7 @@ export function morph(old, fresh, end, changes) {
     const held = toHold(used, old, partners, changes);
     const staying = new Set([...partners.values(), ...held.keys(), ...added]);
     const wanted = new Set(partners.values());
+    if (old.some((node) => !staying.has(node) && isElement(node) && changes.inserted.has(node))) makePlain(old, changes);
     for (const node of old) if (!staying.has(node)) node.remove();
     let place = old.find((node) => staying.has(node)) ?? end;
     for (const node of fresh) {
@@ -116,12 +120,17 @@ function mergeAttributes(element, fresh, { servedAttributes, isInUse }) {
 }
 
 /** Whether a script has changed the children, as when htmx fills a cell, and the server has changed nothing. */
-function keepsChildren(element, fresh, { servedChildren }) {
-  const before = servedChildren.get(element);
+function keepsChildren(element, fresh, changes) {
+  const before = changes.servedChildren.get(element);
   const isSame = (node, at) => node.isEqualNode(fresh.childNodes[at]);
   const isKept = before?.length === fresh.childNodes.length && before.every(isSame);
-  if (!isKept) servedChildren.delete(element);
+  if (!isKept && changes.servedChildren.delete(element)) makePlain(before, changes);
   return isKept;
+}
+
+/** A widget hides its control and stands beside or around it. When it goes, the control must not stay hidden. */
+function makePlain(siblings, { forget }) {
+  for (const node of siblings) if (node.matches?.("input, textarea, select")) forget(node);
 }
 
 function copyAttributes(element, fresh) {

@@ -1,0 +1,139 @@
+"""Answers all refreshes of a shared block with one rendering per change, which is made for an anonymous visitor.
+
+The page's header DRef-Refresh says which versions it has heard of, so equal requests can get the same answer. The view
+sees only the headers in `PASSED`, and they are all part of the key. So a rendering cannot contain anything personal.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, NamedTuple
+from urllib.parse import unquote, urlsplit
+
+from django.conf import settings
+from django.core import signing
+from django.core.handlers.asgi import get_script_prefix
+
+logger = logging.getLogger("dref_django")
+
+_OF_THE_SITE: Final = (b"host", b"x-forwarded-host", b"x-forwarded-port", b"x-forwarded-proto")
+PASSED: Final = (*_OF_THE_SITE, b"accept", b"accept-encoding", b"accept-language", b"dref-refresh")
+NO_ADDRESS: Final = ("0.0.0.0", 0)  # noqa: S104 -- much middleware needs some REMOTE_ADDR
+
+KEEP: Final = 30.0
+"""Seconds for which a rendering answers. Pages spread their requests over 10 s at most."""
+KEEP_FAILURE: Final = 1.0
+TIMEOUT: Final = 60.0
+MOST_RENDERINGS: Final = 1000
+MOST_BYTES: Final = 32 * 2**20
+"""Of all renderings together. The oldest go first."""
+LARGEST: Final = 4 * 2**20
+
+_SALT: Final = "dref_django.live.shared_renders"
+
+
+def sign(url: str) -> str:
+    """Proves that a template shares this path. Else a client could run any view without showing its own address."""
+    return signing.Signer(salt=_SALT).signature(unquote(urlsplit(url).path))
+
+
+def _is_signed(scope: Any, signature: str) -> bool:
+    for path in (scope["path"], get_script_prefix(scope).removesuffix("/") + scope["path"]):
+        try:
+            signing.Signer(salt=_SALT).unsign(f"{path}:{signature}")
+        except signing.BadSignature:
+            continue
+        return True
+    return False
+
+
+class _Answer(NamedTuple):
+    status: int
+    headers: list[tuple[bytes, bytes]]
+    body: bytes
+
+
+def _failure(status: int) -> _Answer:
+    return _Answer(status, [(b"cache-control", b"no-store"), (b"content-type", b"text/html")], b"")
+
+
+class SharedRenders:
+    """An ASGI application around Django's. Other requests pass through."""
+
+    def __init__(self, http: Callable[[Any, Any, Any], Awaitable[None]]) -> None:
+        self._http = http
+        self._answers: dict[object, asyncio.Task[_Answer]] = {}
+        self._sizes: dict[object, int] = {}
+        """Of the finished answers, the oldest first."""
+
+    async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
+        signature = next((value for name, value in scope.get("headers", ()) if name == b"dref-shared"), None)
+        if signature is None or scope["method"] != "GET":
+            return await self._http(scope, receive, send)
+        if _is_signed(scope, signature.decode("latin-1")):
+            answer = await asyncio.shield(self._answer_to(scope))  # a page that leaves must not end it for the others
+        else:
+            answer = _failure(400)
+        await send({"type": "http.response.start", "status": answer.status, "headers": list(answer.headers)})
+        await send({"type": "http.response.body", "body": answer.body})
+
+    def _answer_to(self, scope: Any) -> asyncio.Task[_Answer]:
+        secure = (settings.SECURE_PROXY_SSL_HEADER or [""])[0].removeprefix("HTTP_").replace("_", "-").lower().encode()
+        headers = sorted((name, value) for name, value in scope["headers"] if name in PASSED or name == secure)
+        kept = {name: scope[name] for name in ("scheme", "root_path", "path", "query_string") if name in scope}
+        loop = asyncio.get_running_loop()
+        key = loop, *kept.values(), *headers
+        if key not in self._answers:
+            server = {name: scope[name] for name in ("asgi", "http_version", "server") if name in scope}
+            anonymous = {**kept, **server, "type": "http", "method": "GET", "headers": headers, "client": NO_ADDRESS}
+            # In an empty context: an outer middleware may have put the first visitor into a context variable.
+            self._answers[key] = loop.create_task(self._render_and_keep(key, anonymous), context=contextvars.Context())
+        return self._answers[key]
+
+    async def _render_and_keep(self, key: object, scope: Any) -> _Answer:
+        try:
+            answer = await self._render(scope)
+        except Exception:
+            logger.exception("dref: the shared block of %r cannot be rendered", scope["path"])
+            answer = _failure(500)
+        self._sizes[key] = len(answer.body)
+        while len(self._sizes) > MOST_RENDERINGS or sum(self._sizes.values()) > MOST_BYTES:
+            self._forget(next(iter(self._sizes)))
+        asyncio.get_running_loop().call_later(KEEP if answer.status == 200 else KEEP_FAILURE, self._forget, key)
+        return answer
+
+    def _forget(self, key: object) -> None:
+        if self._sizes.pop(key, None) is not None:
+            del self._answers[key]
+
+    async def _render(self, scope: Any) -> _Answer:
+        request: asyncio.Queue[Any] = asyncio.Queue()
+        request.put_nowait({"type": "http.request"})
+        start: dict[str, Any] = {}
+        body = bytearray()
+
+        async def collect(message: Any) -> None:
+            if message["type"] == "http.response.start":
+                start.update(message)
+            body.extend(message.get("body", b""))
+            if len(body) > LARGEST:
+                request.put_nowait({"type": "http.disconnect"})
+                await asyncio.Future()  # until Django cancels the response
+
+        async with asyncio.timeout(TIMEOUT):
+            await self._http(scope, request.get, collect)
+        if len(body) > LARGEST:
+            raise ValueError(f"its page has more than {LARGEST} bytes; give the block the url= of a smaller one")
+        if start["status"] != 200:
+            text = (
+                "dref: the view of %r answered the refresh of a shared block with status %d. That request has no "
+                "cookies and no user. Give the block the url= of a public view, or remove shared=True"
+            )
+            logger.warning(text, scope["path"], start["status"])
+            return _failure(start["status"] if start["status"] >= 400 else 403)  # a browser would follow a redirect
+        # No proxy may keep it: it would take this page for the one of the visitor whose cookie the request had.
+        headers = [each for each in start["headers"] if each[0].lower() not in (b"set-cookie", b"cache-control")]
+        return _Answer(200, [*headers, (b"cache-control", b"no-store")], bytes(body))

@@ -3,6 +3,8 @@
 The rows are in PostgreSQL. The peer of `track()` is what projects write by hand: a receiver of `post_save` that
 increments a counter at the commit. The page is open in a headless Chromium, and its block counts the rows.
 
+The last table is that of `block_crowds`: what a commit costs with many open pages.
+
 Needs chromium, as `make browser` does.
 """
 
@@ -14,7 +16,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from benchmarks import harness
+from benchmarks import block_crowds, harness
 
 ROWS: Final = 1000
 SETTLE: Final = 2.5
@@ -48,6 +50,7 @@ def main() -> None:
         "create(), each its own commit": partial(_create, tracked),
     }
     _count_requests(tracked, changed, ways)
+    block_crowds.main()
 
 
 def _model(name: str) -> Any:

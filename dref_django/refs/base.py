@@ -413,7 +413,7 @@ def checked_default(kind: type[T], default: T) -> T:
 
 def checked_amount(name: str, amount: Any) -> int:
     """Returns `amount` if it is a signed 64-bit integer, else raises `InvalidValue` or `CounterOverflow`."""
-    if isinstance(amount, bool) or not isinstance(amount, int):
+    if type(amount) is not int and (isinstance(amount, bool) or not isinstance(amount, int)):
         raise InvalidValue(f"{name!r} can only be changed by integers, not by {amount!r}")
     if not INT_MIN <= amount <= INT_MAX:
         raise CounterOverflow(f"{name!r}: {amount} does not fit in a signed 64-bit integer; it was not changed")

@@ -111,9 +111,8 @@ class _Integer(DRef[int], Generic[N]):
     def _add(
         self, amount: int, floor: int | None = None, ceiling: int | None = None, ttl: Duration | None = None
     ) -> Flow[N]:
-        """Checks the arguments now, and returns the recipe."""
-        if type(amount) is not int or not INT_MIN <= amount <= INT_MAX:  # saves the call for nearly all amounts
-            checked_amount(self.name, amount)
+        """Checks the name and the arguments now, and returns the recipe."""
+        checked_amount(self.name, amount)
         if floor is None and ceiling is None and ttl is None:
             return self._count(amount)
         for option, bound in (("floor", floor), ("ceiling", ceiling)):

@@ -21,6 +21,7 @@ from dref_django import (
     transaction,
 )
 from dref_django.core.commands import INT_MAX, Read
+from dref_django.fields import UnsavedRow
 from tests.fields.shop.models import Article
 from tests.support.kinds import installed, make
 
@@ -197,6 +198,13 @@ def test_counter_fields_take_the_same_options(dref_clock, call):
     assert call(article.score, "increment", ceiling=2, ttl=60) == 2
     dref_clock.advance(61)
     assert article.score.get() == 1
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("options", [{}, {"ttl": 60}])
+def test_an_unsaved_row_is_refused_at_the_call_and_not_at_the_commit(dref_clock, options):
+    with atomic(), pytest.raises(UnsavedRow):
+        Article().stock.on_commit().increment(**options)
 
 
 class TestSignature:

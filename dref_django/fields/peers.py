@@ -74,16 +74,15 @@ class SharedValues:
         self._rows = rows
         self._reads_singly = False
 
-    def current(self, row: models.Model) -> Value | None:
+    def current(self, key: Key) -> Value | None:
         """Returns the row's value, unless it has to be read."""
-        value = self.values.get(key_of(row))
+        value = self.values.get(key)
         if value is None or self._hub.recent.outdates(value.name, value.read):
             return None
         return value if self.backend.clock.monotonic() < value.until else None
 
-    def read(self, row: models.Model, name: str) -> Flow[Data | None]:
+    def read(self, key: Key, name: str) -> Flow[Data | None]:
         """Reads the row's ref, whose name is given, with those of all peers that have no current value."""
-        key = key_of(row)
         if not self._reads_singly:
             # Tasks that ask while this read is under way, as in `gather()`, must not each read all rows.
             self._reads_singly = True
@@ -98,15 +97,15 @@ class SharedValues:
                 self._reads_singly = is_damaged
         return (yield from self._fetch({key: name}))[key]
 
-    def read_for_page(self, row: models.Model, name: str) -> Data | None:
+    def read_for_page(self, key: Key, name: str) -> Data | None:
         """Like `read`, but waits only briefly. While the back end is away, returns the last data seen, or None."""
         if not self._hub.has_given_up(name):
             try:
-                return run(self.read(row, name), self._send_briefly)
+                return run(self.read(key, name), self._send_briefly)
             except Unavailable as error:
                 self._hub.give_up(name, error)
         entry = self._hub.entries.get(name)
-        last = (entry and entry.near) or self.values.get(key_of(row))
+        last = (entry and entry.near) or self.values.get(key)
         return None if last is None else last.data
 
     def _send_briefly(self, reads: Any) -> Any:
@@ -125,9 +124,12 @@ class SharedValues:
         namer = cache(self._field.pattern.namer)
         for reference in self._rows:
             row = reference()
-            if row is not None and row.pk is not None and self.current(row) is None:
+            if row is None:
+                continue
+            key = key_of(row)
+            if key[0] is not None and self.current(key) is None:
                 with suppress(InvalidName):  # that row raises it when it is asked
-                    names[key_of(row)] = namer(self._field.database_of(row))(row.pk)
+                    names[key] = namer(self._field.database_of(row))(key[0])
         return names
 
     def _fetch(self, names: dict[Key, str]) -> Flow[dict[Key, Data | None]]:

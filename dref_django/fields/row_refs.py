@@ -145,15 +145,18 @@ class RowRef(DRef[T]):
             return self._field.decode(note.data)
         if note is not None:
             return cast("T", note.value)
-        if self._is_unsaved():
-            return self._field.decode(None)
-        if (shared := self._shared()) is not None and (value := shared.current(self._row)) is not None:
-            return self._field.decode(value.data)
-        return UNSET
+        shared = self._shared()
+        if shared is None:
+            return self._field.decode(None) if self._is_unsaved() else UNSET
+        value = shared.current(self._key())
+        return UNSET if value is None else self._field.decode(value.data)
+
+    def _key(self) -> row_state.Key:
+        return self._pk, self._row._state.db
 
     def _shared(self) -> peers.SharedValues | None:
         """The values that the row reads with its peers. None if it reads alone."""
-        if self._row is None or self._waiting() is not None:
+        if self._row is None or self._pk is None or self._row._state.adding or self._waiting() is not None:
             return None
         return peers.shared_values(self._row, self._field)
 
@@ -161,7 +164,8 @@ class RowRef(DRef[T]):
         shared = self._shared()
         if shared is None:
             return (yield from self._now())
-        return self._field.decode((yield from shared.read(self._row, self.name)))
+        data = yield from shared.read(self._key(), self.name)
+        return self._field.decode(data)
 
     def _value_for_page(self) -> T:
         """For `in_templates.value_of`. A row that was loaded alone uses the near cache, as a ref without a row does."""
@@ -171,7 +175,7 @@ class RowRef(DRef[T]):
         shared = self._shared()
         if shared is None:
             return cast("T", peek_briefly(self))
-        return self._field.decode(shared.read_for_page(self._row, self.name))
+        return self._field.decode(shared.read_for_page(self._key(), self.name))
 
     def __str__(self) -> str:
         value = self.loaded

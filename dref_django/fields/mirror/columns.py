@@ -15,8 +15,6 @@ from dref_django.backends import settings as conf
 from dref_django.fields import row_state
 from dref_django.fields.row_state import Edited, Staged
 
-from .queries import ColumnByOwnName
-
 if TYPE_CHECKING:
     from dref_django.fields.definitions import DRefField
 
@@ -43,10 +41,13 @@ class _Kept:
         return field.get_default() if self.columns is None else self.columns.first_value(model_instance)
 
     def get_col(self, alias: str, output_field: Any = None) -> Any:
+        """In a project's tests, this name gets the current column, too; see `queries.py`."""
         field: Any = self
-        if self.columns is not None and conf.is_replaced_in_tests():
-            return ColumnByOwnName(alias, field, output_field)
-        return models.Field.get_col(field, alias, output_field)
+        if self.columns is None or not conf.is_replaced_in_tests():
+            return models.Field.get_col(field, alias, output_field)
+        column: Any = self.columns.field.get_col(alias)
+        column.has_own_name = True
+        return column
 
 
 class MirroredInteger(_Kept, _BigInteger):

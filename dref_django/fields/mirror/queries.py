@@ -11,10 +11,12 @@ from django.db.models.expressions import Col
 from dref_django import backends
 from dref_django.backends import settings as conf
 
+from .columns import Columns
+from .comparison import Comparison, MirrorSource
+from .writer import ColumnWriter
+
 if TYPE_CHECKING:
     from dref_django.fields.definitions import DRefField
-
-    from .columns import Columns
 
 
 def column_of(field: DRefField[Any], alias: str, output_field: Any = None) -> Col:
@@ -45,27 +47,18 @@ class _MissingColumn(Col):
 class _CurrentColumn(Col):
     """In a project's tests no flusher runs, since its thread would not see their rows. Each query does its work."""
 
+    has_own_name = False
+    """It is called `score_mirror`: by django-filter, but also by each query that loads or saves a row."""
+
     def as_sql(self, compiler: Any, connection: Any) -> Any:
-        if self._is_compared(compiler):
+        is_past_select_list = compiler.select is not None  # so this is a filter or an ordering
+        if is_past_select_list or not self.has_own_name:
             target: Any = self.target
             _bring_up_to_date(target.columns, connection)
         return super().as_sql(compiler, connection)
 
-    def _is_compared(self, compiler: Any) -> bool:
-        return True
-
-
-class ColumnByOwnName(_CurrentColumn):
-    """`score_mirror` in tests, as django-filter names it. Loading or saving a row must not compare the whole table."""
-
-    def _is_compared(self, compiler: Any) -> bool:
-        return compiler.select is not None  # the SELECT list is done, so this is a filter or an ordering
-
 
 def _bring_up_to_date(columns: Columns, connection: Any) -> None:
-    from .comparison import Comparison, MirrorSource  # they import this module
-    from .writer import ColumnWriter
-
     backend = backends.get_backend(columns.field.ref_using)
     source = MirrorSource(columns, [connection.alias])
     comparison = Comparison(backend, source, connection.alias, reset_missing=True)

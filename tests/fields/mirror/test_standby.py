@@ -66,6 +66,8 @@ class TestInTheTestsOfAProject:
         assert [row.double for row in Article.objects.annotate(double=F("score") * 2).order_by("pk")] == [200, 2, 40]
         rows[1].score.set(50)
         assert Article.objects.filter(score_mirror__gte=50).count() == 2
+        rows[2].score.set(500)
+        assert Article.objects.order_by("-score_mirror")[0].title == "c"
         rows[2].hot.set(True)
         assert Article.objects.filter(hot=True).update(title="hot") == 1
 

@@ -19,7 +19,7 @@ NAMING = re.compile(
 def test_every_group_that_the_source_names_has_a_row():
     source = "".join(path.read_text() for path in Path(dref_django.__file__).parent.rglob("*.py"))
     named = {"dref." + "".join(found).removeprefix("dref.") for found in NAMING.findall(source)}
-    only_watched = {"dref.changed", "dref.flag", "dref.part"}
+    only_watched = {"dref.changed", "dref.column", "dref.flag", "dref.part"}
     assert (named - only_watched) | {"dref.logs", "dref.logs.consumed"} == set(GROUPS)
 
 

@@ -1,7 +1,7 @@
 """Runs the exit hooks when a child of `multiprocessing` gets SIGTERM, as from `Pool.__exit__` or hypercorn's master.
 
-A handler in Python waits for a running call in C to return. So a child gets ours only with its first thread of ours:
-until then it has nothing to write or release, and the signal kills it at once.
+A child gets our handler only with its first thread of ours. Until then it has nothing to write or release, and the
+signal kills it at once. With the handler it still dies of the signal, unless a call in C keeps the GIL for ever.
 """
 
 from __future__ import annotations
@@ -9,57 +9,91 @@ from __future__ import annotations
 import multiprocessing
 import os
 import signal
+import socket
 import sys
 import threading
+import time
 from contextlib import suppress
+from functools import cache
 from typing import Any, Final
 
 from . import lifecycle
 
 GRACE: Final = 2.0
 """Seconds for which the main thread may unwind. It may also catch the `SystemExit` and go on, or wait for others."""
+REPEAT: Final = 0.05
+"""Seconds after which the signal is sent again if the handler has not run."""
 
 _is_terminated = False
-_pending_call: Any = None
-"""Keeps the function alive that C will call."""
+_wakeup_fd = -1
+_forking = threading.local()
 
 
 def handle_in_child() -> None:
     """Gives a child of `multiprocessing` our handler for SIGTERM, unless it has one. Any thread may call it."""
-    if multiprocessing.parent_process() is None or signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
+    is_child = hasattr(os, "fork") and multiprocessing.parent_process() is not None  # Windows sends no signal
+    if not is_child or signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
         return
     try:
         _install()
-    except ValueError:  # only the main thread can set a handler
-        _install_on_main_thread()
+    except ValueError:  # only the main thread can set a handler, and only the C API can ask it to
+        with suppress(ImportError, AttributeError):
+            import ctypes
+
+            ctypes.pythonapi.Py_AddPendingCall(_install_for_c(), None)
 
 
-def _install_on_main_thread() -> None:
-    """Python has this only in its C API. The main thread makes the call before its next instruction."""
-    global _pending_call
-    with suppress(ImportError, AttributeError):  # a build without ctypes
-        import ctypes
+@cache
+def _install_for_c() -> Any:
+    import ctypes
 
-        _pending_call = _pending_call or ctypes.PYFUNCTYPE(ctypes.c_int, ctypes.c_void_p)(_install)
-        ctypes.pythonapi.Py_AddPendingCall(_pending_call, None)
+    return ctypes.PYFUNCTYPE(ctypes.c_int, ctypes.c_void_p)(_install)
 
 
 def _install(_: object = None) -> int:
-    if signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
-        signal.signal(signal.SIGTERM, _terminate)
+    global _wakeup_fd
+    if signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
+        return 0
+    signal.signal(signal.SIGTERM, _terminate)
+    _block_around_forks()
+    with suppress(OSError, RuntimeError):  # no descriptor or thread is left, which must not fail the caller
+        reader, writer = socket.socketpair()
+        writer.setblocking(False)
+        threading.Thread(target=_watch, args=[reader], name="dref-sigterm", daemon=True).start()
+        _wakeup_fd = writer.detach()
+        if (other := signal.set_wakeup_fd(_wakeup_fd, warn_on_full_buffer=False)) != -1:
+            signal.set_wakeup_fd(other)  # of an event loop, which wakes the main thread itself
     return 0
 
 
 def _terminate(number: int, frame: object) -> None:
     """The hooks cannot run here: the interrupted code may hold a mutex that they need."""
     global _is_terminated
-    if _is_terminated:  # a parent may send it again
+    if _is_terminated:
         return
     _is_terminated = True
     with suppress(RuntimeError):  # no thread starts while the interpreter exits
         threading.Thread(target=_end_and_die, name="dref-exit", daemon=False).start()
     if not lifecycle.is_exiting():
         sys.exit(128 + number)
+
+
+def _watch(reader: socket.socket) -> None:
+    """Repeats SIGTERM until the handler has run.
+
+    Python misses a signal that arrives just before the main thread blocks, as an idle worker of a pool does for good.
+    """
+    with reader:
+        reader.setblocking(True)
+        for numbers in iter(lambda: reader.recv(64), b""):
+            if signal.SIGTERM not in numbers or signal.getsignal(signal.SIGTERM) is not _terminate:
+                continue
+            for _ in range(round(GRACE / REPEAT)):
+                time.sleep(REPEAT)
+                if not _is_terminated:
+                    os.kill(os.getpid(), signal.SIGTERM)
+            if not _is_terminated:  # the main thread is in a call in C
+                _end_and_die()
 
 
 def _end_and_die() -> None:
@@ -75,12 +109,24 @@ def _end_and_die() -> None:
         os._exit(128 + signal.SIGTERM)
 
 
-def _after_fork() -> None:
-    global _is_terminated
-    _is_terminated = False
-    if signal.getsignal(signal.SIGTERM) is _terminate:
-        with suppress(ValueError):  # after a fork in C, any thread may run this hook
+@cache
+def _block_around_forks() -> None:
+    """A new child must not get SIGTERM before it has dropped our handler: it would survive, and tell our watcher."""
+
+    def block() -> None:
+        _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+
+    def unblock() -> None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, _forking.mask)
+
+    def start_anew() -> None:
+        global _is_terminated, _wakeup_fd
+        if signal.getsignal(signal.SIGTERM) is _terminate:
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        if (other := signal.set_wakeup_fd(-1)) != _wakeup_fd:
+            signal.set_wakeup_fd(other)
+        _is_terminated = False
+        _wakeup_fd = -1
+        unblock()
 
-
-lifecycle.register(lifecycle.Stage.PROCESS, after_fork=_after_fork)
+    os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=start_anew)

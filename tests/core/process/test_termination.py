@@ -13,7 +13,7 @@ from tests.support.processes import ROOT
 pytestmark = pytest.mark.trial
 
 PROGRAM = """
-import multiprocessing, signal, sys, threading, time
+import ctypes, multiprocessing, signal, sys, threading, time
 from concurrent.futures import ThreadPoolExecutor
 import django
 from django.conf import settings
@@ -93,10 +93,33 @@ def test_a_child_cleans_up_and_dies_of_the_signal_whatever_it_is_doing(run):
             threading.Thread(target=time.sleep, args=[FOR_EVER]).start()
             rows.increment(), ready.set()
 
-        for work in (holds_a_lock, catches_everything, leaves_a_thread):
+        def waits_in_c(ready):
+            mutex, libc = ctypes.create_string_buffer(128), ctypes.CDLL(None)
+            rows.increment(), libc.pthread_mutex_lock(mutex), threading.Timer(0.1, ready.set).start()
+            libc.pthread_mutex_lock(mutex)
+
+        for work in (holds_a_lock, catches_everything, leaves_a_thread, waits_in_c):
             assert terminated(work) == -signal.SIGTERM, work
         with lock("import", timeout=0):
-            assert rows.get() == 3
+            assert rows.get() == 4
+    """)
+
+
+def test_a_signal_that_does_not_wake_the_main_thread_is_repeated(run):
+    """As when it arrives just before that thread blocks."""
+    run("""
+        def waits():
+            rows.increment()
+            threading.Timer(0.1, signal.raise_signal, [signal.SIGTERM]).start()
+            try:
+                multiprocessing.Semaphore(0).acquire()
+            finally:
+                rows.increment()
+
+        termination.GRACE = PATIENCE
+        child = multiprocessing.get_context("fork").Process(target=waits)
+        child.start(), child.join(PATIENCE), child.kill()
+        assert (child.exitcode, rows.get()) == (-signal.SIGTERM, 2)
     """)
 
 
@@ -109,6 +132,9 @@ def test_other_children_are_terminated_as_before(run):
         def has_a_child(ready):
             rows.increment()
             assert terminated(computes) == -signal.SIGTERM
+            at_once = multiprocessing.get_context("fork").Process(target=time.sleep, args=[PATIENCE])
+            at_once.start(), at_once.terminate(), at_once.join()
+            assert at_once.exitcode == -signal.SIGTERM
             ready.set(), time.sleep(FOR_EVER)
 
         def has_its_own_handler(ready):

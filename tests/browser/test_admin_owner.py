@@ -15,6 +15,9 @@ from tests.browser.staff import REFS, SUBMIT, Staff
 from tests.browser.test_admin_settings import live_server, look  # noqa: F401
 
 pytestmark = pytest.mark.trial
+TOO_WIDE = """[...document.querySelectorAll('#content-main *')]
+    .filter((each) => each.getBoundingClientRect().right > innerWidth - 10)
+    .map((each) => each.outerHTML.slice(0, 80))"""
 
 
 class Tearoom:
@@ -42,6 +45,17 @@ def owner(live_server, client, chrome, monkeypatch):  # noqa: F811
 
 def shows_rules(owner):
     return owner.page.evaluate("document.querySelector('#dref-percent').checkVisibility()")
+
+
+@pytest.mark.parametrize("language", ["de", "es", "fr", "ja"])
+def test_nothing_is_cut_off_on_a_phone(owner, request, language):
+    request.getfixturevalue("settings").LANGUAGE_CODE = language
+    Tearoom.price.set(Decimal("4.90"))
+    CHECKOUT.roll_out(percent=10, users=[User.objects.get()], staff=True)
+    owner.page.look(width=360, height=700, scheme="light")
+    for page in ("settings/", "settings/tearoom.price/change/", "flags/", "flags/tearoom.checkout/change/"):
+        assert owner.visit(REFS + page) == 200
+        assert owner.page.evaluate(TOO_WIDE) == [], page
 
 
 def test_changes_a_price_and_flags_and_takes_each_back(owner, pictures, tmp_path):

@@ -22,11 +22,21 @@ KEY_MARK: Final = "#"
 def names_of(keys: Iterable[str]) -> dict[str, str]:
     """What stands for each key in a form: the user's name, or the key if the name could not be typed in a list."""
     found = {key: key if may_be_user_key(key) else KEY_MARK + key for key in keys}
-    users = get_user_model()._default_manager.in_bulk([key for key, text in found.items() if key == text])
+    users = get_user_model()._default_manager.in_bulk([key for key in found if _fits_the_column(key)])
     names = {str(key): str(user.get_username()) for key, user in users.items()}
     names = {key: name for key, name in names.items() if as_list(name) == [name] and not name.startswith(KEY_MARK)}
     taken = set(names.values())
     return {key: names.get(key) or (KEY_MARK + key if text in taken else text) for key, text in found.items()}
+
+
+def _fits_the_column(key: str) -> bool:
+    """SQLite raises an error when it is asked for a number beyond 64 bits."""
+    column = get_user_model()._meta.pk
+    try:
+        column.run_validators(column.to_python(key))
+    except ValidationError:
+        return False
+    return may_be_user_key(key)
 
 
 def with_names(rollout: Rollout) -> Rollout:
@@ -52,7 +62,7 @@ def _key_of(entry: str) -> str:
         if may_be_user_key(entry):
             return entry
         raise InvalidValue(_("There is no user with the username “%(name)s”.") % {"name": entry}) from None
-    other = users.filter(pk=entry).first() if key != entry and may_be_user_key(entry) else None
+    other = users.filter(pk=entry).first() if key != entry and _fits_the_column(entry) else None
     if other is not None:
         text = _(
             "“%(name)s” is the username of one user and the ID of another. "

@@ -61,3 +61,8 @@ def test_adding_a_user_keeps_all_others(owner, flag):
     flag.roll_out(users=[503, 504, "ann", 999])
     save(owner, users=Form(owner.get(PAGE))["Users"] + ", ann")
     assert flag.rollout.get().users == {"501", "503", "504", "ann", "999"}
+
+
+def test_key_that_the_database_cannot_hold_leaves_the_page_usable(owner, flag):
+    save(owner, users=f"ann, {10**30}")
+    assert Form(owner.get(PAGE))["Users"] == f"{10**30}, ann"

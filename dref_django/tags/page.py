@@ -15,6 +15,7 @@ from dref_django.live.access import tickets
 from dref_django.logs.log import Log
 
 from .elements import attributes_of
+from .script_texts import script_texts
 
 STATES: Final = ("idle", "connecting", "connected", "reconnecting", "stale")
 
@@ -54,6 +55,7 @@ def dref_script(context: Context, nonce: str = "") -> SafeString:
     modules = {name: static(f"dref_django/dref-{name}.js") for name in (*MODULES, *MODULES_ON_DEMAND)}
     own |= {f"data-dref-{name}": address for name, address in modules.items()}
     own |= {f"data-dref-{name}": static(f"dref_django/{file}") for name, file in LIBRARIES.items()}
+    own |= script_texts()
     allowed = {} if found is None else {"nonce": found}
     preloads = ([attributes_of({"rel": "modulepreload", "href": modules[name]}, allowed)] for name in MODULES)
     links = format_html_join("", "<link{}>", preloads)

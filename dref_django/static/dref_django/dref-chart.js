@@ -99,7 +99,8 @@ export class Figure {
     const { host } = this;
     const label = host.getAttribute("label") || host.getAttribute("name");
     this.title.textContent = label;
-    const defaults = { role: "figure", tabindex: "0", "aria-label": `${label}, the last ${host.getAttribute("window") || "60s"}` };
+    const title = this.core.say("{label}, the last {window}", { label, window: host.getAttribute("window") || "60s" });
+    const defaults = { role: "figure", tabindex: "0", "aria-label": title };
     for (const [name, value] of Object.entries(defaults)) if (!host.hasAttribute(name)) host.setAttribute(name, value);
   }
 
@@ -346,8 +347,9 @@ export class Chart extends Figure {
 
   inWords() {
     const known = this.values.filter((value) => value !== null);
-    if (!known.length) return "no values yet";
-    return `now ${this.host.textContent}, lowest ${this.number(Math.min(...known))}, highest ${this.number(Math.max(...known))}`;
+    if (!known.length) return this.core.say("no values yet");
+    const bounds = { lowest: this.number(Math.min(...known)), highest: this.number(Math.max(...known)) };
+    return this.core.say("now {value}, lowest {lowest}, highest {highest}", { value: this.host.textContent, ...bounds });
   }
 }
 

@@ -12,6 +12,12 @@ const WORDS = {
   stale: "values may be old since {since}",
 };
 
+/** A text of tags/script_texts.py in the page's language, with its placeholders filled in. */
+function say(text, values) {
+  const texts = JSON.parse(document.querySelector("script[data-dref-texts]")?.dataset.drefTexts ?? "{}");
+  return (texts[text] ?? text).replace(/\{(\w+)\}/g, (_, name) => values[name]);
+}
+
 /** A number, or a Decimal's text as one; null for anything else. */
 function number(value) {
   const isNumber = typeof value === "number" || (typeof value === "string" && DECIMAL.test(value));
@@ -141,7 +147,7 @@ export function define(core, OPTIONS) {
     restore() {
       const state = ["connected", "idle"].includes(status.state) && status.stale ? "stale" : status.state;
       const since = new Intl.DateTimeFormat(language(), { timeStyle: "medium" }).format(status.since);
-      const text = (this.getAttribute(state) ?? WORDS[state]).replace("{since}", since);
+      const text = this.getAttribute(state)?.replace("{since}", since) ?? say(WORDS[state], { since });
       if (this.textContent === text && this.dataset.state === state) return;
       this.dataset.state = state;
       this.textContent = text;
@@ -162,7 +168,8 @@ export function define(core, OPTIONS) {
       this.chart?.start();
       this.loading ??= Promise.all([load("chart"), this.hasAttribute("series") && load("series")])
         .then(([chart, series]) => {
-          this.chart = series ? new (series.define(chart))(this, core) : new chart.Chart(this, statusOf(this), core);
+          const given = { ...core, say };
+          this.chart = series ? new (series.define(chart))(this, given) : new chart.Chart(this, statusOf(this), given);
           this.restore();
           if (this.isConnected) this.chart.start();
         })

@@ -10,6 +10,7 @@ from django.db.models.expressions import Col
 
 from dref_django import backends
 from dref_django.backends import settings as conf
+from dref_django.exceptions import Unavailable
 
 from .columns import Columns
 from .comparison import Comparison, MirrorSource
@@ -68,5 +69,7 @@ def _bring_up_to_date(columns: Columns, connection: Any) -> None:
     try:
         for found in iter(comparison.next_page, None):
             ColumnWriter(columns).update(connection.alias, found.targets)
+    except Unavailable:  # a test of an outage: the site's queries would go on, too
+        pass
     finally:
         connection.queries_log = log

@@ -19,14 +19,15 @@ import threading
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from functools import cache, partial
+from functools import partial
 from typing import Any, Final, TypeAlias
 
 from django.db import DatabaseError, Error, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from dref_django.core.concurrency.mutex import new_mutex
-from dref_django.exceptions import DRefError
+
+from .commit_errors import raise_as_database_error
 
 Positions: TypeAlias = Mapping[BaseDatabaseWrapper, object]
 """For each connection, identifies a hook in its list; see `positions`."""
@@ -258,7 +259,7 @@ class _Wrappers:
         except BaseException as error:
             if not is_sent:
                 self._roll_back_refused()
-                _raise_as_database_error(error)
+                raise_as_database_error(error)
             raise
         for hook in list(connection.run_on_commit):
             savepoints, callback, _ = hook
@@ -309,7 +310,7 @@ class _Wrappers:
                 commit(sid)
         except BaseException as error:
             # After a `DatabaseError`, `atomic()` itself rolls back to the savepoint.
-            _raise_as_database_error(error)
+            raise_as_database_error(error)
             if not isinstance(error, DatabaseError):
                 self._roll_back_to(sid)
             raise
@@ -363,29 +364,6 @@ def _precedes_ends(hook: tuple[set[str], object, bool]) -> bool:
     savepoints, callback, _ = hook
     # `is True`, because a project's hook may be a mock, which has every attribute.
     return isinstance(savepoints, _First) or getattr(callback, _CHANGE_MARK, None) is True
-
-
-def _raise_as_database_error(error: BaseException) -> None:
-    """Raises an error of ours again, as a copy that is also a `DatabaseError`. Does nothing for other errors.
-
-    Packages that wrap `atomic()` know a failed commit by that class alone. After any other error, django-cacheops
-    would take the transaction for open, and never invalidate its cache from this thread again.
-    """
-    if isinstance(error, DRefError) and not isinstance(error, DatabaseError):
-        kind = _with_database_error(type(error))
-        copy = kind.__new__(kind, *error.args)
-        vars(copy).update(vars(error))
-        raise copy.with_traceback(error.__traceback__) from error.__cause__
-
-
-@cache
-def _with_database_error(kind: type[DRefError]) -> type[DRefError]:
-    """Returns a subclass of both. It has no importable name, so its errors are pickled as those of `kind`."""
-
-    def reduce(error: DRefError) -> tuple[object, ...]:
-        return kind, error.args, vars(error)
-
-    return type(kind.__name__, (kind, DatabaseError), {"__module__": kind.__module__, "__reduce__": reduce})
 
 
 # --- what stands in the list of hooks -------------------------------------------------------------------------------

@@ -171,7 +171,7 @@ class _UndoableWrites:
 
 def _read(tasks: list[Task]) -> dict[Key, Reply]:
     """Returns what is stored now for each task."""
-    stored = {}
+    stored: dict[Key, Reply] = {}
     for using in {task.using for task in tasks}:
         keys = [task.key for task in tasks if task.using == using]
         for start in range(0, len(keys), BATCH):

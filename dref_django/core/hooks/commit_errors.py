@@ -1,0 +1,34 @@
+"""Makes the error with which we refuse a commit a `DatabaseError` as well.
+
+Packages that wrap `atomic()` know a failed commit by that class alone. After any other error, django-cacheops would
+take the transaction for open, and never invalidate its cache from this thread again.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Any
+
+from django.db import DatabaseError
+
+from dref_django.exceptions import DRefError
+
+
+def raise_as_database_error(error: BaseException) -> None:
+    """Raises a copy of a `DRefError` that is also a `DatabaseError`. Does nothing for other errors."""
+    if isinstance(error, DRefError) and not isinstance(error, DatabaseError):
+        kind: Any = type(error)
+        both = _with_database_error(kind)
+        copy = both.__new__(both, *error.args)
+        vars(copy).update(vars(error))
+        raise copy.with_traceback(error.__traceback__) from error.__cause__
+
+
+@cache
+def _with_database_error(kind: type[DRefError]) -> type[DRefError]:
+    """Returns a subclass of both. It has no importable name, so its errors are pickled as those of `kind`."""
+
+    def reduce(error: DRefError) -> tuple[object, ...]:
+        return kind, error.args, vars(error)
+
+    return type(kind.__name__, (kind, DatabaseError), {"__module__": kind.__module__, "__reduce__": reduce})

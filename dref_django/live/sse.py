@@ -120,7 +120,7 @@ class _Stream:
         query = self._request.GET
         message = {"type": "watch", "names": query.getlist("name"), "prefixes": query.getlist("prefix")}
         signed = {field: _parsed(query.get(field, "{}")) for field in ("tickets", "rights")}
-        return json.dumps({**message, **signed, "resume": _resumed(held)})
+        return json.dumps({**message, **signed, "batch": "batch" in query, "resume": _resumed(held)})
 
     def _logs(self, held: object) -> Any:
         """What the query asks to follow. A position in `held` is newer than one in the query."""

@@ -28,7 +28,7 @@ from dref_django.live.sources import changed
 from dref_django.logs.log import Log
 from dref_django.logs.pages import log_of, open_name
 from dref_django.refs.base import undeclared
-from dref_django.refs.in_templates import value_of
+from dref_django.refs.in_templates import watch
 from dref_django.refs.internal import hub_of
 from dref_django.refs.ref import DRef
 
@@ -180,7 +180,7 @@ def _version_before(ref: DRef[Any], serving: CurrentRequest | None) -> int | Non
     if isinstance(ref, Column):  # the page compares the digest of its value
         return None
     if log_of(ref.name) is None:  # the page of a log is no value
-        value_of(ref)  # fills the near cache
+        watch(ref)
     near = hub_of(ref).copy_of(ref.name)
     if near is None or serving is None:
         return None

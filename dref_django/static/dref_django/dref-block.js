@@ -5,7 +5,8 @@
  * which :first-child does not count. The first one holds all the state, so a block may come and go with any library:
  *   id        finds the block in a new rendering
  *   url       of the view that renders it; "" for this page's, null if it cannot be asked again
- *   refs      what is watched (live/sources/changed.py), each with the version `seen` that the block shows; null if unknown
+ *   refs      what is watched (live/sources/changed.py), each with the version `seen` that the block shows; null if unknown.
+ *             A column also has the `digest` of the value that the block shows, which is compared in its place
  *   refresh   the token of the request that rendered it
  *   shared    { signature, language } if all pages get the same rendering (live/shared_renders.py)
  *   fills     whether the block was alone in its parent element
@@ -34,13 +35,14 @@ const PROBLEMS = {
   redirected: "its view answered with a redirect",
   missing: "its view no longer renders it (if it is shared: for an anonymous visitor), or its template has changed; load the page again",
   cached: "it came from a cache; do not cache the HTML around a block",
+  lagging: "its view shows another value of its column than the database has; a replica or a cache may be behind",
   posted: "its page answered a POST, which is not repeated; give the block a url=",
   private: "it is shared, but its view does not show it to an anonymous visitor; remove shared=True, or give it a public url=",
   removed: "a script has taken over its rows and removed its marks, as DataTables does; such a table cannot be a block",
 };
 
 const watched = new Map(); // by keyOf(ref): { standIn, stop, heard: { version, cause, pages } }
-const views = new Map(); // by urlOf(block): { timer, isBusy, fails, pause, endedAt, wasForEchoes }
+const views = new Map(); // by urlOf(block): { timer, isBusy, fails, lags, pause, endedAt, wasForEchoes }
 const marked = new WeakSet(); // elements that have data-dref-stale from us
 const standIn = document.createElement("div"); // for all blocks, in the page's status
 const held = new Map(); // by element that a refresh has left as it is: { isInUse(), start } of its block
@@ -171,7 +173,7 @@ function doubtRepeatedRows(records) {
   }
 }
 
-const askAgain = (block) => save(block, { refs: block.state.refs.map((ref) => ({ ...ref, seen: null })) });
+const askAgain = (block) => save(block, { refs: block.state.refs.map((ref) => ({ ...ref, seen: null, digest: undefined })) });
 
 /** Compares the blocks with those of the last review. */
 function noteReplacements(blocks) {
@@ -217,7 +219,17 @@ function urlOf({ state: { url, shared } }) {
 const keyOf = (ref) => `${ref["data-using"]} ${ref.name}`;
 const heardOf = (ref) => watched.get(keyOf(ref))?.heard;
 
-const isBehind = ({ state }) => state.refs.some((ref) => (heardOf(ref)?.version ?? ref.seen) !== ref.seen);
+function differs(ref) {
+  const heard = heardOf(ref);
+  return heard && (ref.digest ? heard.digest !== ref.digest : heard.version !== ref.seen);
+}
+
+const isBehind = ({ state }) => state.refs.some(differs);
+
+/** Whether the view was asked after the last change of a column, and has rendered another value all the same. */
+const isLagging = ({ state }) => state.refs.some((ref) => differs(ref) && heardOf(ref).version === ref.seen);
+
+const problemOf = (block) => block.state.problem ?? (views.get(urlOf(block))?.lags && isLagging(block) ? "lagging" : undefined);
 
 /** Whether anything but the refreshes of pages has changed a ref. After a fail-over a version may be lower. */
 const hasCause = ({ state }) =>
@@ -230,6 +242,9 @@ const hasCause = ({ state }) =>
 const refsAt = (versions, { state }) =>
   state.refs.map((ref) => ({ ...ref, seen: versions.get(keyOf(ref)) ?? ref.seen }));
 
+/** Leaves the block as it is until the next change. */
+const skip = (block, versions) => save(block, { refs: refsAt(versions, block).map((ref) => ({ ...ref, digest: undefined })) });
+
 /** Compares the blocks with what was heard: watches their refs, marks them, and plans requests. */
 function review() {
   const blocks = blocksIn(document);
@@ -241,7 +256,7 @@ function review() {
     if (isBehind(block) && url) plan(url, block);
     if (isBehind(block) && !url) fail(block, "posted");
     const refused = block.state.refs.map((ref) => core.whyStale(watched.get(keyOf(ref)).standIn)).find(Boolean);
-    const reason = block.state.problem ?? refused;
+    const reason = problemOf(block) ?? refused;
     for (const node of contentOf(block)) if (node.dataset) reasons.set(node, reasons.get(node) ?? reason);
   }
   if ([...orphans].some((each) => !marked.has(each))) console.warn(`dref: a block is stale: ${PROBLEMS.removed}.`, ...orphans);
@@ -252,7 +267,7 @@ function review() {
       element.dataset.drefStale = reason;
     } else if (marked.delete(element)) delete element.dataset.drefStale;
   }
-  core.markStale(standIn, orphans.size ? "removed" : blocks.map(({ state }) => state.problem).find(Boolean));
+  core.markStale(standIn, orphans.size ? "removed" : blocks.map(problemOf).find(Boolean));
 }
 
 function watchAll(refs) {
@@ -315,12 +330,14 @@ async function refresh(url, view) {
   const versions = new Map([...watched].map(([key, { heard }]) => [key, heard?.version]));
   const isForEchoes = !view.fails && !behind.some(hasCause);
   const began = performance.now();
-  if (isForEchoes && view.wasForEchoes && began - view.endedAt < CALM) {
-    return behind.forEach((block) => save(block, { refs: refsAt(versions, block) }));
+  view.lags = behind.some(isLagging) ? (view.lags ?? 0) + 1 : 0;
+  if (view.lags === 2) console.warn(`dref: a block is stale: ${PROBLEMS.lagging}.`, url);
+  if (isForEchoes && !view.lags && view.wasForEchoes && began - view.endedAt < CALM) {
+    return behind.forEach((block) => skip(block, versions));
   }
   view.isBusy = true;
   const { shared } = behind[0].state;
-  const token = shared ? sharedToken(blocksOf(url), versions) : Math.random().toString(36).slice(2, 14).padEnd(1, "0");
+  const token = shared ? sharedToken(blocksOf(url), view) : Math.random().toString(36).slice(2, 14).padEnd(1, "0");
   const headers = { "DRef-Refresh": token, ...(shared && { "DRef-Shared": shared.signature, "Accept-Language": shared.language }) };
   const slow = setTimeout(() => failAll(url, "slow"), SLOW);
   try {
@@ -335,15 +352,16 @@ async function refresh(url, view) {
   }
   clearTimeout(slow);
   const endedAt = performance.now();
-  const pause = Math.min(Math.max(PAUSE * 2 ** Math.max(view.fails - 1, 0), 2 * (endedAt - began)), LONGEST_PAUSE);
+  const pause = Math.min(Math.max(PAUSE * 2 ** Math.max(view.fails - 1, view.lags - 1, 0), 2 * (endedAt - began)), LONGEST_PAUSE);
   Object.assign(view, { isBusy: false, wasForEchoes: isForEchoes, endedAt, pause });
   review();
 }
 
 /** The same on all pages that have heard of the same changes. Versions are times, so nobody can ask for the next one. */
-function sharedToken(blocks, versions) {
+function sharedToken(blocks, { lags }) {
   const keys = new Set(blocks.flatMap(({ state }) => state.refs.map(keyOf)));
-  return [...keys].reduce((sum, key) => sum + BigInt(versions.get(key) ?? 0), 0n).toString(36);
+  const sum = [...keys].reduce((total, key) => total + BigInt(watched.get(key)?.heard?.version ?? 0), 0n);
+  return `${sum.toString(36)}x${lags}`;
 }
 
 const problem = (name, message = "", status = 0) => Object.assign(new Error(message), { problem: name, status });
@@ -436,7 +454,7 @@ function show(old, fresh, { token, versions, morph }) {
       replaceContent(block, contentOf(partner), morph);
       save(block, { refs: partner.state.refs, shared: partner.state.shared, problem: undefined });
     } else if (isBehind(block)) {
-      save(block, { refs: refsAt(versions, block) }); // it is asked for again with the next change
+      skip(block, versions);
       fail(block, partner ? "cached" : "missing");
     }
   }

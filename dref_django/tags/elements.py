@@ -88,7 +88,7 @@ def carried(
     try:
         if ticket := tickets.issue(ref, prefix, for_filters=bool(steps)):
             found["data-ticket"] = ticket
-        if steps and not isinstance(ref, Column):
+        if steps and fields and not isinstance(ref, Column):
             with suppress(TypeError, ValueError, AttributeError):  # filters such as `last` fail without a value
                 found["data-default"] = to_json(filters.apply(steps, part_of(decode_watched(ref, None), fields[0])))
         elif fields and not tickets.is_of_a_row(ref) and (default := decode_watched(ref, None)) is not None:
@@ -116,6 +116,8 @@ def shown(
     options = dict(options)
     ref = as_ref(ref, options.pop("using", conf.DEFAULT_ALIAS))
     words: dict[str, str] = {key: str(options[key]) for key in OPTIONS if key in options}
+    if words.get("format", "") not in ("", "number"):
+        warn_once(f'a tag ignores format={words["format"]!r}: it knows only "number". Use a filter such as floatformat')
     text, formats = render.shown(ref, field, words, context)
     others = {key: value for key, value in options.items() if key not in words}
     attributes = {**carried(ref, field), **({"field": field} if field else {}), **own, **words, **formats}
@@ -124,15 +126,21 @@ def shown(
 
 def shown_filtered(given: Filtered, field: str, options: Mapping[str, Any], context: Context | None) -> SafeString:
     """An element with the text that the filters make of the value, or of its `field`."""
-    others = {key: value for key, value in options.items() if key not in (*OPTIONS, "using")}
     ref = as_ref(given.ref, options.get("using", conf.DEFAULT_ALIAS))
     steps = filters.signed(given.steps, context)
-    text = filters.apply(steps, part_of(value_of(ref), field))
+    return text_element(filters.apply(steps, part_of(value_of(ref), field)), carried(ref, field, steps=steps), options)
+
+
+def text_element(text: str, watched: Mapping[str, str], options: Mapping[str, Any]) -> SafeString:
+    """An element whose texts the server makes."""
+    if unused := [key for key in ("format", "on", "off") if key in options]:
+        warn_once(f"a tag with filters ignores {unused[0]}=: use a filter such as intcomma or yesno for that")
+    others = {key: value for key, value in options.items() if key not in (*OPTIONS, "using")}
     if "empty" in options:
         words = {"empty": str(options["empty"])}
     else:
         words = {"data-formats": '{"labels":[["",""]]}'}  # no dash for an empty result, as that of `pluralize`
-    attributes = attributes_of({**carried(ref, field, steps=steps), **words}, others)
+    attributes = attributes_of({**watched, **words}, others)
     return format_html("<dref-value{}>{}</dref-value>", attributes, text or words.get("empty", ""))
 
 

@@ -24,6 +24,7 @@ from dref_django.core import event_loop
 from dref_django.core.commands import check_name
 from dref_django.exceptions import DRefError, Unavailable
 from dref_django.live.protocol.json_view import to_json
+from dref_django.live.rendering import filters
 from dref_django.live.rendering.render import EMPTY, formatted
 from dref_django.live.sources.charts import PREFIX, USUAL_POINTS, Chart, zone_name
 from dref_django.refs.base import LONGEST_BLOCK, undeclared
@@ -34,7 +35,7 @@ from dref_django.series.reading import Query, as_declared, plan_for
 from dref_django.series.series import Series, declared_series
 from dref_django.series.spans import span
 
-from .elements import OPTIONS, attributes_of, carried
+from .elements import OPTIONS, attributes_of, carried, text_element
 
 logger = logging.getLogger("dref_django")
 
@@ -52,7 +53,9 @@ def series_or_same(given: Any, using: str) -> Any:
     return declared_series(using).get(given, given) if is_free_name else given
 
 
-def series_total(series: Series, options: Mapping[str, Any], context: template.Context | None) -> SafeString:
+def series_total(
+    series: Series, options: Mapping[str, Any], context: template.Context | None, steps: Sequence[filters.Step] = ()
+) -> SafeString:
     others = {key: value for key, value in options.items() if key != "using"}
     words: dict[str, str] = {key: str(others.pop(key)) for key in OPTIONS if key in others}
     window, of, step = others.pop("window", "24h"), others.pop("of", "sum"), others.pop("step", None) or None
@@ -61,9 +64,12 @@ def series_total(series: Series, options: Mapping[str, Any], context: template.C
             span("window", window), step and span("step", step), timezone.get_current_timezone(), USUAL_POINTS
         )
         (chart,), (value,) = _in_one_step([Chart(series, query, checked_statistic(of), only_total=True)])
-        watched = _carried(chart)
+        signed = filters.signed([[filters.TOTAL], *steps], context) if steps else ""
+        watched = _carried(chart, signed)
     except ValueError as error:
         raise template.TemplateSyntaxError(f"dref: {error}.") from error
+    if signed:
+        return text_element(filters.apply(signed, value), watched, words | others)
     total = value["total"] if value else None
     if isinstance(total, str):
         total = Decimal(total)
@@ -98,10 +104,10 @@ def series_chart(series: Sequence[Series], window: Any, label: str, options: Map
     return format_html("<dref-chart{}>{}</dref-chart>", attributes_of(own, others), text)
 
 
-def _carried(chart: Chart) -> dict[str, str]:
+def _carried(chart: Chart, steps: str = "") -> dict[str, str]:
     """To a page, the points are a ref on the back end of their series."""
     name = check_name(chart.name).removeprefix(PREFIX)
-    return carried(undeclared(DRef[Any](using=chart.series.using), name), prefix=PREFIX)
+    return carried(undeclared(DRef[Any](using=chart.series.using), name), prefix=PREFIX, steps=steps)
 
 
 def _in_one_step(charts: list[Chart]) -> tuple[list[Chart], list[dict[str, Any] | None]]:

@@ -52,21 +52,17 @@ def dref_value(context: Context, ref: DRef[Any] | Series | str, field: str = "",
 
 
 def _value(given: Any, field: str, options: dict[str, Any], context: Context | None) -> SafeString:
-    using = options.get("using", conf.DEFAULT_ALIAS)
-    if isinstance(given, Filtered):
-        if isinstance(series_or_same(given.ref, using), Series):
-            raise template.TemplateSyntaxError(
-                'dref: filters do not work on a series. Use format="number", or print its total in a dref_block.'
-            )
-        return shown_filtered(given, field, options, context)
-    found = series_or_same(given, using)
+    subject, steps = given if isinstance(given, Filtered) else (given, [])
+    found = series_or_same(subject, options.get("using", conf.DEFAULT_ALIAS))
     if not isinstance(found, Series):
         if "window" in options:
-            warn_once(f"dref ignores window=, since {given!r} is no declared series")
+            warn_once(f"dref ignores window=, since {subject!r} is no declared series")
+        if steps:
+            return shown_filtered(given, field, options, context)
         return shown("dref-value", found, field, {}, options, context)
     if field:
         raise template.TemplateSyntaxError(f"dref: a series has no fields, such as {field!r}. Use window= and of=.")
-    return series_total(found, options, context)
+    return series_total(found, options, context, steps)
 
 
 def dref_flag(

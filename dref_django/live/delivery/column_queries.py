@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
@@ -18,12 +19,14 @@ from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.concurrency.threads import job_queue, start_thread
 from dref_django.live.sources.columns import Table, showable
 
-SHARE: Final = 0.1
+SHARE = 0.1
 """Of the time, that queries may take."""
 BURST: Final = 1.0
 """Seconds of quiet that count towards the pause after the next queries, so that a single change is read at once."""
 SLOW = 0.5
 """Seconds after which a query keeps its thread and connection, and the other tables go on with new ones."""
+REPEATED: Final = 60.0
+"""Seconds within which a second slow query shows that the table itself is slow."""
 THREADS: Final = 4
 IDLE: Final = 2.0
 """Seconds without a query after which a thread closes its connections and ends."""
@@ -40,24 +43,23 @@ class Queries:
         self._free_at = 0.0
         self._threads = asyncio.Semaphore(THREADS)
         self._idle: list[_Worker] = []
+        self._running: dict[Table, asyncio.Future[Any]] = {}
         self._slow: dict[Table, float] = {}
-        """The tables whose last query was slow, each with the time from which it may be read again."""
+        """The tables that have had a slow query, each with the time from which it may be read again."""
 
     async def read(self, table: Table, keys: Sequence[Any], columns: Collection[str]) -> Found:
-        was_slow = table in self._slow
-        if was_slow:
-            await asyncio.sleep(self._slow.pop(table) - time.monotonic())
+        if table in self._running:  # for pages that have left; a locked table must not take all threads
+            await asyncio.wait([self._running[table]])
+        await asyncio.sleep(self._slow.get(table, 0) - time.monotonic())
         async with self._turn:
             await asyncio.sleep(self._free_at - time.monotonic())
             await self._threads.acquire()
-            query = self._start(table, keys, columns)
-            if (await asyncio.wait([query], timeout=SLOW))[0]:
-                found, seconds = query.result()
-                self._free_at = max(self._free_at, time.monotonic() - BURST) + seconds / SHARE
-                return found
-        found, seconds = await asyncio.shield(query)
-        # No pause after the first slow query: one wait for a migration's lock must not stop the pages for minutes.
-        self._slow[table] = time.monotonic() + (seconds / SHARE - seconds if was_slow else 0)
+            worker = self._idle.pop() if self._idle else _Worker()
+            query = asyncio.wrap_future(worker.submit(table.alias, partial(_select, table, keys, columns)))
+            query.add_done_callback(partial(self._done, table, worker))
+            self._running[table] = query
+            await asyncio.wait([query], timeout=SLOW)
+        found: Found = (await asyncio.shield(query))[0]
         return found
 
     def close(self) -> None:
@@ -65,16 +67,19 @@ class Queries:
         for worker in self._idle:
             worker.stop()
 
-    def _start(self, table: Table, keys: Sequence[Any], columns: Collection[str]) -> asyncio.Future[Any]:
-        worker = self._idle.pop() if self._idle else _Worker()
-        query = asyncio.wrap_future(worker.submit(table.alias, partial(_select, table, keys, columns)))
-        query.add_done_callback(partial(self._done, worker))
-        return query
-
-    def _done(self, worker: _Worker, query: asyncio.Future[Any]) -> None:
-        query.exception()  # or asyncio logs it, if the table's last page has left
+    def _done(self, table: Table, worker: _Worker, query: asyncio.Future[Any]) -> None:
+        """Plans the pause. After a failure, the table's supervisor makes one."""
+        del self._running[table]
         self._idle.append(worker)
         self._threads.release()
+        seconds = 0 if query.exception() else query.result()[1]
+        now = time.monotonic()
+        if seconds <= SLOW:
+            self._free_at = max(self._free_at, now - seconds - BURST) + seconds / SHARE
+        elif now - seconds - self._slow.get(table, -math.inf) < REPEATED:
+            self._slow[table] = now - seconds + seconds / SHARE
+        else:  # one wait for a migration's lock must not stop the pages for minutes
+            self._slow[table] = now
 
 
 class _Worker:

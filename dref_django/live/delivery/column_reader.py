@@ -11,6 +11,7 @@ Everything but the query runs on the loop of the pages.
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import contextvars
 import logging
 import math
@@ -216,8 +217,16 @@ class Rows:
 
     # --- for `_Hints`, on the background loop -------------------------------------------------------------------
 
-    def opened(self, future: object) -> None:
-        """A counter that cannot be watched makes the hub stale, which pages are told."""
+    def opened(self, future: concurrent.futures.Future[None]) -> None:
+        if not future.cancelled() and (error := future.exception()) is not None:
+            logger.error(
+                "dref: %r cannot be watched for pages; they connect again", self._table.counter, exc_info=error
+            )
+            self._fanout.call(self._disconnect)
+
+    def _disconnect(self) -> None:
+        for outbox in list(self.pages):
+            outbox.end()
 
     def end(self) -> None:
         self._fanout.end()

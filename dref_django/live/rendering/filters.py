@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime, timedelta
 from datetime import timezone as fixed_zone
+from decimal import Decimal
 from functools import lru_cache
 from typing import Any, Final
 
@@ -37,6 +38,9 @@ PLAIN: Final[dict[str, Callable[..., Any]]] = {name: _DJANGOS[name] for name in 
 """The filters whose result is not HTML, and depends on neither the clock nor a database."""
 LABEL: Final = "label"
 """The step that `get_status_display` stands for. Its arguments are the pairs of value and label."""
+
+TOTAL: Final = "total"
+"""The step from the value of a series to its total."""
 
 Step = Sequence[Any]
 """The name of a filter, and its arguments."""
@@ -78,6 +82,11 @@ def apply(text: str, value: Any) -> str:
 def _step(name: str, arguments: list[Any], value: Any, use_tz: bool | None) -> Any:
     if name == LABEL:
         return next((label for each, label in arguments if each == view_of(value)), value)
+    if name == TOTAL:
+        if value and "problem" in value:
+            raise InvalidValue("the series cannot be read")
+        total = value["total"] if value else None
+        return Decimal(total) if isinstance(total, str) else total
     function = PLAIN[name]
     if getattr(function, "expects_localtime", False):
         value = template_localtime(value, use_tz)

@@ -5,7 +5,7 @@ import pytest
 from django.db import connections
 
 from dref_django import track
-from dref_django.live.delivery import fanout
+from dref_django.live.delivery import column_queries
 from dref_django.live.policy import Policy
 from dref_django.live.sources import changed
 from dref_django.tags.arguments import warn_once
@@ -34,7 +34,7 @@ def tickets_changed(_isolated, own_tracking, monkeypatch, settings):  # noqa: F8
     settings.DREF_POLICY = Everything
     monkeypatch.setattr(columns, "listed", {})
     monkeypatch.setattr(changed, "SOONEST", 0.01)
-    monkeypatch.setattr(fanout, "STATUS_INTERVAL", 0.02)
+    monkeypatch.setattr(column_queries, "SHARE", 1)  # on a busy machine the pauses would be long
     warn_once.cache_clear()
     return track(Ticket, live=LIVE)
 

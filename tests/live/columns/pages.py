@@ -23,10 +23,10 @@ class Element(HTMLParser):
         self.feed(html)
 
     def handle_starttag(self, tag, attrs):
-        if self.attributes is None:
+        if state := dict(attrs).get("data-dref-block"):
+            self.attributes = json.loads(state)["refs"][0]
+        elif self.attributes is None:
             self.attributes = dict(attrs)
-            if state := self.attributes.get("data-dref-block"):
-                self.attributes = json.loads(state)["refs"][0]
 
     def handle_data(self, data):
         self.text += data

@@ -90,6 +90,21 @@ async def test_page_cannot_choose_filters():
         await client.expect("error", code="invalid-value")
 
 
+@pytest.mark.asyncio
+async def test_filters_follow_the_total_of_a_series():
+    revenue = Series("test.revenue")
+    element = render("{% dref revenue|floatformat:'2g' window='1h' %}", revenue=revenue)
+    assert element.text == "0.00"
+    async with watching(element) as client:
+        await revenue.aadd(1234.5)
+        await client.until(element.key, "1,234.50")
+
+
+def test_options_that_have_no_effect_are_reported(caplog):
+    render("{% dref r format='.2f' %}{% dref r|upper on='yes' %}", r=DRef("test.r", 1.5))
+    assert ["floatformat" in caplog.messages[0], "ignores on=" in caplog.messages[1]] == [True, True]
+
+
 def test_filter_applies_to_the_field_and_to_the_default():
     element = render("{% dref ref|floatformat:1 field='mean' %}", ref=DRef("test.stats", {"mean": 2.25}))
     assert (element.text, element.attributes["data-default"]) == ("2.3", '"2.3"')
@@ -142,7 +157,7 @@ def test_filters_that_choose_a_ref_come_first(argument, text, monkeypatch):
         "{% dref t.due|timesince %}",
         "{% dref t.due|naturaltime %}",
         "{% dref ref|add:price %}",
-        "{% dref series|intcomma %}",
+        "{% dref series|safe %}",
         "{% dref_flag t.stock|divisibleby:2 %}{% enddref_flag %}",
         "{% dref_progress ref|floatformat %}",
     ],

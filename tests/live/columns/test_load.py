@@ -1,6 +1,7 @@
 """The database is not overloaded, and a page is told when its columns are behind."""
 
 import asyncio
+import math
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
@@ -9,15 +10,23 @@ import pytest
 from django.db import connections
 
 from dref_django import backends, track
-from dref_django.live.delivery import column_queries, column_reader
+from dref_django.live.delivery import column_queries, column_reader, fanout
 from dref_django.live.sources.columns import Table
 from dref_django.monitoring import probes
 from tests.live.client import Client
 from tests.live.columns.models import Page, Ticket
 from tests.live.columns.pages import ALIAS, render, run, until_stale, watching
-from tests.support.patience import FOR_EVER, PATIENCE
+from tests.support.patience import PATIENCE
+from tests.support.processes import wait_until
 
+SHARE = column_queries.SHARE
 pytestmark = pytest.mark.asyncio
+
+
+@pytest.fixture(autouse=True)
+def _quick_status(monkeypatch):
+    monkeypatch.setattr(fanout, "STATUS_INTERVAL", 0.02)
+    monkeypatch.setattr(fanout, "CATCHING_UP", math.inf)
 
 
 def lag_in_health():
@@ -57,7 +66,7 @@ async def test_table_in_trouble_is_stale_and_stops_no_other(database, trouble, t
         async with trouble():
             await tickets_changed.aincrement()
             await until_stale(client)
-            assert "desk.ticket" in (await run(lag_in_health))[0]
+            await run(wait_until, lambda: "desk.ticket" in str(lag_in_health()), "health to tell", PATIENCE)
             async with watching(stock) as late:
                 await until_stale(late)
             async with watching(hits) as other:
@@ -69,6 +78,21 @@ async def test_table_in_trouble_is_stale_and_stops_no_other(database, trouble, t
     assert await run(lag_in_health) == []
 
 
+@pytest.mark.parametrize("database", ["postgresql"], indirect=True)
+async def test_pages_that_come_and_go_at_a_locked_table_take_one_thread(database, monkeypatch):
+    monkeypatch.setattr(column_reader, "LAG", 0.03)
+    monkeypatch.setattr(column_queries, "SLOW", 0.01)
+    track(Page, live=["hits"])
+    stock = render("{% dref t.stock %}", t=await run(Ticket.objects.create))
+    hits = render("{% dref p.hits %}", p=await run(Page.objects.create, path="/"))
+    async with watching(hits) as other, locked():
+        for _ in range(column_queries.THREADS):
+            async with watching(stock) as client:
+                await until_stale(client)
+        await run(Page.objects.update, hits=1)
+        await other.until(hits.key, 1)
+
+
 async def test_page_of_a_healthy_table_stays_live(database, monkeypatch, limits):
     track(Page, live=["hits"])
     stock = render("{% dref t.stock %}", t=await run(Ticket.objects.create))
@@ -76,9 +100,11 @@ async def test_page_of_a_healthy_table_stays_live(database, monkeypatch, limits)
     monkeypatch.setattr(column_reader, "LAG", 0.05)
     async with renamed(), watching(stock) as broken:
         await until_stale(broken)
-        limits(HEARTBEAT=0.3)
         async with watching(hits) as healthy:
-            await until_stale(healthy, False)
+            await healthy.until(hits.key, 0)
+            limits(HEARTBEAT=0.3)
+            async with watching(hits) as pinged:
+                await until_stale(pinged, False)
 
 
 async def test_rows_past_the_limit_are_refused(database, monkeypatch):
@@ -111,7 +137,7 @@ def timed(monkeypatch):
     monkeypatch.setattr(column_queries, "time", SimpleNamespace(monotonic=lambda: timed.now))
     monkeypatch.setattr(column_queries, "asyncio", SimpleNamespace(**vars(asyncio) | {"sleep": sleep}))
     monkeypatch.setattr(column_queries, "_select", select)
-    monkeypatch.setattr(column_queries, "SLOW", FOR_EVER)
+    monkeypatch.setattr(column_queries, "SHARE", SHARE)
     return timed
 
 
@@ -123,11 +149,7 @@ async def test_queries_of_all_tables_take_a_tenth_of_the_time(timed):
     assert 200 * 0.2 / (timed.now - 100) == pytest.approx(0.1, rel=0.02)
 
 
-async def test_one_slow_query_causes_no_pause_but_many_do(timed, monkeypatch):
-    async def too_slow(queries, timeout):
-        return set(), set(queries)
-
-    monkeypatch.setattr(column_queries.asyncio, "wait", too_slow)
+async def test_one_slow_query_causes_no_pause_but_many_do(timed):
     queries = column_queries.Queries()
     timed.seconds = 10
     ends = []

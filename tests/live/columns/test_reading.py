@@ -1,5 +1,6 @@
 """The server reads the rows that pages watch: no change is missed, and no page goes back to an older value."""
 
+import asyncio
 import json
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -8,14 +9,16 @@ import pytest
 from django.db import connections, transaction
 from django.db.models import F
 
-from dref_django import track
+from dref_django import backends, track
 from dref_django.core.hooks import current_request
 from dref_django.live.delivery import column_reader
+from dref_django.live.delivery.fanout import fanout_of
 from dref_django.testing import isolate
 from tests.live.client import Client
 from tests.live.columns.models import Export, Incident, Page, Seat, Ticket
 from tests.live.columns.pages import ALIAS, render, run, watching
-from tests.support.patience import FOR_EVER
+from tests.support.patience import FOR_EVER, PATIENCE
+from tests.support.processes import wait_until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.usefixtures("database")]
 on_both = pytest.mark.parametrize("database", ["sqlite", "postgresql"], indirect=True)
@@ -232,7 +235,7 @@ async def test_block_hears_only_of_its_own_value():
         assert "yes" not in json.dumps(heard)
 
 
-async def test_change_by_a_refresh_is_an_echo_until_somebody_else_writes():
+async def test_change_by_a_refresh_is_an_echo_until_somebody_else_writes(tickets_changed):
     ticket = await run(Ticket.objects.create)
     block = render(BLOCK, t=ticket)
 
@@ -242,6 +245,10 @@ async def test_change_by_a_refresh_is_an_echo_until_somebody_else_writes():
 
     async with watching(block) as client:
         first = await client.value(block.key)
+        (rows,) = fanout_of(backends.get_backend(), asyncio.get_running_loop()).columns.tables.values()
+        await asyncio.to_thread(wait_until, lambda: rows.counted == tickets_changed.version(), "the hint", PATIENCE)
+        async with watching(block) as joiner:  # its read follows that hint
+            await joiner.value(block.key)
         await run(refresh)
         while (heard := await client.value(block.key))["cause"] != first["version"]:
             pass

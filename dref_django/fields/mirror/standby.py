@@ -8,20 +8,23 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Final
 
+from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import request_started
-from django.db import OperationalError, connections
+from django.db import DatabaseError, OperationalError, connections
 
 from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.backends.base import Backend
 from dref_django.backends.identity.database import Busy, between_transactions
 from dref_django.core.concurrency.background import BackgroundServices
-from dref_django.exceptions import LockTimeout
+from dref_django.exceptions import DRefError
+from dref_django.fields.databases import aliases
 from dref_django.locks.handle import LockHandle
+from dref_django.locks.inspection import lock_info
 from dref_django.locks.lock import Lock
 from dref_django.tracking import connected
 
-from .comparison import Comparison
+from .comparison import Comparison, MirrorSource
 from .flusher import Flusher, is_left_to_project, make_flushers, mirrored_tables
 from .report import is_announced, read_reports
 from .writer import Target
@@ -38,28 +41,31 @@ class StandbyFlusher(Flusher):
     _is_needed = False
     _looked_at = 0.0
 
-    def run(self) -> None:
-        try:
-            super().run()
-        finally:
-            self.has_tried = True
-            connections.close_all()
-
-    def _compete(self) -> None:
-        if any(_defers_writes(connections[alias]) for _, alias in mirrored_tables(self.using, self._databases)):
-            written = {alias for source in self.sources() for alias in source.databases}
-            if any(_cannot_be_shared(connections[alias]) for alias in written):
-                return  # the health check says so
-            connections.close_all()
-        super()._compete()
+    def sources(self) -> list[MirrorSource]:
+        """Leaves out databases that cannot be reached, such as a legacy one: nobody has asked for this flusher."""
+        usable = []
+        for alias in self._databases or aliases.in_order():
+            with suppress(DatabaseError, ImproperlyConfigured):
+                if self._sources_in([alias]):
+                    usable.append(alias)
+        if not usable or any(_cannot_be_shared(connections[alias]) for alias in usable):
+            return []  # the health check says that nobody writes the columns
+        return self._sources_in(usable)
 
     def _take(self, lock: Lock) -> LockHandle | None:
-        with suppress(LockTimeout):
-            if self._goes_on():
+        """Takes the lock if there is work that nobody else does. Otherwise waits until the next look."""
+        with suppress(DRefError):  # another process was faster, or the health check reports the back end already
+            if self._goes_on() and not self._is_locked() and self.sources():
                 return lock.acquire(timeout=0)
+        connections.close_all()
         self.has_tried = True
+        self._supervisor.recovered()
         self._stopping.wait(LOOK_EVERY)
         return None
+
+    def _is_locked(self) -> bool:
+        info = lock_info(self.lock_name, using=self.using)
+        return info is not None and info.held
 
     def _goes_on(self) -> bool:
         if is_left_to_project():
@@ -149,6 +155,6 @@ def why_not_flushed(backend: Backend, timeout: float | None = None) -> Iterator[
     if not any(flusher.holder(report) for report in read_reports(backend, tables, timeout).values()):
         yield (
             "no process writes the mirrored columns, so filters and sorting use old values. A web process begins with "
-            'its first request; on SQLite with a write-ahead log only with "transaction_mode": "IMMEDIATE". Elsewhere '
+            'its first request; on SQLite in WAL mode only with "transaction_mode": "IMMEDIATE". Elsewhere '
             "run `manage.py dref mirror`"
         )

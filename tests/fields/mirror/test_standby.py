@@ -207,6 +207,16 @@ assert not is_warned()
 """
         )
 
+    def test_another_database_that_cannot_be_reached_stops_nothing(self, site):
+        program = """
+request_started.send(WSGIHandler)
+row.score.set(4)
+wait_until(lambda: Article.objects.filter(score=4).exists(), "the column", PATIENCE)
+"""
+        site.run(SERVE)
+        databases = {"default": sqlite("live.db"), "legacy": sqlite("missing/legacy.db")}
+        site.run(SERVE.replace('manage("makemigrations shop"), manage("migrate")', "") + program, DATABASES=databases)
+
     def test_stop_mirrors_keeps_it_off(self, site):
         site.run(SERVE + "stop_mirrors()\nrequest_started.send(WSGIHandler)\nassert is_warned() and not flushers()")
 

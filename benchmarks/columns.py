@@ -112,11 +112,14 @@ def serve(redis: str, postgres: str) -> None:
 class Server:
     def __init__(self, servers: harness.Servers) -> None:
         self.process: Any = harness.start("benchmarks.columns", "serve", servers.redis, servers.postgres)
-        self.port = int(self.process.stdout.readline())
+        self.port = int(self._line())
+
+    def _line(self) -> str:
+        return str(self.process.stdout.readline())
 
     def cost(self) -> list[float]:
         self.process.stdin.write("\n")
-        cost: list[float] = json.loads(self.process.stdout.readline())
+        cost: list[float] = json.loads(self._line())
         return cost
 
     def close(self) -> None:

@@ -73,7 +73,7 @@ class RefArgument:
         with refs_as_they_are():
             found = self._subject(context)
         for index, each in enumerate(self._filters):
-            if self._is_live(found, each):
+            if self._is_live(found, each, context):
                 if (other := self._other_ref(found, self._filters[index:], context)) is None:
                     return Filtered(found, self._steps(found, self._filters[index:], context))
                 return other
@@ -111,13 +111,20 @@ class RefArgument:
                 f"To show the column itself, list it: track({row._meta.object_name}, live=[{name!r}])"
             )
 
-    def _is_live(self, found: object, next_filter: Filter) -> bool:
+    def _is_live(self, found: object, next_filter: Filter, context: Context) -> bool:
         """Whether the filter is meant for the live value. If not, it builds a name."""
         if not self._shows_text or not isinstance(found, str) or not found:
             return isinstance(found, _LIVE)
         name = _PLAIN_NAMES.get(next_filter[0])
-        is_literal = found is self._expression.var
-        return name in filters.NOT_FOR_TEXT or (is_literal and name not in ("add", None))
+        if found is not self._expression.var or name in ("add", None):  # only a literal is certainly a whole name
+            return name in filters.NOT_FOR_TEXT
+        if name in (*filters.NOT_FOR_TEXT, "length", "pluralize", "wordcount", "yesno"):
+            return True
+        built = self._applied(found, [next_filter], context)
+        if built == found or (known_ref(found) is not None and known_ref(built) is None):
+            return True
+        warn_once(f"{self._expression.token} builds the name {built!r}. To filter a value, give the tag the ref itself")
+        return False
 
     def _other_ref(self, found: Any, chain: Sequence[Filter], context: Context) -> Any:
         """The ref to which the filters lead from this one, as `default_if_none` or a project's own may; else None."""

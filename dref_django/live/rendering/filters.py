@@ -19,7 +19,7 @@ from django.templatetags import l10n, tz
 from django.utils import timezone, translation
 from django.utils.formats import localize
 from django.utils.html import strip_tags
-from django.utils.safestring import SafeData
+from django.utils.safestring import SafeString
 from django.utils.timezone import template_localtime  # type: ignore[attr-defined]
 
 from dref_django.exceptions import InvalidValue
@@ -93,4 +93,4 @@ def _step(name: str, arguments: list[Any], value: Any, use_tz: bool | None) -> A
     if getattr(function, "needs_autoescape", False):
         return function(value, *arguments, autoescape=False)  # the page inserts the result as text
     result = function(value, *arguments)
-    return strip_tags(result) if name == "ordinal" and isinstance(result, SafeData) else result  # "1<sup>er</sup>"
+    return strip_tags(result) if name == "ordinal" and isinstance(result, SafeString) else result  # "1<sup>er</sup>"

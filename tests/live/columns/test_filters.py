@@ -84,7 +84,7 @@ async def test_server_that_does_not_know_the_ref_gets_its_type():
 @pytest.mark.asyncio
 async def test_page_cannot_choose_filters():
     await Counter("test.hits").aset(3)
-    element = render("{% dref 'test.hits'|ljust:5 %}")
+    element = render("{% dref 'test.hits'|floatformat %}")
     element.attributes["name"] = element.key.replace("~", "~x")
     async with watching(element) as client:
         await client.expect("error", code="invalid-value")
@@ -133,6 +133,8 @@ def test_markup_of_an_ordinal_is_left_out():
         ("'test.'|add:word|intcomma", "1,234"),
         ("'test.'|add:word", "1234"),
         ("shouted|lower", "1234"),
+        ("'TEST.HITS'|lower", "1234"),
+        ("'test.hits'|truncatechars:3", "12…"),
         ("missing|default:'test.hits'", "1234"),
         ("missing|default:ref|intcomma", "1,234"),
         ("ref|default_if_none:other", "1234"),

@@ -16,9 +16,10 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from django.db import models
 
 from dref_django import backends
-from dref_django.backends.recipes import Await, Flow, drive, is_in_loop, run
+from dref_django.backends.recipes import Await, Flow, drive, is_in_loop
 from dref_django.core import event_loop
 from dref_django.core.commands import Data, Read, Reply
+from dref_django.core.concurrency.drivers import run
 from dref_django.core.process.lifecycle import same_process
 from dref_django.exceptions import DRefError, InvalidName, Unavailable
 from dref_django.refs import unit_of_work
@@ -175,6 +176,7 @@ def install(model: Any) -> None:
 def _joining(model: Any) -> Callable[..., Any]:
     own = vars(model).get("from_db")
 
+    @wraps(model.from_db.__func__)  # Django 6.1 passes `fetch_mode` only if the signature has it
     def from_db(cls: Any, db: str, field_names: Any, *args: Any, **kwargs: Any) -> Any:
         make = super(model, cls).from_db if own is None else own.__get__(None, cls)
         row = make(db, field_names, *args, **kwargs)

@@ -3,6 +3,7 @@
 import asyncio
 import copy
 import gc
+import inspect
 import pickle
 import weakref
 
@@ -167,6 +168,7 @@ class TestTogether:
                 row.original = values
                 return row
 
+        assert list(inspect.signature(Own.from_db).parameters) == ["db", "field_names", "values"]
         row = Own.from_db("default", ["id"], [7])
         assert (row.original, row.refresh_from_db(fields=["id"])) == ([7], ["id"])
 

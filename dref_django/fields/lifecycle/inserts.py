@@ -133,6 +133,32 @@ def _inserting(model: Any) -> Callable[..., Any]:
     return wrapper
 
 
+def _create_with_keys(bulk_create: Callable[[list[Any]], Any], rows: list[Any], alias: str) -> Any:
+    """Inserts the rows one by one if their values need keys, and the database tells only one key, as MySQL does."""
+    connection = connections[alias]
+    needs_keys = any(row.pk is None and row_state.notes(row, Staged) for row in rows)
+    if not needs_keys or connection.features.can_return_rows_from_bulk_insert or rows[0]._meta.auto_field is None:
+        return bulk_create(rows)
+    insert = f"INSERT INTO {connection.ops.quote_name(rows[0]._meta.db_table)}"
+    keys: list[int] = []
+
+    def note_key(execute: Callable[..., Any], sql: str, params: Any, many: bool, context: dict[str, Any]) -> Any:
+        result = execute(sql, params, many, context)
+        key = getattr(context["cursor"], "lastrowid", None)
+        if insert in sql and isinstance(key, int):
+            keys.append(key)
+        return result
+
+    # As in Django, given keys come first, so that the database does not hand one of them out.
+    bulk_create([row for row in rows if row.pk is not None])
+    with connection.execute_wrapper(note_key):
+        for row in [row for row in rows if row.pk is None]:
+            bulk_create([row])
+            if keys:
+                row.pk = keys.pop()
+    return rows
+
+
 def _creating(bulk_create: Callable[..., Any]) -> Callable[..., Any]:
     _, _, *positional = inspect.signature(bulk_create).parameters
 
@@ -150,7 +176,7 @@ def _creating(bulk_create: Callable[..., Any]) -> Callable[..., Any]:
         with transaction.atomic(alias, savepoint=False):
             if upsert is None:
                 given = {row.pk for row in objs if has_key(row)}
-                made = bulk_create(self, objs, **options)
+                made = _create_with_keys(partial(bulk_create, self, **options), objs, alias)
                 rows = {row.pk: row for row in objs if has_key(row)}
                 NewRows(self.model, alias, rows, may_roll_back, given=given).clear()
             else:

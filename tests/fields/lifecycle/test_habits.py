@@ -96,6 +96,13 @@ def test_upsert_passes_no_zero_as_a_key(monkeypatch):
     assert Part.objects.get().ref.get() == 3
 
 
+def test_bulk_create_writes_values_where_the_database_returns_no_keys(monkeypatch):
+    monkeypatch.setattr(type(connection.features), "can_return_rows_from_bulk_insert", False)
+    rows = [Part(sku="a", ref=5), Part(sku="b"), Part(pk=70, sku="c", ref=7), Part(sku="d", ref=8)]
+    assert Part.objects.bulk_create(rows) == rows
+    assert {row.sku: row.ref.get() for row in Part.objects.all()} == {"a": 5, "b": 3, "c": 7, "d": 8}
+
+
 @isolate_apps("tests.fields.shop")
 def test_child_of_an_abstract_model_overrides_a_field():
     class Base(models.Model):

@@ -156,6 +156,8 @@ def _create_with_keys(bulk_create: Callable[[list[Any]], Any], rows: list[Any], 
             bulk_create([row])
             if keys:
                 row.pk = keys.pop()
+                row._state.adding = False
+                row._state.db = alias
     return rows
 
 

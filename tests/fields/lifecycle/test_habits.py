@@ -99,7 +99,7 @@ def test_upsert_passes_no_zero_as_a_key(monkeypatch):
 def test_bulk_create_writes_values_where_the_database_returns_no_keys(monkeypatch):
     monkeypatch.setattr(type(connection.features), "can_return_rows_from_bulk_insert", False)
     rows = [Part(sku="a", ref=5), Part(sku="b"), Part(pk=70, sku="c", ref=7), Part(sku="d", ref=8)]
-    assert Part.objects.bulk_create(rows) == rows
+    assert [row.ref.get() for row in Part.objects.bulk_create(rows)] == [5, 3, 7, 8]
     assert {row.sku: row.ref.get() for row in Part.objects.all()} == {"a": 5, "b": 3, "c": 7, "d": 8}
 
 

@@ -10,6 +10,7 @@ from django.conf.urls.i18n import i18n_patterns
 from django.contrib import admin
 from django.core.management import CommandError, call_command
 from django.forms import modelform_factory
+from django.template import Context, Template
 from django.urls import path
 from django.utils import translation
 from django.utils.translation import gettext_lazy
@@ -117,3 +118,13 @@ def test_help_of_a_ref_field_follows_the_language_of_each_request():
     with translation.override("de"):
         assert "Zum Beispiel: 500ms" in str(form_class())
     assert "For example: 500ms" in str(form_class())
+
+
+def test_live_page_gets_its_texts(rf):
+    template = Template("{% load dref %}{% dref ref %}{% dref_script %}")
+    context = {"ref": Flag("laden.offen", default=True), "request": rf.get("/")}
+    assert "data-dref-texts" not in template.render(Context(context))
+    with translation.override("de"):
+        html = unescape(template.render(Context(context)))
+    assert ">an</dref-value>" in html
+    assert '"no values yet":"noch keine Werte"' in html

@@ -7,6 +7,7 @@ from io import BytesIO
 import pytest
 from django.utils import translation
 
+from dref_django.tags.script_texts import TEXTS
 from tests.translations import catalogs
 
 PLACEHOLDER = re.compile(r"%(?:\(\w+\))?.|\{\w*\}")
@@ -60,3 +61,13 @@ def test_single_words_have_a_context(template):
     """Django merges all catalogs, so our "State" or "From" would replace that of a project's address form."""
     words = {text for context, text in keys(template) if not context and isinstance(text, str) and text.isalpha()}
     assert words == {"staff"}  # of `Rollout.describe()`, whose translating function takes no context
+
+
+def test_scripts_show_the_texts_that_are_translated_for_them():
+    code = "".join(path.read_text() for path in (catalogs.PACKAGE / "static/dref_django").glob("dref*.js"))
+    said = set(re.findall(r"""\bsay\(["`](.+?)["`]""", code)) | set(
+        re.findall(r'^  \w+: "(.*\{since\})",', code, re.MULTILINE)
+    )
+    assert {each.replace("${whole}", of) for each in said for of in ("total", "mean", "minimum", "maximum")} == set(
+        TEXTS
+    )

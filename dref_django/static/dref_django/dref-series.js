@@ -221,8 +221,9 @@ export function define({ Figure, around, numeric }) {
       const whole = { mean: "mean", min: "minimum", max: "maximum" }[this.host.getAttribute("of")] ?? "total";
       const words = this.lines.map(({ label, value }, line) => {
         const known = this.numbers[line].filter((each) => each !== null);
-        if (!known.length || value.total === null) return `${label}: no values`;
-        return `${label}: ${whole} ${this.exact(value.total)}, lowest ${this.number(Math.min(...known))}, highest ${this.number(Math.max(...known))}`;
+        if (!known.length || value.total === null) return this.core.say("{label}: no values", { label });
+        const bounds = { lowest: this.number(Math.min(...known)), highest: this.number(Math.max(...known)) };
+        return this.core.say(`{label}: ${whole} {value}, lowest {lowest}, highest {highest}`, { label, value: this.exact(value.total), ...bounds });
       });
       return words.join("; ");
     }

@@ -1,0 +1,124 @@
+"""A Django project with one app per recipe, made of the page's own code, and processes that run it."""
+
+import json
+import os
+import re
+from contextlib import ExitStack, contextmanager
+from textwrap import dedent
+
+from tests.support.children import Conversation
+from tests.support.examples import ROOT
+from tests.support.forked import Python
+from tests.support.patience import PATIENCE
+
+PAGES = sorted((ROOT / "docs/guide/recipes").glob("*.md"))
+FILE = re.compile(r"```(?:python|django)\n\{?# (\S+)(?: #\})?\n(.*?)```", re.DOTALL)
+"""Each example begins with a comment that names its file."""
+
+SETTINGS = """
+from tests.settings import SECRET_KEY  # the Raft nodes have it
+ALLOWED_HOSTS = ["*"]
+DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
+INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes", "django.contrib.humanize", "dref_django"]
+INSTALLED_APPS += {apps}
+MIGRATION_MODULES = {{"auth": None, "contenttypes": None}}
+MIDDLEWARE = ["maintenance.middleware.maintenance_mode"]
+TEMPLATES = [{{"BACKEND": "django.template.backends.django.DjangoTemplates", "APP_DIRS": True}}]
+ROOT_URLCONF = "urls"
+STATIC_URL = "/static/"
+DATABASES = {{"default": {database}}}
+DREF_BACKEND = {backend}
+DREF_POLICY = "dref_django.live.policy.AsRendered"
+"""
+URLS = """
+from django.urls import path
+from celery_progress import views as exports
+from top_ten.views import top_ten
+urlpatterns = [
+    path("exports/", exports.start_export),
+    path("exports/<task_id>/", exports.show_export, name="export"),
+    path("top/", top_ten),
+    path("admin/", top_ten),
+]
+"""
+WORKER = """
+import json, sys, traceback
+sys.path.insert(0, {folder!r})
+import django
+from django.db import connections, transaction
+
+def rolled_back(function, *args):
+    with transaction.atomic():
+        function(*args)
+        transaction.set_rollback(True)
+
+for line in sys.stdin:
+    names = {{"rolled_back": rolled_back, "transaction": transaction, "result": None}}
+    try:
+        django.setup()
+        exec(json.loads(line), names)
+        print(json.dumps(["done", None, names["result"]]), flush=True)
+    except Exception:
+        print(json.dumps(["done", traceback.format_exc(), None]), flush=True)
+connections.close_all()
+"""
+LIKE_A_COLUMN = """
+from django.db import models
+from dref_django.fields import DRefCounterField
+
+class Hall(models.Model):
+    seats = DRefCounterField()
+    last_number = DRefCounterField()
+"""
+"""Not a recipe: the model of somebody who treats ref fields as columns."""
+
+
+def examples(page):
+    """The text of each file that the page shows. Examples for one file are joined."""
+    files = {}
+    for name, code in FILE.findall(page.read_text()):
+        files[name] = files.get(name, "") + code
+    return files
+
+
+def write_project(folder, database, backend):
+    apps = {page.stem: examples(page) for page in PAGES} | {"habits": {"models.py": LIKE_A_COLUMN}}
+    settings = SETTINGS.format(apps=list(apps), database=database, backend=backend)
+    for app, files in apps.items():
+        (folder / app / "templates").mkdir(parents=True)
+        (folder / app / "__init__.py").touch()
+        settings += files.pop("settings.py", "").replace('"shop.', f'"{app}.')
+        for name, code in files.items():
+            (folder / app / ("templates" if name.endswith(".html") else "") / name).write_text(code)
+    (folder / "recipe_settings.py").write_text(settings)
+    (folder / "urls.py").write_text(URLS)
+
+
+class Workers:
+    """Each runs a program and returns what that has assigned to `result`."""
+
+    def __init__(self, processes):
+        self._processes = processes
+
+    def one(self, program, number=0):
+        return self._run(program, [self._processes[number]])[0]
+
+    def all(self, program):
+        """All at the same time."""
+        return self._run(program, self._processes)
+
+    def _run(self, program, processes):
+        for process in processes:
+            process.tell(json.dumps(dedent(program)))
+        answers = [process.hears("done", 3 * PATIENCE) for process in processes]
+        for error, _ in answers:
+            assert error is None, error
+        return [result for _, result in answers]
+
+
+@contextmanager
+def running(folder, count):
+    environment = {**os.environ, "DJANGO_SETTINGS_MODULE": "recipe_settings"}
+    with ExitStack() as stack:
+        program = WORKER.format(folder=str(folder))
+        yield Workers([stack.enter_context(Conversation(Python(program, env=environment))) for _ in range(count)])

@@ -46,6 +46,8 @@ BENCHMARKS: Final = (
     "fanout",
     "pixel",
     "blocks",
+    "columns",
+    "visits",
     "admin",
     "backups",
     "connections",

@@ -187,6 +187,12 @@ def personal_flag():
     flag.on(request)
 
 
+def refresh():
+    from django.test import Client
+
+    Client().get("/", headers={"DRef-Refresh": "rights"})
+
+
 def test_run():
     import_module("django.test.runner")
     call_command("check", verbosity=0)

@@ -20,7 +20,7 @@ ROWS_OF = {
     "start": [],
     "ordinary_work": [],
     "admin_urls": [],
-    "lock": ["the first locked block", "a connection's first locked block or tracked transaction"],
+    "lock": ["the first locked block", "a connection's first locked block, tracked transaction or written ref field"],
     "ref": [REF],
     "ref_made_by_a_template": [REF],
     "ref_of_an_old_path": [REF],
@@ -31,6 +31,7 @@ ROWS_OF = {
     "personal_flag": [REF, "the first flag that depends on the visitor"],
     "uvicorn": [REF, "the first use of a back end, under uvicorn"],
     "runserver": [REF, "the first import of a ref or lock, in the reloader of `runserver`"],
+    "refresh": ["the first refresh that Django's own handler serves"],
     "test_run": ["a test run"],
     "gunicorn": ["the start, with Raft under gunicorn's `--preload`"],
 }

@@ -161,9 +161,9 @@ class Sheet:
         self.editors: list[Editor] = []
         self.broken: dict[str, str] = {}
         """The refs whose declaration is wrong, so that they have no input: the cause by the label."""
-        for (ref, label), each in zip(self._refs, stored, strict=True):
+        for (ref, label), found in zip(self._refs, stored, strict=True):
             try:
-                editor = Editor(ref, each, label, is_for_operator=self._frame.is_inspector)
+                editor = Editor(ref, found, label, is_for_operator=self._frame.is_inspector)
                 editor.rows()  # shows the default, which may be the project's function
             except Exception as error:
                 logger.exception("dref: %r is left out of the admin's form; see `manage.py check`", ref.name)

@@ -152,7 +152,8 @@ class RefFormField(forms.Field):
         form = self._form
         if form is None or self.disabled or not self.ref_field.has_default():
             return False
-        return self.widget.value_omitted_from_data(form.data, form.files, form.add_prefix(self.ref_field.name))
+        name = form.add_prefix(self.ref_field.name)
+        return bool(self.widget.value_omitted_from_data(form.data, form.files, name))
 
     def _shown_text(self) -> Any:
         """What the hidden input has sent, or None."""

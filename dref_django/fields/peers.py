@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable
-from contextlib import suppress
 from functools import cache, partial, wraps
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -128,9 +127,11 @@ class SharedValues:
             if row is None:
                 continue
             key = key_of(row)
-            if key[0] is not None and self.current(key) is None:
-                with suppress(InvalidName):  # that row raises it when it is asked
+            if key[0] is not None and (key not in self.values or self.current(key) is None):
+                try:
                     names[key] = namer(self._field.database_of(row))(key[0])
+                except InvalidName:  # that row raises it when it is asked
+                    continue
         return names
 
     def _fetch(self, names: dict[Key, str]) -> Flow[dict[Key, Data | None]]:
@@ -141,7 +142,8 @@ class SharedValues:
         for (key, name), reply in zip(names.items(), replies, strict=True):
             seconds = FRESH if reply.left is None else min(FRESH, reply.left / 1e6)
             self.values[key] = Value(name, reply.data, number, now + seconds)
-            self._hub.advance(name, reply.version, reply.data, reply.left)
+            if name in self._hub.entries:
+                self._hub.advance(name, reply.version, reply.data, reply.left)
             found[key] = reply.data
         return found
 

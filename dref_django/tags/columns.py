@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from functools import partialmethod
+from functools import partial, partialmethod
 from inspect import getattr_static
 from typing import Any, Final
 
 from django.db import models, router
 from django.template import TemplateSyntaxError
 
+from dref_django.backends.recipes import is_in_loop
 from dref_django.live.sources.columns import Cell, Table, schema_now, showable
 from dref_django.refs.ref import DRef
+from dref_django.rollouts.facts import wait_for_thread
 from dref_django.tracking import columns
 
 _TYPES: Final[dict[Any, type]] = {
@@ -49,13 +51,21 @@ class Column(DRef[Any]):
         is_saved = not row._state.adding and pk is not None and None not in (pk if isinstance(pk, tuple) else ())
         self._given_name = ""
         if is_saved:
-            self._given_name = Cell(Table(live.model, alias, schema_now(alias), self.counter), pk, name).name
+            self._given_name = Cell(
+                Table(live.model, alias, _schema_of_the_request(alias), self.counter), pk, name
+            ).name
 
     def _value_for_page(self) -> Any:
         return self.loaded
 
     def _choices(self) -> Any:
         return self._field.flatchoices
+
+
+def _schema_of_the_request(alias: str) -> str:
+    """In an async view, the connection on which the middleware has set the tenant belongs to the request's thread."""
+    schema = schema_now(alias)
+    return wait_for_thread(partial(schema_now, alias)) if schema and is_in_loop() else schema
 
 
 def column_name(row: models.Model, attribute: str) -> str:

@@ -25,13 +25,22 @@ TENANTS = ("north", "south")
 NAMES = [f"dref.column:{place}auth.user.1.first_name" for place in ("", "@public/", "@north/", "@south/")]
 
 
-def page(request):
-    auth.login(request, User.objects.get())
+def rendered(request):
     template = engines["django"].from_string("{% load dref %}{% dref request.user.first_name %}")
     return HttpResponse(template.render({"request": request}, request))
 
 
-urlpatterns = [path("", page)]
+def page(request):
+    auth.login(request, User.objects.get())
+    return rendered(request)
+
+
+async def async_page(request):
+    await auth.alogin(request, await User.objects.aget())
+    return rendered(request)
+
+
+urlpatterns = [path("north/", page), path("south/", async_page)]
 
 
 def rename(schema):
@@ -43,7 +52,7 @@ def rename(schema):
 async def visit(tenant):
     """Returns the values that the page gets, and those of `NAMES` that it may watch with its one right."""
     host = f"{tenant}.example"
-    request = HttpCommunicator(get_asgi_application(), "GET", "/", headers=[(b"host", host.encode())])
+    request = HttpCommunicator(get_asgi_application(), "GET", f"/{tenant}/", headers=[(b"host", host.encode())])
     answer = await request.get_response(TIMEOUT)
     await request.wait(TIMEOUT)
     cookies = "; ".join(

@@ -7,12 +7,14 @@ Another database or a tenant's schema stands before the model: "dref.column:arch
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote, unquote
 
 from django.core.exceptions import ValidationError
+from django.core.validators import validate_ipv46_address
 from django.db import DEFAULT_DB_ALIAS, connections
-from django.db.models import BigIntegerField
+from django.db.models import BigIntegerField, GenericIPAddressField
 from django.utils.crypto import salted_hmac
 
 from dref_django.exceptions import InvalidValue
@@ -80,30 +82,32 @@ def cell_of(name: str) -> Cell | None:
         return None
     model, counters = columns.listed[found["label"]]
     alias = unquote(found["alias"] or "") or DEFAULT_DB_ALIAS
-    column = found["column"]
-    if alias not in connections or column not in counters or columns.why_not_live(model, column):
+    counter = counters.get(found["column"])
+    if counter is None or alias not in connections:
         return None
-    table = Table(model, alias, unquote(found["schema"] or ""), counters[column])
-    pk = pk_of_text(model, found["pk"])
-    if pk is None or not found[0].startswith(f"{table}.") or not _can_be_queried(model, pk):
-        return None
-    return Cell(table, pk, column)
+    table = Table(model, alias, unquote(found["schema"] or ""), counter)
+    return _checked_cell(found[0], table, found["pk"], found["column"])
 
 
-def _can_be_queried(model: Any, pk: Any) -> bool:
-    """All pages share the query, so a key that the database refuses would stop them all."""
+@lru_cache(1_000)  # thousands of pages may ask for the same names, and again every minute
+def _checked_cell(spelling: str, table: Table, key: str, column: str) -> Cell | None:
+    pk = pk_of_text(table.model, key)
+    if pk is None or not spelling.startswith(f"{table}.") or columns.why_not_live(table.model, column):
+        return None
     parts = pk if isinstance(pk, tuple) else [pk]
-    for field, part in zip(key_fields(model), parts, strict=False):
-        if isinstance(part, int) and abs(part) > BigIntegerField.MAX_BIGINT:
-            return False
-        if isinstance(part, str) and _NOT_STORABLE.search(part):
-            return False
+    return Cell(table, pk, column) if all(map(_can_be_queried, key_fields(table.model), parts)) else None
+
+
+def _can_be_queried(field: Any, key: Any) -> bool:
+    """All pages share the query, so a key that the database refuses would stop them all."""
+    if isinstance(key, int):
+        return abs(key) <= BigIntegerField.MAX_BIGINT
+    if isinstance(field, GenericIPAddressField):
         try:
-            for validator in field.default_validators if field.get_internal_type() == "GenericIPAddressField" else ():
-                validator(part)
+            validate_ipv46_address(key)
         except ValidationError:
             return False
-    return True
+    return not (isinstance(key, str) and _NOT_STORABLE.search(key))
 
 
 def showable(value: Any) -> Any:

@@ -39,7 +39,7 @@ def application(directory: str, backend: str, middleware: tuple[str, ...] = MIDD
         ALLOWED_HOSTS=["127.0.0.1"],
         INSTALLED_APPS=["django.contrib.contenttypes", "django.contrib.auth", "django.contrib.sessions", "dref_django"],
         MIDDLEWARE=middleware,
-        DATABASES={"default": {**database, "OPTIONS": {"init_command": "PRAGMA synchronous=OFF"}}},
+        DATABASES={"default": {**database, "OPTIONS": {"init_command": "PRAGMA synchronous=OFF", "timeout": 60}}},
         TEMPLATES=[{"BACKEND": "django.template.backends.django.DjangoTemplates"}],
         ROOT_URLCONF=__name__,
         STATIC_URL="/static/",

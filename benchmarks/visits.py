@@ -14,12 +14,14 @@ import re
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
 from typing import Any, Final
 
 from benchmarks import desk, harness
 
 VISITS: Final = 50_000
 STEPS: Final = 10
+AT_ONCE: Final = 8
 HEADERS: Final = [(b"host", b"127.0.0.1"), (b"origin", b"http://127.0.0.1")]
 
 
@@ -51,14 +53,19 @@ async def _visit(application: Any) -> None:
     await socket
 
 
+async def _visit_in_turn(application: Any, numbers: Iterator[int]) -> None:
+    for _ in numbers:
+        await _visit(application)
+
+
 async def _measure(application: Any, visits: int) -> list[tuple[str, ...]]:
     from tests.live.serving import resident
 
     rows = []
     for step in range(1, STEPS + 1):
         started = time.process_time()
-        for _ in range(visits // STEPS):
-            await _visit(application)
+        numbers = iter(range(visits // STEPS))
+        await asyncio.gather(*(_visit_in_turn(application, numbers) for _ in range(AT_ONCE)))
         each = (time.process_time() - started) / (visits // STEPS)
         gc.collect()
         memory = f"{resident() / 2**20:.1f}", f"{len(gc.get_objects()):,}"
@@ -68,11 +75,13 @@ async def _measure(application: Any, visits: int) -> list[tuple[str, ...]]:
 
 
 def main(visits: int = VISITS) -> None:
+    from dref_django import backends
     from tests.support.servers import RedisServer
 
     with RedisServer(appendonly=False) as redis, tempfile.TemporaryDirectory() as directory:
         application = desk.application(directory, redis.url, (f"{__name__}.own_middleware",))
         rows = asyncio.run(_measure(application, visits))
+        backends.reset()  # before Redis stops
     harness.table(("visits", "MiB of memory", "Python objects", "ms of processor a visit"), rows)
 
 

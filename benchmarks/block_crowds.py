@@ -81,7 +81,7 @@ async def _measure(port: int, crowds: tuple[int, ...]) -> list[tuple[str, ...]]:
         await until(page, lambda: page.texts, PATIENCE)
         return page
 
-    rows = []
+    rows: list[tuple[str, ...]] = []
     for size in crowds:
         while len(pages) < size:
             pages += await asyncio.gather(*(open_page() for _ in range(min(AT_ONCE, size - len(pages)))))

@@ -61,7 +61,7 @@ async def _visit_in_turn(application: Any, numbers: Iterator[int]) -> None:
 async def _measure(application: Any, visits: int) -> list[tuple[str, ...]]:
     from tests.live.serving import resident
 
-    rows = []
+    rows: list[tuple[str, ...]] = []
     for step in range(1, STEPS + 1):
         started = time.process_time()
         numbers = iter(range(visits // STEPS))

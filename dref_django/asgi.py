@@ -104,7 +104,7 @@ def _websocket_application(own_routes: Iterable[Any] | str) -> Application:
         is_routable = scope["path"].startswith(scope.get("root_path", ""))
         if not (is_routable and is_own(scope)):  # a project's route may spell the prefix out
             scope = _with_prefix(scope)
-        if is_own(scope):
+        if is_own(scope) and "user" not in scope:
             # Not by Channels' AuthMiddleware: it deletes a session that it cannot verify, as after a key rotation.
             scope["user"] = await in_thread(user_in, scope["session"])
         await router(scope, receive, send)

@@ -37,6 +37,16 @@ async def test_own_routes_are_served_beside_ours(given):
         await client.expect("hello")
 
 
+async def test_own_route_keeps_the_user_of_a_middleware_around_the_application():
+    async def application(scope, receive, send):
+        await get_asgi_application(routes)({**scope, "user": "ann"}, receive, send)
+
+    chat = socket(application, "/chat/")
+    await chat.connect(TIMEOUT)
+    assert await chat.receive_from(TIMEOUT) == "hello, ann"
+    await chat.disconnect(timeout=TIMEOUT)
+
+
 @pytest.mark.parametrize(
     ("address", "origin", "reason"),
     [

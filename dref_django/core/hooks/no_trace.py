@@ -32,7 +32,8 @@ async def _askip(*args: object, **kwargs: object) -> None:
 
 def protect(request: HttpRequest) -> None:
     """Call it before any middleware: the session and the messages that the request gets will be read-only."""
-    request.__class__ = _protected(request.__class__)
+    kind: Any = request.__class__
+    request.__class__ = _protected(kind)
 
 
 @cache

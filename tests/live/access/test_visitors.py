@@ -1,6 +1,7 @@
 """The websocket has the visitor whom the project's middleware gives to its views."""
 
 import json
+import re
 from urllib.parse import urlencode
 
 import pytest
@@ -14,8 +15,9 @@ from dref_django import is_refresh
 from dref_django.asgi import get_asgi_application
 from dref_django.live.access import signed_rights
 from dref_django.live.routing import websocket_urlpatterns
-from tests.live.access.test_as_rendered import Visitor, _site, pytestmark, with_other_sign_ins  # noqa: F401
+from tests.live.access.test_as_rendered import Visitor, _site, pytestmark, rotate_key, with_other_sign_ins  # noqa: F401
 from tests.live.client import TIMEOUT, Client
+from tests.support.examples import ROOT
 
 
 async def watched(rights, **connection):
@@ -32,6 +34,17 @@ async def test_visitor_is_live_behind_the_auth_stack_of_channels(name):
     application = AuthMiddlewareStack(URLRouter(websocket_urlpatterns))
     assert await watched(await visitor.open(), application=application, cookie=visitor.cookie)
     assert not await watched(await visitor.open(), application=application)
+
+
+async def test_router_of_the_reference_keeps_its_user_through_a_key_rotation(settings, monkeypatch):
+    monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "tests.settings")
+    examples = re.findall("```python\n(.*?)```", (ROOT / "docs/reference/live.md").read_text(), re.DOTALL)
+    asgi = {}
+    exec(next(code for code in examples if "ProtocolTypeRouter" in code), asgi)  # noqa: S102
+    ann = await Visitor.named("ann")
+    rights = await ann.open()
+    rotate_key(settings)
+    assert await watched(rights, application=asgi["application"], cookie=ann.cookie)
 
 
 @pytest.mark.usefixtures("with_other_sign_ins")

@@ -19,7 +19,7 @@ from dref_django.live.rendering.formats import labels_for
 from dref_django.logs.log import Log
 from dref_django.refs.base import BaseRef
 from dref_django.refs.declared import known_ref
-from dref_django.refs.in_templates import refs_as_they_are
+from dref_django.refs.in_templates import refs_as_they_are, value_of
 from dref_django.refs.internal import choices_of
 from dref_django.series.series import Series
 from dref_django.tracking import columns
@@ -61,6 +61,8 @@ class RefArgument:
         self._expression = expression
         self._shows_text = shows_text
         self._filters: list[Filter] = expression.filters
+        self._joins_texts = [_PLAIN_NAMES.get(each[0]) for each in self._filters[:2]] == ["stringformat", "add"]
+        """Django's way to join a value and a text. It builds a name: a text to show can stand beside the tag."""
         self._bare = copy(expression)
         self._bare.filters = []
         *path, self._last = getattr(expression.var, "lookups", None) or [""]
@@ -72,6 +74,8 @@ class RefArgument:
     def resolve(self, context: Context) -> Any:
         with refs_as_they_are():
             found = self._subject(context)
+        if self._joins_texts and isinstance(found, BaseRef):
+            found = value_of(found)
         for index, each in enumerate(self._filters):
             if self._is_live(found, each, context):
                 if (other := self._other_ref(found, self._filters[index:], context)) is None:

@@ -104,6 +104,8 @@ def test_list_of_a_child_does_not_open_its_parent():
 
 def test_filters_still_build_a_name_from_a_row(caplog):
     assert render('{% dref t.pk|stringformat:"s"|add:".hits" %}', t=saved()).key == "7.hits"
+    assert render('{% dref t.stock|stringformat:"s"|add:".hits" %}', t=saved()).key == "50.hits"
+    assert render('{% dref r|stringformat:"s"|add:".hits" %}', r=DRef("test.round", 3)).key == "3.hits"
     assert render('{% dref "hits."|add:t.status %}', t=saved()).key == "hits.new"
     assert render('{% dref a.name|add:".hits" %}', a=saved(Agent)).key == "Ann.hits"
     assert not caplog.messages

@@ -5,6 +5,9 @@ A ref has at most one note. Its integer is:
 - the version of a column that was found ahead. The column stays ahead although the ref is changed again;
 - 0 when the row was deleted. An older column has come back from a dump, so the deletion must not be mirrored;
 - the negative version of a value with a time to live. Its end is no loss, even when the store has forgotten the ref.
+
+A counter that counts down has more than its column after a loss, which looks like an ordinary increment once it is
+changed again. So its column's version also stands in a second entry, "falling".
 """
 
 from __future__ import annotations
@@ -35,6 +38,14 @@ def read(name: str) -> Read:
 
 def ahead(name: str, version: int) -> Write:
     return _write(name, version, LIFE)
+
+
+def read_falling(name: str) -> Read:
+    return Read(entry("falling", name))
+
+
+def falling(name: str, version: int) -> Write:
+    return Write(entry("falling", name), version, ttl=LIFE, op=new_idempotency_key())
 
 
 def row_deleted(name: str) -> Write:

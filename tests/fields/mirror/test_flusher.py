@@ -292,6 +292,21 @@ def reasons():
     return str(health.check(timeout=PATIENCE).reasons)
 
 
+def test_column_of_a_counter_that_counts_down_is_kept_although_sales_go_on(rows):
+    seats = rows[0].score
+    seats.set(5)
+    once()
+    put_column(rows[0], 2, seats.version() + 1)  # the store has lost three sales
+    assert "in 1 of its rows" in once().err
+    seats.decrement()
+    seats.decrement()
+    assert ("in 1 of its rows" in once().err, columns()) == (True, [2, 20, 30])
+    seats.decrement()
+    assert once().err == ""
+    seats.increment(7)
+    assert (once().err, columns()) == ("", [9, 20, 30])
+
+
 class TestAhead:
     @pytest.fixture(params=["restored row", "older snapshot", "evicted"])
     def ahead(self, request, backend, rows):

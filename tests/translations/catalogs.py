@@ -60,6 +60,7 @@ def catalog_of(locale):
 
 def compiled(catalog):
     catalog.creation_date = catalog.revision_date = datetime(2000, 1, 1, tzinfo=UTC)  # equal texts give an equal file
+    catalog.project = "dref-django"
     file = BytesIO()
     write_mo(file, catalog)
     return file.getvalue()
@@ -71,7 +72,7 @@ def untranslated(catalog):
 
 
 def forms_of(text):
-    return [text] if isinstance(text, str) else list(text)
+    return list(text) if isinstance(text, list | tuple) else [text or ""]
 
 
 def refresh(locale, template):

@@ -51,6 +51,16 @@ def test_compiled_file_is_current(locale):
     assert texts(committed) == texts(catalogs.compiled(catalogs.catalog_of(locale))), "run `make messages`"
 
 
+def test_refreshing_lists_what_needs_translating_and_keeps_the_rest(tmp_path, monkeypatch):
+    german = catalogs.po_path("de").read_bytes()
+    template = catalogs.extracted()
+    template.add("Quite a new sentence about 42 teapots.")
+    monkeypatch.setattr(catalogs, "po_path", lambda locale: tmp_path / f"{locale}.po")
+    (tmp_path / "de.po").write_bytes(german)
+    assert catalogs.refresh("de", template) == ["Quite a new sentence about 42 teapots."]
+    assert len(catalogs.refresh("it", template)) == len(template)
+
+
 @pytest.mark.parametrize("language", ["de", "es", "fr", "ja", "pt-br", "zh-hans"])
 def test_django_has_the_words_that_are_left_to_it(language):
     with translation.override(language):

@@ -80,7 +80,7 @@ class LockHandle:
         """The thread that acquired it, so that a `LockTimeout` can say that a thread waits for itself."""
         self.block: Callable[[], Block | None] = lambda: None
         """A weak reference to the `with` block that has taken the lease, if any."""
-        self._deadline = grant.sent + ttl * (1 - MARGIN)
+        self._deadline = grant.sent + ttl * (1 - MARGIN)  # the last part of a lease, `MARGIN`, is never trusted
         self._loss_reason = ""  # empty unless the handle is lost
         self._is_forgotten = False  # True if the server has nothing left to release
         self._release_attempts = 0
@@ -186,7 +186,10 @@ class LockHandle:
         callback()
 
     def mark_lost(self, reason: str, *, forgotten: bool = False, notify: bool = True) -> None:
-        """Records the loss and notifies the listeners, once. `forgotten`: the server no longer knows this holder."""
+        """Records the loss, once. With `notify`, also logs it, sets the event `lost` and calls the listeners.
+
+        `forgotten` means that the server no longer knows this holder, so no release has to be sent.
+        """
         with self._mutex:
             if forgotten:
                 self._is_forgotten = True

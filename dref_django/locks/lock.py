@@ -8,7 +8,8 @@ A `with` block goes through these steps:
 3. `_leave` decides when the new handles are released: now, when the database transaction has ended
    (`until_commit.py`), or when the block's last `sync_to_async` call has returned.
 
-Methods that return a `Flow` are recipes (`backends/recipes.py`), which serve blocking and async callers alike.
+Methods that return a `Flow` are recipes (`backends/recipes.py`): generators that yield commands and receive the
+replies. `drive` runs one for a blocking caller, `adrive` for an async one.
 Semaphores, read/write locks, elections and `once` are subclasses that override `_grant`, `_acquired` or `_release`.
 
 A task's time limit can raise an exception at any line. So each step catches `BaseException`, and leaves what it has
@@ -356,7 +357,10 @@ class Lock(Generic[OtherwiseT]):
             handle.release_soon()
 
     def _release_late(self, handles: Sequence[LockHandle], may_block: bool = True) -> None:
-        """Releases after the block has ended. Errors are logged, since no caller is left to catch them."""
+        """Releases after the block has ended. Errors are logged, since no caller is left to catch them.
+
+        A finalizer (`may_block` is false) or an event loop must not wait, so there the renewal thread releases.
+        """
         if not may_block or is_in_loop():
             self._release_soon(handles)
             return
@@ -377,7 +381,8 @@ class Lock(Generic[OtherwiseT]):
         handle = scope.handle()
         scope.open()
         # This comes last. Until then only this frame refers to the scope, so an interruption drops the handles, and
-        # the renewal thread releases them. The caller's frame tells `__exit__` which block a generator leaves.
+        # the renewal thread releases them. The caller's frame is noted because a generator may leave its block in
+        # another thread or task; `__exit__` then finds the scope by that frame.
         self._blocks.enter(scope, sys._getframe(1), scope.place)
         return handle
 
@@ -403,7 +408,7 @@ class Lock(Generic[OtherwiseT]):
         if scope is None:
             backend = self._backend()
             scope = await adrive(backend, self._enter(backend))
-            await scope.cancel_when_lost()
+            await scope.cancel_when_lost()  # from now on, losing the lock cancels the body
         scope.open()
         self._blocks.enter(scope, sys._getframe(1), scope.place)
         return scope.handle()
@@ -419,6 +424,7 @@ class Lock(Generic[OtherwiseT]):
         loss = scope.loss()
         try:
             if must_release:
+                # A cancelled task waits only briefly for the release. After that the renewal thread finishes it.
                 async with brief_if_cancelled(error):
                     await adrive(scope.owned[0].backend, self._release(scope.owned, strict=False))
         except LockLost as lost:
@@ -442,7 +448,8 @@ class Lock(Generic[OtherwiseT]):
             scope.handles = scope.owned
             return scope
 
-        # The block is inside a database transaction that keeps locks, or that other tasks share.
+        # The block is inside a database transaction that keeps locks, or that other tasks share. Those tasks take
+        # turns at each lock: `_adopt` waits for this block's turn, and `end_turn` lets the next task in.
         scope.end_turn = kept_locks.end_turn
         try:
             yield from self._adopt(backend, scope, timeout, kept_locks)

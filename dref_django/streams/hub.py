@@ -77,8 +77,11 @@ class Hub:
         self._resync = Resync(backend, self._on_settled)
         self._cache = self._resync.cache
         self.note = self._cache.note
+        """Records a version that this process has read or written, so that no copy shows an older one."""
         self.advance = self._cache.advance
+        """Moves the copy that `peek` returns forward to a version."""
         self.recent = self._cache.recent
+        """The names that this process has written, read or been notified of since a read began."""
         self.entries = self._cache.entries
         """What is watched, by name."""
         self.prefixes = self._cache.prefixes
@@ -118,7 +121,7 @@ class Hub:
 
     @property
     def gaps(self) -> int:
-        """How many gaps were reported to readers."""
+        """How often readers were told that they have missed changes."""
         return self._cache.gaps
 
     # --- from any thread: readers ---------------------------------------------------------------------------------
@@ -145,7 +148,10 @@ class Hub:
         return event_loop.submit(self._wait_until_known(name))
 
     def catch_up(self, name: str) -> Future[None] | None:
-        """Done when a snapshot is as new as what this process has read or written. Returns None if it is already."""
+        """Returns a future that is done when a new reader's snapshot would include this process's reads and writes.
+
+        The notification of a write may arrive after its reply. Returns None if there is nothing to wait for.
+        """
         entry = self.entries.get(name)
         if entry is None:
             return None
@@ -163,7 +169,7 @@ class Hub:
         self._call_if_started(partial(self._remove, reader))
 
     def refresh(self, moved: bool) -> None:
-        """Reads all watched values again. `moved`: from another store, so older versions count, too."""
+        """Reads all watched values again. If `moved`, the store is another one, so lower versions are accepted."""
         self._call_if_started(partial(self._resync.recheck_all, missed=True, moved=moved))
 
     def close(self) -> None:
@@ -337,7 +343,7 @@ class Hub:
         return entry
 
     def _on_confirmed(self, topic: Topic) -> None:
-        """Has a name read now that the feed is subscribed to it. A prefix is read by `_send_prefix_snapshot`."""
+        """Starts reading a name whose subscription was just confirmed. `_send_prefix_snapshot` reads a prefix."""
         if topic.is_prefix:
             return
         entry = self.entries.get(topic.text)
@@ -358,7 +364,8 @@ class Hub:
 
     async def _catch_up(self, entry: CacheEntry, version: int) -> None:
         """Returns when the entry has reached `version`, or is forgotten."""
-        # A read would skip changes that other readers want. So it comes only if the notification seems lost.
+        # Wait for the notifications: a read returns only the newest value, so other readers would miss the changes
+        # before it. Read only after `delay`, when a notification seems lost.
         delay = min(RETRY, self.backend.params.timeout / 2)
         lost = Recheck(gap=True, audit=True)
         reading = asyncio.get_running_loop().call_later(delay, self._resync.recheck, entry.name, lost)
@@ -435,7 +442,7 @@ class Hub:
     # --- on the loop: outages -------------------------------------------------------------------------------------
 
     def _read_until_answered(self, name: str) -> None:
-        """Has a name read, whether or not it is watched already."""
+        """Starts a background read of the name, which is retried until the server answers. Watches it if need be."""
         if name in self.entries:
             self._resync.recheck(name, Recheck())
         else:

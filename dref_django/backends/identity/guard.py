@@ -1,8 +1,11 @@
 """Checks in the background that a backend's store stays the same, and whole, while this process uses it.
 
-A check (`Guard._check`) has three steps: is the latest change of this process still stored, has the store the same id
-as before, and has its tally not fallen? Only some checks also *compare* id and tally with the project's database: the
-first, one after the id has changed, one per `PERIOD` among all processes that change values, and one at their exit.
+The *store* is the data on the backend's server. It has an *id*, so another id shows an *exchange*: the store was
+emptied or replaced. Its *tally* is a counter that only rises, so a lower tally shows that it went back to older data.
+
+A check (`Guard._check`) asks three things: is this process's latest change still stored, is the id the same as before,
+and is the tally at least as high? Only some checks also *compare* id and tally with the project's database: the first,
+one after the id has changed, one per `PERIOD` among all processes that change values, and one at their exit.
 
 Use starts a check, and renewals and heartbeats count as use. So an idle process sends nothing.
 """
@@ -61,7 +64,7 @@ class Guard:
         self._backend = backend
         self._supervisor = Supervisor(WORK, backend.params.alias, expected=(DatabaseError,))
         self.is_restoring = False
-        """A restore does not raise the tally: to try a backup in a spare store is not to move there."""
+        """While set, changes do not raise the tally: a restore may only be a test of a backup in a spare store."""
         self._seen: store_id.StoreId | None = None
         """The id that the last check has found."""
         self._tally = 0
@@ -152,11 +155,11 @@ class Guard:
             self._last.wait(timeout)
 
     def _rest(self) -> None:
-        """Lets use start no check for a part of a heartbeat."""
+        """Postpones the next check that `note_use` starts, so that there are at most `CHECKS` per heartbeat."""
         self.due = time.monotonic() + self._backend.params.heartbeat / CHECKS
 
     def _check_at_exit(self) -> None:
-        """Runs a last check if the database lacks something: a short command must also leave its store remembered."""
+        """Runs a last check if the id or tally is not yet written to the database, as after a short command."""
         deadline = time.monotonic() + PATIENCE
         self._wait(PATIENCE)
         has_changed = self._change is not None or not self._is_tally_remembered
@@ -186,6 +189,7 @@ class Guard:
         """Looks for a lost change, another id and a lower tally, in this order."""
         backend = self._backend
         change = self._change
+        # If the store is new, keys that its server has evicted so far were not ours, and must not count as a loss.
         if self._seen is None:
             damage.begin(backend)
 
@@ -210,6 +214,7 @@ class Guard:
         if (tally.number or change) and not self._holds_values:
             self._holds_values = True
             self._compare_at = AT_ONCE
+        # A version is the server's time in microseconds, so this compares the periods of the two writes.
         is_first_of_period = change is not None and change.version // PERIOD > tally.version // PERIOD
         if is_first_of_period and self._compare_at == NEVER:  # else the database has failed, and gets its pause
             self._compare_at = AT_ONCE
@@ -229,7 +234,11 @@ class Guard:
             self._change = None
 
     def _follow(self, before: int, found: int) -> None:
-        """Reacts to another store or, with equal ids, to a restore or `accept`. Works while the database is down."""
+        """Handles a change of the id's entry: has cached values read again, and reports an exchange.
+
+        Different ids mean another store. Equal ids mean that `dref restore` or `dref accept` has written the entry
+        again. It does not use the database, which may be down.
+        """
         is_another = found != before
         if is_another:
             self._backend.verify_leases()
@@ -273,7 +282,7 @@ class Guard:
         self._compare_at = time.monotonic() + DATABASE_RETRY * self._backend.params.heartbeat
 
     def _recall(self, using: str, found: int) -> dict[str, int] | None:
-        """Takes over what the database knows of this store. Returns its ids by key prefix; None if it has no table."""
+        """Loads this store's tally from the database. Returns the ids there by key prefix; None before `migrate`."""
         remembered = database.remembered(using, self._backend.params.alias)
         if remembered is not None:
             self._tally = max(self._tally, database.tally(using, store_id.label(found)))
@@ -297,7 +306,8 @@ class Guard:
     def _remember_store(self, using: str, found: int, former: int | None) -> None:
         """Writes the id to the database at the store's first value, or when it has taken the place of `former`."""
         backend = self._backend
-        # An earlier release or a copy may have written values without a tally. A Redis Cluster lists too slowly.
+        # An earlier release or a copy may have written values without a tally, so list the store to find out.
+        # Not on a Redis Cluster (there `slot` is not None), where listing is too slow.
         if former is None and not self._holds_values and backend.slot(store_id.ID) is None:
             self._holds_values = store_id.holds_values(backend)
         is_first = former is None and self._holds_values and self._exchange is None

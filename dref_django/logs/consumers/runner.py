@@ -1,5 +1,9 @@
 """Takes a consumer through its events, one step at a time. It neither waits nor starts a thread.
 
+A *checkpoint* stores how far the consumer has come. The winner of an election is the *holder* for one *term*, which has
+a fencing *token*. A *try* is one call of the handler. An event whose last try has failed is *set aside*: copied to the
+log of dead letters. A *gap* stands for events that the log no longer has.
+
 The winner of an election first claims the checkpoint, by writing its token. Each try of an event is stored before the
 handler is called, and its result only while the token and that try are still there. So a deposed holder cannot move the
 checkpoint, nor undo what an operator has done. While events are pending, one write ends a try and begins the next.
@@ -119,7 +123,7 @@ class ConsumerRunner:
     def look(self) -> Checkpoint | None:
         """Reads the checkpoint. If the back end has lost events that this runner has seen, that stops the consumer.
 
-        A host that stands by calls it, too: after the back end has restarted, any host may win the election.
+        A host that is not the holder calls it, too: after the back end has restarted, any host may win the election.
         """
         checkpoint = self._stored.read()
         if self._stored.was_set_back:
@@ -152,9 +156,10 @@ class ConsumerRunner:
     # --- what comes next ------------------------------------------------------------------------------------------
 
     def _stop_if_lost(self, seen: Position | None) -> None:
-        """After the store went back: stops the consumer if the log has lost the event `seen`.
+        """Called when the store has returned to older data. Stops the consumer if the log has lost the event `seen`.
 
-        If the log still has it, the older checkpoint holds: the handler's rows may have gone back, too.
+        If the log still has it, the consumer goes on from the older checkpoint and handles some events again. The
+        rows that the handler wrote may have been lost, too.
         """
         self._ahead.clear()
         if seen is not None and any(event.gap for event in self._log.read(after=seen, limit=1)):
@@ -192,7 +197,7 @@ class ConsumerRunner:
         return None
 
     def _first_checkpoint(self) -> Checkpoint:
-        """Returns the checkpoint of a new consumer. One that starts at the oldest event misses none that are gone."""
+        """Returns the checkpoint of a new consumer. Events that were trimmed before its start do not stop it."""
         aside_log = dead_letters.dead_letter_log_name(self._log, self.consumer.name)
         if self.consumer.start == "newest":
             return Checkpoint(self._log.info().last, aside_log)
@@ -236,10 +241,13 @@ class ConsumerRunner:
         position = checkpoint.position
         if self._ahead and self._ahead[0].gap:
             position = self._ahead.popleft().position
+        # In a log whose events expire, the position before the first event stores the present time. A later read can
+        # then tell that events may have been appended and have all expired since.
         if position == origin(self._log.name) and self._log.info().bounds.ttl:
-            position = replace(position, key=key_of_start(self._log._bind().now()))  # shows if a whole log has expired
+            position = replace(position, key=key_of_start(self._log._bind().now()))
         self._ahead_of = position
         lost = position.number - checkpoint.position.number
+        # Warn if more events were trimmed after the operator had accepted the gap. A new consumer has the number 0.
         if self._stored.write(checkpoint.moved(position)) and checkpoint.position.number and lost > 0:
             self._report(logging.WARNING, "changed", f"has missed {counted(lost)} more since the gap was accepted")
         return StepResult(StepOutcome.MOVED)
@@ -252,7 +260,11 @@ class ConsumerRunner:
         return StepResult(StepOutcome.STOPPED)
 
     def _hold_back(self, checkpoint: Checkpoint, event: Event[Any], failure: Failure) -> StepResult | None:
-        """Sets a failed event aside after its last try, or waits for its next. Returns None if that is due."""
+        """Decides what happens to an event that has failed.
+
+        Returns MOVED if it had no tries left and was set aside, WAITING during the pause before its next try, and None
+        if the caller must try it now.
+        """
         pause = self.consumer.pause_after(failure.tries)
         passed = (now_of(self._log) - failure.at).total_seconds()
         is_due = not 0 <= passed < pause  # negative: the clock of the host that has tried it was ahead
@@ -273,6 +285,7 @@ class ConsumerRunner:
     def _retry(self, checkpoint: Checkpoint) -> StepResult:
         """Tries the first of the events that were set aside and that an operator has asked for."""
         place = checkpoint.asked[0]
+        # The loop runs at most once. If the log of dead letters no longer has the event, the request is dropped.
         for found in dead_letters.read(self._log, checkpoint, [place]):
             return self._try(checkpoint, found.event, place)
         if self._stored.write(checkpoint.without([place])):
@@ -283,7 +296,10 @@ class ConsumerRunner:
     # --- one try --------------------------------------------------------------------------------------------------
 
     def _try(self, checkpoint: Checkpoint, event: Event[Any], place: Position | None = None) -> StepResult:
-        """Stores the try, calls the handler and stores the result. `place` is that of an event set aside."""
+        """Stores the try, calls the handler and stores the result.
+
+        For an event that was set aside, `place` is its position in the log of dead letters.
+        """
         running = checkpoint.running  # the previous step may have stored it in advance
         if running is None or (running.position, running.aside) != (event.position, place):
             running = self._new_try(event, place)
@@ -324,7 +340,8 @@ class ConsumerRunner:
         backend = self._log._bind().backend
         params = backend.params if backend.supports_join else conf.configuration(self._log.using).params
         database = params.database_alias
-        # Only in tests is there another back end, or a transaction around this one, which never commits.
+        # `joins`: the checkpoint is written in the handler's transaction. That is false only in tests, where the back
+        # end may be unable to join, or a `TestCase` surrounds this transaction; `_try` then stores the result.
         joins = backend.supports_join and not connections[database].in_atomic_block
         committed = threading.Event()
         try:

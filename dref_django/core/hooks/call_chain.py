@@ -2,7 +2,10 @@
 
 A lock must know which threads work for its block, who waits for whom, and whether async code runs inside a database
 transaction. asgiref has no hook for that, so both calls are wrapped: `async_to_sync` by `install()`, `sync_to_async`
-from the first block on. Outside of blocks and transactions they do what they did.
+from the first block on. Outside of blocks and transactions the wrappers only pass the call on.
+
+A *block* is one `with lock:` statement. A thread *lends* its database transactions to the async code that it waits for
+in `async_to_sync`, because the queries of that code run in them.
 """
 
 from __future__ import annotations
@@ -76,6 +79,7 @@ def _waiting_for(task: Any) -> asyncio.Task[Any] | None:
 
 
 def _done_callbacks(future: object) -> list[Any]:
+    """Returns what was passed to the future's `add_done_callback`. asyncio has no public way to ask."""
     entries = getattr(future, "_callbacks", None) or ()
     return [callback for callback, _context in entries]
 
@@ -159,7 +163,7 @@ class Block:
         return self.place in chain and self.has_work_in(chain)
 
     def has_work_in(self, chain: Sequence[Place]) -> bool:
-        """Whether code that was started in the block, and has this `call_chain`, still works for it."""
+        """Whether the block is open, or the code with this `call_chain` runs in one of its unfinished calls."""
         return self.is_open or any(call.place in chain for call in list(self.calls))
 
     def is_running_elsewhere(self) -> bool:
@@ -170,7 +174,7 @@ class Block:
         return thread is not threading.current_thread() and thread.is_alive()
 
     def check_commit(self) -> None:
-        """Raises if the database transactions of the block's work must not commit any more."""
+        """Does nothing here. `LockScope` overrides it to raise when a lock is lost, which prevents the commit."""
 
 
 _blocks: Final[ContextVar[tuple[weakref.ref[Block], ...]]] = ContextVar("dref_blocks", default=())
@@ -285,7 +289,7 @@ def _follow_blocks() -> None:
 
 
 def _following_into_thread(original: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
-    """Returns a `SyncToAsync.__call__` that tells the open blocks of each call, and the thread who has called it."""
+    """Wraps `SyncToAsync.__call__`: adds each call to the open blocks, and records who waits for the worker thread."""
 
     @wraps(original)
     async def wrapper(self: Any, /, *args: Any, **kwargs: Any) -> Any:

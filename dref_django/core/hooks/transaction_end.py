@@ -4,6 +4,9 @@ Django has `on_commit`, but no hook before a commit and none for a rollback. Our
 `_Wrappers` look for them there. Only a connection object that gets a hook is wrapped, never its class. A hook that is
 dropped in any other way, as with the connection of a thread that has ended, is finalized.
 
+Django's list is `connection.run_on_commit`. Each entry is a tuple: the set of savepoints that were open when it was
+added, the callback, and `robust`. An *end* is the hook (`_End`) that `after_all` puts there.
+
 A commit has these steps:
 
 1. The checks of `before_every_commit` and `before_commit`. An error rolls the transaction back.
@@ -121,7 +124,10 @@ def around_every_commit(connection: BaseDatabaseWrapper, block: AroundCommit) ->
 
 @contextmanager
 def reopened(connection: BaseDatabaseWrapper) -> Iterator[None]:
-    """Lets code run just before the COMMIT as if it were still inside `atomic()`. Its commit hooks run first."""
+    """Lets code run just before the COMMIT as if it were still inside `atomic()`.
+
+    Commit hooks that this code registers are moved to the front of the list.
+    """
     hooks = connection.run_on_commit
     count = len(hooks)
     connection.in_atomic_block = True
@@ -146,8 +152,9 @@ def after_all(
 ) -> None:
     """Calls `callback(may_block)` once, when the outermost transactions of all these connections have ended.
 
-    After a commit it follows the hooks that are registered now, or were when `behind` was taken. A query cache
-    registers its hook as the transaction begins, so it has forgotten the changed rows by then.
+    After a commit, the callback runs after the hooks that are registered now. If `behind` is given (a result of
+    `positions`), it runs after those that were registered at that time. The reason: a query cache registers its hook
+    as the transaction begins, and must drop the changed rows before the callback releases a lock.
 
     `may_block` is false inside a finalizer. A savepoint that rolls back does not cancel the call.
     """
@@ -160,6 +167,7 @@ def after_all(
         _wrap(connection)
         hooks = connection.run_on_commit
         index = len(hooks)
+        # Go back to the hook that `positions` has noted, or to the start if there is none.
         if behind is not None:
             while index > 0 and hooks[index - 1][0] is not behind.get(connection):
                 index -= 1
@@ -173,7 +181,7 @@ def mark_as_change(hook: object) -> None:
 
 class _Ending(threading.local):
     due: Sequence[_End] = ()
-    """While this thread runs commit hooks: the callbacks of `after_all` that wait for no change any more."""
+    """The ends that `end_early` may call. Set while this thread runs commit hooks, after the last change of a ref."""
 
 
 _ending: Final = _Ending()
@@ -261,6 +269,7 @@ class _Wrappers:
                 self._roll_back_refused()
                 raise_as_database_error(error)
             raise
+        # Django runs no hooks after a commit by hand, so those of `after_manual_commit` are called here.
         for hook in list(connection.run_on_commit):
             savepoints, callback, _ = hook
             if isinstance(savepoints, _Manual):
@@ -268,6 +277,7 @@ class _Wrappers:
                 callback()
 
     def _run_checks(self) -> None:
+        """Calls the checks of `before_every_commit` and `before_commit`. A check refuses the commit by raising."""
         self.check()
         for _, callback, _ in self._connection.run_on_commit:
             if isinstance(callback, _Check):
@@ -301,6 +311,7 @@ class _Wrappers:
         if was_rolled_back:
             commit(sid)  # `atomic()` only frees the savepoint
             return
+        # In a `TestCase`, releasing the tested code's outermost savepoint stands for the COMMIT.
         block: AbstractContextManager[object] = nullcontext()
         if never_commits(self._connection):
             block = self.around(self._connection)
@@ -309,7 +320,8 @@ class _Wrappers:
             with block:
                 commit(sid)
         except BaseException as error:
-            # After a `DatabaseError`, `atomic()` itself rolls back to the savepoint.
+            # `atomic()` rolls back to the savepoint only after a `DatabaseError`. Our own errors are raised as one;
+            # for any other error the next line does nothing, and we roll back here.
             raise_as_database_error(error)
             if not isinstance(error, DatabaseError):
                 self._roll_back_to(sid)
@@ -357,10 +369,12 @@ class _Wrappers:
                 end()
 
     def _ends(self) -> list[_End]:
+        """Returns the hooks of `after_all` that wait in the connection's list."""
         return [callback for _, callback, _ in self._connection.run_on_commit if isinstance(callback, _End)]
 
 
 def _precedes_ends(hook: tuple[set[str], object, bool]) -> bool:
+    """Whether the hook must run before all ends: it comes from `first_at_commit`, or was passed to `mark_as_change`."""
     savepoints, callback, _ = hook
     # `is True`, because a project's hook may be a mock, which has every attribute.
     return isinstance(savepoints, _First) or getattr(callback, _CHANGE_MARK, None) is True
@@ -370,11 +384,11 @@ def _precedes_ends(hook: tuple[set[str], object, bool]) -> bool:
 
 
 class _First(set[str]):
-    """The savepoints of a hook of `first_at_commit`."""
+    """A hook's set of savepoints. Its type marks the hook as one of `first_at_commit`."""
 
 
 class _Manual(set[str]):
-    """The savepoints of a hook of `after_manual_commit`."""
+    """A hook's set of savepoints. Its type marks the hook as one of `after_manual_commit`."""
 
 
 class _Check:

@@ -1,4 +1,7 @@
-"""Keeps what saved and deleted rows mean for their refs until the database transaction commits.
+"""Writes and deletes the ref values of saved and deleted rows when the database transaction commits.
+
+Until then a value waits as a *note* on the model instance (`row_state.py`): `Edited` if a form has changed it, `Staged`
+if it was assigned, and `Saved` once its row is saved.
 
 Each change is a `Task` in a `_Batch`. The batches stand in Django's list of commit hooks, so a savepoint that rolls
 back drops its own. At the commit:
@@ -58,8 +61,10 @@ def before_save(
     **_: object,
 ) -> None:
     """Receives `pre_save`. Packages also send that by hand, with any of its arguments left out."""
+    # Values that came from a serialized copy of the row, such as a revision, must not replace the stored ones.
     row_state.drop_void(instance)
-    # A fixture or an old version must not set back what it does not own.
+    # A raw save comes from a fixture or from django-reversion. It must not change the mirrored columns, and reverting
+    # to a revision must not bring back old ref values.
     if raw and instance.pk is not None:
         using = using or router.db_for_write(sender, instance=instance)
         reversion.drop_old_values(instance, using)
@@ -93,7 +98,10 @@ def writes_values(row: models.Model, update_fields: Iterable[str] | None) -> boo
 
 
 def stage_edited(row: models.Model) -> None:
-    """Turns each edit of a form into a write that expects the present version. Raises `Conflict` if it is too late."""
+    """Turns each edit of a form into a write that expects the present version.
+
+    Raises `Conflict` if somebody else has changed the value since the form showed it.
+    """
     for name, (shown, value) in row_state.notes(row, Edited):
         ref = getattr(row, name)
         staged = run_recipe(ref, ref._staged_edit(shown, value))
@@ -103,7 +111,7 @@ def stage_edited(row: models.Model) -> None:
 
 
 def write_staged(row: models.Model, using: str, *, is_new: bool) -> None:
-    """Has the row's staged values written when the open transaction of the database `using` commits."""
+    """Schedules a write of each staged value for the commit of the database `using`. `is_new`: just inserted."""
     for name, staged in row_state.notes(row, Staged):
         # The note stays on the row until it is written, so that a save after a rollback writes it again.
         if not isinstance(staged, Saved):
@@ -111,6 +119,7 @@ def write_staged(row: models.Model, using: str, *, is_new: bool) -> None:
             row_state.put(row, name, staged)
         field = ref_field(type(row), name)
         ref_name = field.pattern.name(row.pk, field.database_of(row))
+        # Validate and encode. Parts of the stored value that this code's type does not know are kept from `base`.
         data = field._stored().keeping(field.check_value(staged.value), staged.base)
         command = Write(ref_name, data, staged.expect, op=new_idempotency_key())
         # An assignment removes the time to live, as `set()` does. A form's edit keeps it.
@@ -151,11 +160,13 @@ def _delete(tasks: list[Task]) -> None:
     except DRefError as error:
         logger.warning("dref: refs of deleted rows stay until `manage.py dref prune` removes them: %s", error)
         return
+    # A new row may get the same key, so this process forgets what it has done with the deleted row's refs.
     for task, _ in done:
         if task.row is None:
             early_writes.forget(backends.get_backend(task.using), task.command.name)
 
-    # The notes come last and apart, because a full Redis still deletes, but refuses a batch that stores anything.
+    # For a mirrored field, store a marker that the row was deleted. If the row returns from a dump, its column is then
+    # not reset. The markers go in a second batch: a full Redis still deletes, but refuses a batch that stores anything.
     had_value = [task for task, reply in done if task.is_mirrored and reply.existed]
     try:
         apply(Task(task.using, notes.row_deleted(task.command.name)) for task in had_value)
@@ -237,6 +248,7 @@ def at_commit(using: str, task: Task) -> None:
     # Extend the last hook if it is a batch of the same savepoint, so that a thousand rows cost a few round trips.
     hooks: list[Any] = connection.run_on_commit
     savepoints = set(connection.savepoint_ids)
+    # The third item is Django's `robust`. Among batches, only those of `delete_first_at_commit` have it set.
     if hooks:
         last_savepoints, last, runs_first = hooks[-1]
         if isinstance(last, _Batch) and not runs_first and last_savepoints == savepoints:

@@ -39,7 +39,7 @@ from dref_django.refs.internal import run_recipe
 
 from . import assigned, early_writes
 from .assigned import conflict as conflict
-from .tasks import Key
+from .tasks import Key, batches_applied
 from .tasks import Task as Task
 from .tasks import apply as apply
 
@@ -155,11 +155,13 @@ def _is_gone(row: models.Model, using: str) -> bool:
 
 def _delete(tasks: list[Task]) -> None:
     """Deletes values. An error is only logged: the rows are gone, and the caller can do nothing about it."""
+    done = []
     try:
-        done = apply(_owned(tasks))
+        for batch in batches_applied(_owned(tasks)):
+            done += batch
     except DRefError as error:
         logger.warning("dref: refs of deleted rows stay until `manage.py dref prune` removes them: %s", error)
-        return
+
     # A new row may get the same key, so this process forgets what it has done with the deleted row's refs.
     for task, _ in done:
         if task.row is None:
@@ -248,10 +250,10 @@ def at_commit(using: str, task: Task) -> None:
     # Extend the last hook if it is a batch of the same savepoint, so that a thousand rows cost a few round trips.
     hooks: list[Any] = connection.run_on_commit
     savepoints = set(connection.savepoint_ids)
-    # The third item is Django's `robust`. Among batches, only those of `delete_first_at_commit` have it set.
+    # Among batches, only those of `delete_first_at_commit` are robust. They run first, so they take no more tasks.
     if hooks:
-        last_savepoints, last, runs_first = hooks[-1]
-        if isinstance(last, _Batch) and not runs_first and last_savepoints == savepoints:
+        last_savepoints, last, is_robust = hooks[-1]
+        if isinstance(last, _Batch) and not is_robust and last_savepoints == savepoints:
             last.add(task)
             return
     hooks.append((savepoints, _Batch(connection, [task]), False))

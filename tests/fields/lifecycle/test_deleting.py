@@ -1,10 +1,13 @@
 """Deleting rows needs no room in the backend."""
 
 import pytest
+from django.db import transaction
 from redis import Redis
 
+from dref_django import Unavailable
 from dref_django.backends.recipes import pages
-from dref_django.core.commands import Scan
+from dref_django.core.commands import Delete, Scan
+from dref_django.fields.lifecycle import tasks
 from dref_django.fields.mirror import notes
 from tests.fields.shop.models import Article
 from tests.support.kinds import installed, make
@@ -43,3 +46,23 @@ def test_full_redis_loses_the_values_of_deleted_rows(request):
         client.config_set("maxmemory", 1)
         Article.objects.all().delete()
         assert [(row.score.get(), row.views.get()) for row in rows] == [(1, 0)] * 3
+
+
+def test_values_that_were_deleted_before_an_outage_leave_their_notes(articles, backend, monkeypatch, caplog):
+    rows = [articles.create(score=5) for _ in range(2)]
+    scores = [row.score.name for row in rows]
+    refused = scores[0]
+    execute = backend.execute
+
+    def refuse_one(commands, **options):
+        if any(isinstance(command, Delete) and command.name == refused for command in commands):
+            raise Unavailable("away")
+        return execute(commands, **options)
+
+    monkeypatch.setattr(tasks, "BATCH", 1)
+    monkeypatch.setattr(backend, "execute", refuse_one)
+    with transaction.atomic(articles.db):
+        for row in reversed(rows):
+            row.delete()
+    assert "dref prune" in caplog.text
+    assert [notes.read(score).name in names(backend) for score in scores] == [False, True]

@@ -145,3 +145,14 @@ def test_forked_child_commits_while_its_parent_holds_the_lock():
     with lock("a"):
         assert in_child(child) == "ok"
     assert names("pg") == ["child"]
+
+
+def test_savepoint_that_is_released_by_hand_rolls_back(lose):
+    with transaction.atomic():
+        with pytest.raises(LockLost), lock("a", ttl=300):  # noqa: PT012
+            savepoint = transaction.savepoint()
+            Order.objects.create(name="billed")
+            lose()
+            transaction.savepoint_commit(savepoint)
+        assert names() == []
+        transaction.set_rollback(True)

@@ -21,7 +21,7 @@ from __future__ import annotations
 import threading
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any, Final, TypeAlias
 
@@ -29,6 +29,7 @@ from django.db import DatabaseError, Error, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from dref_django.core.concurrency.mutex import new_mutex
+from dref_django.exceptions import DRefError
 
 from .commit_errors import raise_as_database_error
 
@@ -319,10 +320,13 @@ class _Wrappers:
             self.check()
             with block:
                 commit(sid)
-        except BaseException as error:
-            # `atomic()` rolls back to the savepoint only after a `DatabaseError`. Our own errors are raised as one;
-            # for any other error the next line does nothing, and we roll back here.
+        except DRefError as error:
+            # `atomic()` rolls back and frees the savepoint after a `DatabaseError`, but a caller by hand does not.
+            with suppress(Error):
+                self._connection.savepoint_rollback(sid)
             raise_as_database_error(error)
+            raise
+        except BaseException as error:
             if not isinstance(error, DatabaseError):
                 self._roll_back_to(sid)
             raise

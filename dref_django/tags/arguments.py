@@ -24,7 +24,7 @@ from dref_django.refs.internal import choices_of
 from dref_django.series.series import Series
 from dref_django.tracking import columns
 
-from .columns import Column, column_at, column_name, refusal
+from .columns import Column, column_at, column_name, column_of_no_row, refusal
 
 logger = logging.getLogger("dref_django")
 
@@ -67,6 +67,7 @@ class RefArgument:
         self._bare.filters = []
         *path, self._last = getattr(expression.var, "lookups", None) or [""]
         self._owner = Variable(".".join(path)) if path else None
+        self._path = path
         self._attribute = copy(self._bare)
         if path:
             self._attribute.var = Variable(f"dref_owner.{self._last}")
@@ -90,6 +91,8 @@ class RefArgument:
         if self._owner is not None:
             with suppress(VariableDoesNotExist):
                 owner = self._owner.resolve(context)
+        if owner is None and (column := self._behind_empty_relation(context)) is not None:
+            return column
         if owner is None or isinstance(owner, BaseRef):
             return self._bare.resolve(context)
         if isinstance(owner, Model) and (column := column_at(owner, self._last)) is not None:
@@ -99,6 +102,14 @@ class RefArgument:
         if isinstance(owner, Model) and not isinstance(found, _LIVE):
             self._check_name_in_row(owner, found)
         return found
+
+    def _behind_empty_relation(self, context: Context) -> Column | None:
+        """Without this, the text of a filter such as `default` would be taken for a name."""
+        if len(self._path) > 1:
+            *before, relation = self._path
+            with suppress(VariableDoesNotExist):
+                return column_of_no_row(Variable(".".join(before)).resolve(context), relation, self._last)
+        return None
 
     def _check_name_in_row(self, row: Model, found: object) -> None:
         """Whoever can write a text that is taken for a name chooses the ref, and gets the right to watch it."""

@@ -86,6 +86,19 @@ def column_at(row: models.Model, attribute: str) -> Column | None:
     return Column(row, live, name, is_label=name != attribute)
 
 
+def column_of_no_row(row: object, relation: str, attribute: str) -> Column | None:
+    """For `row.relation.attribute` where the relation is empty: an empty text, as in `{{ }}`. None if unlisted."""
+    if not isinstance(row, models.Model):
+        return None
+    for field in row._meta.get_fields():
+        if field.name == relation and isinstance(field.related_model, type):
+            column = column_at(field.related_model(), attribute)
+            if column is not None:
+                column.loaded = ""
+            return column
+    return None
+
+
 def refusal(row: models.Model, attribute: str) -> TemplateSyntaxError:
     """Says why the attribute is not live, and what to do."""
     name = column_name(row, attribute)

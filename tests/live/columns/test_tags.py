@@ -68,6 +68,13 @@ def test_row_that_is_not_saved_has_a_fixed_text():
         render("{% dref_block t.stock %}{% enddref_block %}", t=Ticket())
 
 
+def test_column_behind_an_empty_foreign_key_has_a_fixed_text():
+    track(Agent, live=["name"])
+    element = render("{% dref t.agent.name|default:'Nobody' %}", t=saved(agent=None))
+    assert (element.text, "name" in element.attributes) == ("Nobody", False)
+    assert render("{% dref t.agent.name %}", t=saved(agent=None)).text == render("{% dref t.note %}", t=saved()).text
+
+
 def test_path_to_the_row_is_followed_once():
     calls = []
     context = {"find": lambda: calls.append(1) or {"row": saved(), "ref": DRef("test.x", 3)}}

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable
+from functools import cache
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
 
 from django.core.validators import EMPTY_VALUES
@@ -29,9 +31,21 @@ from .row_state import Edited, Loaded, Staged, UnsavedRow
 if TYPE_CHECKING:
     from .definitions import DRefField
 
+logger = logging.getLogger("dref_django")
+
 T = TypeVar("T")
 V = TypeVar("V")
 R_co = TypeVar("R_co", covariant=True)
+
+
+@cache
+def warn_of_copy(model: str | None, field: str) -> None:
+    """Only a warning, and only once: packages that copy rows do this, and a copy must begin at the default."""
+    logger.warning(
+        "dref: a new %(model)s was given the ref %(field)s of another row, so it begins at the default. That is right "
+        "for a copy that a package makes. To copy the value, write %(field)s=other.%(field)s.get()",
+        {"model": model, "field": field},
+    )
 
 
 class RowRef(DRef[T]):
@@ -303,5 +317,9 @@ class FieldRefs(Generic[R_co]):
         """Stages the value. Raises `InvalidValue` at once for one that the field cannot hold."""
         is_of_field = isinstance(value, RowRef) and value._field.pattern is self.field.pattern
         # Django's full_clean() assigns the ref back. Packages copy a row by passing its attributes to the constructor.
-        if not (is_of_field and (value._row is row or row._state.adding)):
-            snapshots.assign(self.field, row, value)
+        if is_of_field and value._row is row:
+            return
+        if is_of_field and row._state.adding:
+            warn_of_copy(row._meta.object_name, self.field.name)
+            return
+        snapshots.assign(self.field, row, value)

@@ -15,7 +15,7 @@ from django.db.models import F
 from dref_django import Conflict, InvalidValue, Unavailable, join_transaction, lock
 from dref_django.backends import Backend
 from dref_django.core.commands import Read, Write
-from dref_django.fields import DRefQuerySet, UnsavedRow, row_state
+from dref_django.fields import DRefQuerySet, UnsavedRow, row_refs, row_state
 from dref_django.fields.row_state import Edited
 from tests.fields.counted import sent
 from tests.fields.shop.models import Article, Author, Mood, Pinned, Review, Topic
@@ -301,6 +301,14 @@ class TestCopies:
         article.save()
         assert article.views.get() == 1
         assert copy.deepcopy(other).views.loaded == 9
+
+    def test_new_row_that_is_given_a_ref_is_told_once_that_it_gets_no_value(self, articles, caplog):
+        row_refs.warn_of_copy.cache_clear()
+        article = articles.create(views=5)
+        article.full_clean(exclude=[field.name for field in article._meta.concrete_fields])
+        assert not caplog.text
+        assert [articles.create(views=article.views).views.get() for _ in range(2)] == [0, 0]
+        assert caplog.text.count("views=other.views.get()") == 1
 
     def test_copy_of_the_row_has_refs_of_its_own(self, articles: Articles) -> None:
         article = articles.with_refs().get(pk=articles.create(title="a", views=5).pk)

@@ -90,6 +90,7 @@ class BaseRef(ClassAttribute, Generic[T]):
     _label: str | Promise = ""
     _help_text: str | Promise = ""
     _validators: tuple[Callable[[Any], object], ...] = ()
+    _is_default_translated = False
     _how_to_change = "update(lambda value: ...)"
     _how_to_check = "update() or compare_and_set()"
     """For messages: what changes such a ref without a race, and what does so on a condition."""
@@ -141,6 +142,7 @@ class BaseRef(ClassAttribute, Generic[T]):
         self._group = group
         if isinstance(default, Promise):  # a lazy translation: each read gives the text in the reader's language
             default = cast("Callable[[], T]", partial(str, default))
+            self._is_default_translated = True
         self._default = default
         self._using = using
         self._type = type

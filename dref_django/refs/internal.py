@@ -29,6 +29,10 @@ def label_of(ref: BaseRef[Any]) -> str:
     return str(ref._label)
 
 
+def has_translated_default(ref: BaseRef[Any]) -> bool:
+    return ref._is_default_translated
+
+
 def help_text_of(ref: BaseRef[Any]) -> str | Promise:
     return ref._help_text
 

@@ -13,7 +13,7 @@ from dref_django.live.rendering import filters
 from dref_django.live.rendering.parts import Part, part_of
 from dref_django.live.sources.derived import Loaded
 from dref_django.refs.declared import known_ref
-from dref_django.refs.internal import decode_watched
+from dref_django.refs.internal import decode_watched, has_translated_default
 from dref_django.refs.ref import DRef, ref_for
 from dref_django.streams.change import RawChange
 
@@ -105,6 +105,8 @@ class WatchedName:
             self._ref = self._described
         else:
             self._ref = ref_for(name, alias)  # kept: an undeclared one would be made anew for every change
+        if data is None and has_translated_default(self._ref):  # each page has it in its own language
+            return None
         return decode_watched(self._ref, data)
 
     def _view(self, value: Any, raw: RawChange) -> Any:

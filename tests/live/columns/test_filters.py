@@ -167,3 +167,17 @@ def test_filters_that_choose_a_ref_come_first(argument, text, monkeypatch):
 def test_other_filters_raise_and_name_a_block(source):
     with pytest.raises(TemplateSyntaxError, match="dref_block"):
         render(source, ref=DRef("test.text", "x"), t=saved(), price=Decimal(1), series=Series("test.sales"))
+
+
+@pytest.mark.asyncio
+async def test_page_keeps_a_translated_default_in_its_own_language():
+    ref = DRef("test.answer", translation.gettext_lazy("Yes"))
+    with translation.override("de"):
+        elements = [render("{% dref ref %}", ref=ref), render("{% dref ref|upper %}", ref=ref)]
+    assert [each.attributes["data-default"] for each in elements] == ['"Ja"', '"JA"']
+    async with watching(*elements) as client:
+        await ref.aset("Sure")
+        await client.until(elements[0].key, "Sure")
+        await ref.adelete()
+        for element in elements:
+            await client.until(element.key, None)  # for which the page shows its data-default

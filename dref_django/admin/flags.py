@@ -205,7 +205,7 @@ def _preview(request: HttpRequest, switch: Switch) -> HttpResponse:
 def _sentence(rollout: Rollout | None) -> str:
     if rollout is None or not rollout.has_audience:
         return _("With these rules, nobody gets it.")
-    return _("With these rules, it is on for %(rules)s.") % {"rules": with_names(rollout).describe(_)}
+    return _("With these rules, it is on for %(rules)s.") % {"rules": with_names(rollout).describe(_, is_brief=True)}
 
 
 def _show(layout: Layout, switch: Switch, ref: catalog.StoredRef | None, chosen: str, **more: Any) -> HttpResponse:
@@ -257,5 +257,5 @@ def _change(record: Record, old: str, new: str, is_of_rules: bool) -> dict[str, 
 
 def _rules_in_words(rules: object) -> str:
     if isinstance(rules, Rollout):
-        return with_names(rules).describe(_)
+        return with_names(rules).describe(_, is_brief=True)
     return pgettext("dref", "none") if rules is None else str(rules)

@@ -24,7 +24,7 @@ def names_of(keys: Iterable[str]) -> dict[str, str]:
     found = {key: key if may_be_user_key(key) else KEY_MARK + key for key in keys}
     users = get_user_model()._default_manager.in_bulk([key for key in found if _fits_the_column(key)])
     names = {str(key): str(user.get_username()) for key, user in users.items()}
-    names = {key: name for key, name in names.items() if as_list(name) == [name] and not name.startswith(KEY_MARK)}
+    names = {key: name for key, name in names.items() if _entries(name) == [name] and not name.startswith(KEY_MARK)}
     taken = set(names.values())
     return {key: names.get(key) or (KEY_MARK + key if text in taken else text) for key, text in found.items()}
 
@@ -49,7 +49,13 @@ def with_names(rollout: Rollout) -> Rollout:
 def keys_of(text: str, before: Iterable[str]) -> list[str]:
     """Reads a list of names and keys. What the form has shown for the keys `before` keeps its meaning."""
     shown = {name: key for key, name in names_of(before).items()}
-    return [shown.get(entry) or _key_of(entry) for entry in as_list(text)]
+    return [shown.get(entry) or _key_of(entry) for entry in _entries(text)]
+
+
+def _entries(text: str) -> list[str]:
+    """Japanese and Chinese keyboards have commas of their own."""
+    entries: list[str] = as_list(text.replace("\N{IDEOGRAPHIC COMMA}", ",").replace("\N{FULLWIDTH COMMA}", ","))
+    return entries
 
 
 def _key_of(entry: str) -> str:

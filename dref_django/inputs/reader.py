@@ -23,6 +23,7 @@ from dref_django.core.codecs import Schema, get_codec
 from dref_django.core.codecs.errors import TOO_DEEP, key_step
 from dref_django.core.codecs.structs import is_struct
 from dref_django.core.codecs.typed import title_of
+from dref_django.core.durations import duration_text
 from dref_django.exceptions import InvalidValue
 
 from .records import Member, assembled, members_of, parts_of, without_none
@@ -179,6 +180,9 @@ def refusals_of(path: str) -> Iterator[None]:
     try:
         yield
     except ValidationError as error:
+        params = getattr(error, "params", None)
+        if isinstance(params, dict) and isinstance(params.get("limit_value"), timedelta):
+            params["limit_value"] = duration_text(params["limit_value"] // timedelta(microseconds=1))
         raise InvalidValue(f"{path}: {' '.join(error.messages)}") from error
     except Exception as error:
         raise InvalidValue(f"{path}: {error}") from error

@@ -61,6 +61,8 @@ _VAGUE_DURATION: Final = re.compile(r"-?(\d+:\d+|\d+ (days?, )?-?\d+(:\d+)?|[1-9
 """Django reads 2:30 as minutes and seconds, also after days; 86 400 as 86 days and more; and 3,600 as 3.6 seconds."""
 LONGEST_LINE: Final = 100
 """Characters of a text that is still edited in an input of one line."""
+_FULL_WIDTH: Final = {code: code - 0xFEE0 for code in range(0xFF01, 0xFF5F)} | {0x3000: ord(" ")}
+"""The wide twins of ASCII, which Japanese and Chinese keyboards type. NFKC would also read 10² as 102."""
 _THOUSANDS: Final = re.compile(r"[-+]?[1-9]\d{0,2}[.,]000")
 _DECIMAL_COMMA: Final = re.compile(r"(?<=\d),(?=\d\d?\s*[A-Za-z])")
 _GROUPED: Final = re.compile(
@@ -111,6 +113,8 @@ class Scalar:
     def read(self, text: str, like: Any = None) -> Any:
         """Raises ValidationError with the cause and an example. A time gets a zone if, and only if, `like` has one."""
         text = with_plain_lines(text) if self.kind is str else text.strip()
+        if self.kind in _FIELDS and self.kind is not str:
+            text = text.translate(_FULL_WIDTH)
         if not text and (self.nullable or self.kind is str):
             return None if self.nullable else ""
         try:

@@ -117,8 +117,11 @@ class Rollout:
         """Describes the rules: `10 % with plan pro, group beta, staff, until 2026-05-01 00:00 UTC`."""
         return self.describe(str)
 
-    def describe(self, _: Callable[[str], str]) -> str:
-        """`str()` with a function that translates. Output for programs stays in English."""
+    def describe(self, _: Callable[[str], str], *, is_brief: bool = False) -> str:
+        """`str()` with a function that translates. Output for programs stays in English.
+
+        `is_brief` leaves out "0 %" beside those who are named, which reads like "nobody".
+        """
         either, both = _("or"), _("and")
 
         def listed(values: frozenset[str]) -> str:
@@ -129,6 +132,8 @@ class Rollout:
         if self.percent_by:
             share = _("{share} by {attribute}").format(share=share, attribute=self.percent_by)
         parts = [_("{share} with {conditions}").format(share=share, conditions=conditions) if conditions else share]
+        if is_brief and not self.share and not conditions and (self.users or self.groups or self.staff):
+            parts.clear()
         for text, named in ((_("user {names}"), self.users), (_("group {names}"), self.groups)):
             if named:
                 parts.append(text.format(names=listed(named)))

@@ -34,7 +34,7 @@ def save(owner, **entries):
 def test_names_are_stored_as_keys_and_shown_as_names(owner, flag):
     text = save(owner, users="ann", exclude_users="bo@example.com")
     assert (flag.rollout.get().users, flag.rollout.get().exclude_users) == ({"501"}, {"502"})
-    assert "is on for 0 %, user ann, not user bo@example.com." in text
+    assert "is on for user ann, not user bo@example.com." in text
     assert Form(owner.get(PAGE))["Users"] == "ann"
     assert "user ann" in owner.get(f"{ROOT}flags/").content.decode()
 
@@ -66,3 +66,10 @@ def test_adding_a_user_keeps_all_others(owner, flag):
 def test_key_that_the_database_cannot_hold_leaves_the_page_usable(owner, flag):
     save(owner, users=f"ann, {10**30}")
     assert Form(owner.get(PAGE))["Users"] == f"{10**30}, ann"
+
+
+def test_names_may_be_listed_with_the_commas_of_japanese_and_chinese(owner, flag):
+    for comma in "\N{IDEOGRAPHIC COMMA}\N{FULLWIDTH COMMA}":
+        flag.rollout.delete()
+        save(owner, users=f"ann{comma}bo@example.com")
+        assert flag.rollout.get().users == {"501", "502"}

@@ -7,10 +7,11 @@ from typing import Literal
 
 import pytest
 from django.core.management import call_command
+from django.core.validators import MaxValueValidator
 from django.utils import timezone, translation
 
 from dref_django import DRef, InvalidValue
-from dref_django.inputs.reader import read_json, read_text
+from dref_django.inputs.reader import read_json, read_text, refusals_of
 from dref_django.inputs.scalars import scalar_for
 from dref_django.testing import isolate
 from tests.inputs.shop import Carrier, Contact, Level, Point, Sale, Shipping, Site
@@ -204,3 +205,18 @@ def test_numbers_of_json_mean_the_same_in_every_language(settings):
 def test_json_of_another_kind_is_refused(type_, text):
     with pytest.raises(InvalidValue):
         read_json("x", type_, text)
+
+
+@pytest.mark.parametrize(
+    ("type_", "text", "value"),
+    [(timedelta, "1h 30m", timedelta(minutes=90)), (Decimal, "1,200.50", Decimal("1200.50"))],
+)
+def test_full_width_characters_are_read_as_their_plain_twins(type_, text, value):
+    wide = "".join("\N{IDEOGRAPHIC SPACE}" if each == " " else chr(ord(each) + 0xFEE0) for each in text)
+    assert scalar_for(type_).read(wide) == value
+    assert scalar_for(str).read(wide) == wide
+
+
+def test_validator_names_its_limit_as_a_duration_is_typed():
+    with pytest.raises(InvalidValue, match=r"less than or equal to 30d\."), refusals_of("kept"):
+        MaxValueValidator(timedelta(days=30))(timedelta(days=60))

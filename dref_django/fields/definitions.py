@@ -193,6 +193,10 @@ class DRefField(RefFieldMarker, models.Field, Generic[T]):
 
     def get_db_prep_save(self, value: Any, connection: Any) -> Any:
         """Reached by `QuerySet.update()` only, as there is no column to save to."""
+        raise self.refusal_of_update(value)
+
+    def refusal_of_update(self, value: Any) -> FieldError:
+        """Returns the error for `QuerySet.update(field=value)`, which names the call that does not race."""
         ref = f"{self.owner.__name__}.{self.name}.at(pk)"
         if not hasattr(value, "resolve_expression"):
             cure = f"{ref}.set(value)"
@@ -200,7 +204,7 @@ class DRefField(RefFieldMarker, models.Field, Generic[T]):
             cure = f"{ref}.increment(n) or .decrement(n, floor=0), which are atomic"
         else:
             cure = f"{ref}.update(function), which is atomic"
-        raise FieldError(
+        return FieldError(
             f"{self} is a ref, not a column, so QuerySet.update() cannot set it. For each row, call {cure}."
         )
 

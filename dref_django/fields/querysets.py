@@ -18,6 +18,7 @@ from dref_django.core.commands import Read, Reply
 from dref_django.streams.hub import get_hub
 
 from . import lookups, row_state
+from .registry import ref_fields
 from .row_state import Edited, Loaded, Staged
 
 if TYPE_CHECKING:
@@ -137,6 +138,13 @@ class DRefQuerySet(models.QuerySet[M, Row]):
     _prefetches: tuple[Any, ...] = ()
     """The lookups of `prefetch_related`. Django removes its own list from the queryset of a `Prefetch`."""
     _iterable_class: type[Any]
+
+    def update(self, **kwargs: Any) -> int:
+        """As Django's. From 6.1 on that refuses a ref field by itself, without saying what to do instead."""
+        for field in ref_fields(self.model):
+            if field.name in kwargs:
+                raise field.refusal_of_update(kwargs[field.name])
+        return super().update(**kwargs)
 
     def with_refs(self, *fields: str | None) -> Self:
         """Reads these ref fields (none: all) with the rows, in one round trip per page; works with `async for`, too.

@@ -43,8 +43,8 @@ def denial(policy: object, user: Any) -> str:
     who, kind = _who(user), type(policy)
     if isinstance(policy, AsRendered):
         return (
-            f"the policy {kind.__module__}.{kind.__qualname__} denies {who}. A tag gives a right only to the sign-in "
-            "that it was rendered for, and none inside {% cache %} or without a request"
+            f"the policy {kind.__module__}.{kind.__qualname__} denies {who}. Only a tag on the page gives a right: "
+            "to the sign-in that it was rendered for, and none inside {% cache %} or without a request"
         )
     if kind.__module__.startswith("dref_django."):
         return (

@@ -9,16 +9,18 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from typing import NamedTuple, cast
+from typing import Final, NamedTuple, cast
 
 from dref_django.backends import Backend
 from dref_django.backends.identity import store_id
 from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core.commands import ABSENT, Check, Data, Delete, Read, Row, Status, Write
+from dref_django.core.names import is_reserved
 from dref_django.exceptions import Conflict, DRefError, OutcomeUnknown
 from dref_django.logs.backup import by_log
 from dref_django.logs.pages import entry_name, log_of
 from dref_django.logs.restore import COPIED, LogRestore
+from dref_django.refs.catalog import label
 
 from . import clocks
 from .codecs import CodecCheck
@@ -37,6 +39,8 @@ from .file import BackupEntry, BackupReader
 from .receipts import end_move
 from .unfinished import HINT, MARKER, PROBLEM, unfinished_restore
 
+SHOWN: Final = 20
+
 
 class RestoreResult(NamedTuple):
     written: int
@@ -50,6 +54,9 @@ class RestoreResult(NamedTuple):
 class Restore:
     def __init__(self, file: BackupReader, target: Backend, progress: Progress, warn: Callable[[str], None]) -> None:
         self._file, self._target, self._progress, self._warn = file, target, progress, warn
+        self._differing = 0
+        self._shown: list[tuple[bool, str]] = []
+        """The first kept refs that differ from the file. Integers that have fallen come first: they may be lost."""
 
     def check_file(self) -> None:
         """Reads the whole file, without a connection to the target. Raises `TransferRefused`."""
@@ -132,6 +139,12 @@ class Restore:
         wake_schedulers(self._target)
         store_id.inherit(self._target, [] if missing else self._file.header.stores)
         self._execute([Delete(MARKER, ours.expect, new_idempotency_key())])
+        if self._differing:
+            self._warn(
+                f"{self._differing:,} kept refs differ from the file. If one was lost and then changed again, only the "
+                "file has its old value: `manage.py dref add NAME AMOUNT` adds it to a counter. Else keep a copy of "
+                f"the file, which a later backup replaces.{''.join(line for _, line in self._shown)}"
+            )
         expired = self._file.footer.entries - written - kept
         return RestoreResult(written, expired, deleted, kept)
 
@@ -171,6 +184,9 @@ class Restore:
         """Writes the names that have no value, also if the site sets one meanwhile, and returns their number."""
         while True:
             present = self._target.execute([Read(each.name) for each in batch])
+            for each, reply in zip(batch, present, strict=True):
+                if reply.data not in (None, each.data) and not is_reserved(each.name):
+                    self._note_differing(each.name, reply.data, cast("Data", each.data))
             lacking: list[Write] = [
                 Write(each.name, each.data, ABSENT, each.ttl, new_idempotency_key())
                 for each, reply in zip(batch, present, strict=True)
@@ -179,6 +195,13 @@ class Restore:
             if not lacking or all(reply.status is Status.APPLIED for reply in self._target.execute(lacking)):
                 return len(lacking)
             batch = lacking
+
+    def _note_differing(self, name: str, now: Data | None, saved: Data) -> None:
+        line, has_fallen = f"\n  {label(name)!r}", False
+        if isinstance(now, int) and isinstance(saved, int):
+            line, has_fallen = f"{line}: {now}, in the file {saved}", now < saved
+        self._differing += 1
+        self._shown = sorted([*self._shown, (not has_fallen, line)])[:SHOWN]
 
     def _add_missing_log(self, log: str, replacement: LogRestore) -> bool:
         """Two logs are never mixed, so one that has any event stays as it is."""

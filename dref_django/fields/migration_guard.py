@@ -6,7 +6,7 @@ keep the values of any other field.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from typing import Any, TypeAlias
@@ -27,6 +27,7 @@ from dref_django.backends.identity import damage, store_id
 from dref_django.backends.identity.comparison import find_loss
 
 from .definitions import DRefField
+from .dropped_mirror import find_ahead, save_ahead
 from .mirror.columns import pages
 from .mirror.comparison import falls_short
 from .names import Label
@@ -91,6 +92,23 @@ class PlannedMigrations:
                 elif isinstance(operation, migrations.RemoveField) and self._migrated_apps and not self.backwards:
                     self._check_drop(migration, operation, earlier)
                 earlier.append((migration.app_label, operation))
+
+    def last_copies(self) -> Iterator[Callable[[], None]]:
+        """For each mirrored column that the plan drops although it is ahead: the function that saves its values."""
+        dropping = migrations.AddField if self.backwards else migrations.RemoveField
+        for migration, _ in self.plan:
+            for each in all_operations(migration.operations):
+                if not isinstance(each, dropping) or not each.name.endswith("_mirror"):
+                    continue
+                label = Label(migration.app_label, each.model_name_lower, each.name.removesuffix("_mirror"))
+                later = self.history.later_renames(label, each)
+                field = _ref_field([label, *(rename.new for rename in later)])
+                present = self._present(label, each, later)
+                if field is None or self.is_empty(present) or not self._stored(present, f"{present.field}_version", []):
+                    continue
+                stored = self._stored(present, f"{present.field}_mirror", [])
+                if stored and (ahead := find_ahead(Destination(field, present, was_empty=False), stored[0])):
+                    yield partial(save_ahead, migration, field, self.alias, ahead)
 
     def _check_copy(
         self, migration: migrations.Migration, operation: Any, earlier: list[tuple[str, Any]], moved: Collection[Rename]

@@ -52,3 +52,20 @@ def test_a_ref_that_the_site_sets_meanwhile_is_kept(new_store, file):
 
 def test_it_excludes_replace(file):
     assert "not allowed with" in dref("restore", str(file), "--missing", "--replace").err
+
+
+def test_kept_refs_that_differ_are_named_and_those_that_fell_come_first(new_store, file):
+    new_store()
+    for number in range(25):
+        Counter(f"page.{number}").set(10)
+    Counter("same").set(3), Counter("visits").set(900)
+    dref("backup", str(file))
+    new_store()
+    for number in range(25):
+        Counter(f"page.{number}").set(11)
+    Counter("same").set(3), Counter("visits").set(1)
+    said = dref("restore", str(file), "--missing").err
+    assert "26 kept refs differ" in said
+    assert "dref add" in said
+    assert said.index("'visits': 1, in the file 900") < said.index("'page.0': 11, in the file 10")
+    assert said.count(", in the file") == 20

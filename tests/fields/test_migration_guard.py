@@ -168,3 +168,43 @@ def test_old_copy_follows_later_renames_and_overwrites_no_live_value(site):
     keeping = COPY.replace(")", ', keep="refs")')
     site.migration("shop.0002", "shop.0001_initial", f"{keeping}, {FINISH}, {DROP}", atomic=False)
     site.run(TOOLS + fresh)
+
+
+@pytest.mark.trial
+@pytest.mark.parametrize("model", ["Article", "Post"], ids=["plain", "renamed"])
+def test_a_mirrored_column_is_dropped_only_when_the_refs_have_its_values(tmp_path, redis_server, model):
+    site = Site(tmp_path, redis_server.url)
+    site.models(REF.replace("Field()", "Field(mirror=True)"))
+    program = """
+        manage("makemigrations shop"), manage("migrate")
+        Article.objects.create().views.set(53), Article.objects.create().views.set(7), Article.objects.create()
+        manage("dref mirror --once")
+    """
+    site.run(program)
+    site.models(REF.replace("Article", model))
+    rename = 'RenameModel("Article", "Post"), ' if model == "Post" else ""
+    drop = f'RemoveField("{model}", "views_version"), RemoveField("{model}", "views_mirror")'
+    site.migration("shop.0002", "shop.0001_initial", rename + drop)
+
+    def on_empty_store(name, program):
+        shutil.copy(tmp_path / "live.db", tmp_path / name)
+        own = site.settings["DREF_BACKENDS"]["default"] | {"KEY_PREFIX": tmp_path.name + name}
+        site.run(TOOLS + program, DATABASES={"default": sqlite(name)}, DREF_BACKENDS={"default": own})
+
+    has_all = f"""
+        succeeds("migrate")
+        assert [row.views.get() for row in {model}.objects.order_by("pk")] == [53, 7, 0]
+    """
+    on_empty_store("laptop", has_all)
+    counted_on = """
+        Counter("shop.article.1.views").increment()
+        refused("migrate", "dref accept"), succeeds("dref accept")
+        refused("migrate", "last copy", "dref set shop.article.1.views 53 --new  # now 1")
+        succeeds("dref set shop.article.1.views 53 --new")
+    """
+    on_empty_store("flushed", counted_on + has_all)
+    lowered_on_purpose = f"""
+        Counter("shop.article.1.views").set(2), Counter("shop.article.2.views").delete(), succeeds("migrate")
+        assert [row.views.get() for row in {model}.objects.order_by("pk")] == [2, 0, 0]
+    """
+    site.run(TOOLS + lowered_on_purpose)

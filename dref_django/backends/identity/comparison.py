@@ -56,8 +56,8 @@ class Loss(NamedTuple):
             Cause.EXCHANGED: "Point the settings (server, DATA_DIR, KEY_PREFIX) at the store that has the values, "
             "restore a backup, or go on",
             Cause.SET_BACK: "Restore a newer backup, or go on",
-            Cause.EVICTED: "Set maxmemory-policy noeviction, or leave the server with `manage.py dref copy --once`. "
-            "Run `manage.py dref restore FILE --missing`, then go on",
+            Cause.EVICTED: "Set maxmemory-policy noeviction, or leave the server with `manage.py dref copy --once "
+            f"--from {shlex.quote(self.alias)} --to URL`. Run `manage.py dref restore FILE --missing`, then go on",
         }
         way = ways[Cause.EVICTED if self.has_evictions else self.cause]
         return f"{way} with this store: {self.accept_command}"
@@ -88,7 +88,7 @@ def compare(backend: Backend, found: int, remembered: Mapping[str, int] | None) 
 
 def exchange(backend: Backend, expected: int, found: int) -> Loss:
     """The loss of a store that has another id than expected."""
-    return Loss(backend.params.alias, expected, found, has_evictions=bool(backend.evictions()))
+    return Loss(backend.params.alias, expected, found, has_evictions=damage.may_have_evicted_id(backend))
 
 
 def find_loss(backend: Backend) -> Loss | None:

@@ -17,7 +17,7 @@ from dref_django.core.commands import OP_ID_SIZE, RETENTION, Add, Delete, Read, 
 from dref_django.core.names import grouped
 from dref_django.exceptions import DRefError
 
-from .store_id import GROUP, has_id
+from .store_id import GROUP, has_id, identify, label
 
 if TYPE_CHECKING:
     from dref_django.backends.base import Backend
@@ -27,6 +27,8 @@ DAMAGE: Final = grouped("damage", GROUP)
 """The `Cause` that nobody has accepted yet."""
 EVICTIONS: Final = grouped("evictions.", GROUP)
 """Followed by the id of one run of a server. The value is its number of evictions that was accepted."""
+EVICTING: Final = grouped("evicting.", GROUP)
+"""Followed by the id of a store that replaced another while its server could evict."""
 
 
 class Cause(IntEnum):
@@ -101,6 +103,19 @@ def repair_listing(backend: Backend) -> None:
     """An evicted index would make a store look empty."""
     if backend.evictions() or backend.execute([Read(DAMAGE)])[0].data is not None:
         backend.repair_listing()
+
+
+def may_have_evicted_id(backend: Backend) -> bool:
+    """A server counts evictions since its start. Under `noeviction` they are old, unless the store has a note."""
+    if not backend.evictions():
+        return False
+    name = EVICTING + label(identify(backend).id)
+    is_noted = backend.execute([Read(name)])[0].data is not None
+    if is_noted or backend.facts().get("memory policy") == "noeviction":
+        return is_noted
+    with suppress(DRefError):  # a full server takes no note
+        backend.execute([Write(name, 1, op=_key())])
+    return True
 
 
 def _accept_evictions(backend: Backend) -> None:

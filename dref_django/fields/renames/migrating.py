@@ -93,8 +93,11 @@ def before(plan: Plan, state: Apps, alias: str, report: Report) -> None:
     if not _fields(alias):
         return
     planned = PlannedMigrations(plan, state, alias)
+    last_copies = list(planned.last_copies())  # first, because the other checks may ask for `dref accept`
     renames = _renames(planned)
     planned.check_columns([rename for each in renames.values() for rename, _ in each])
+    for save in last_copies:  # last, because the other checks treat an empty store differently
+        save()
     follows_rename = False
     for migration, backwards in plan:
         own = sorted(renames[migration.app_label, migration.name], key=lambda each: each[0], reverse=backwards)

@@ -86,10 +86,7 @@ class RestoreCommand(TransferCommand):
             if not options["missing"]:
                 comparison.accept(target)
             elif comparison.find_loss(target):
-                self.warn(
-                    "A lost ref that was changed again since has kept its new value; only the file has its old one. "
-                    "So the loss is reported until you run `manage.py dref accept`."
-                )
+                self.warn("The loss is reported until you run `manage.py dref accept`.")
         except DRefError as error:
             self.warn(f"If the store is still reported as lost, run `manage.py dref accept`. {error}")
         if target.is_process_local:

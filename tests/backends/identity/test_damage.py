@@ -103,6 +103,9 @@ def test_an_eviction_that_takes_the_id_too_is_named(site, server):
     for said in (worker("reasons()"), worker.log(), site.once("manage('dref', 'status')")):
         assert EVICTED in said
         assert "noeviction" in said
+        assert "dref copy --once --from default --to URL" in said
+    command(server, "CONFIG", "SET", "maxmemory-policy", "noeviction")
+    assert "restore FILE --missing" in worker("reasons()")
     site.once("manage('dref', 'accept')")
     assert not worker("reasons()")
 
@@ -120,6 +123,10 @@ def test_evictions_that_cannot_have_hit_a_lasting_value_are_no_loss(site, server
     command(server, "CONFIG", "SET", "maxmemory-policy", "noeviction")
     assert not worker("reasons()")
     assert "may vanish early" not in worker("manage('dref', 'status')")
+    command(server, "FLUSHDB")
+    said = worker("reasons()")
+    assert "emptied or exchanged" in said
+    assert "evict" not in said
 
 
 def test_noeviction_hides_no_loss_that_nobody_has_seen_yet(site, server):

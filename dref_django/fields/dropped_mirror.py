@@ -1,0 +1,86 @@
+"""Saves the values that only a mirrored column has, before `migrate` drops it from a field that lives on."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Sequence
+from typing import Any, Final
+
+from django.core.management import CommandError
+from django.db import migrations, models
+
+from dref_django import backends
+from dref_django.backends import settings as conf
+from dref_django.backends.identity.comparison import find_loss
+from dref_django.backends.recipes import new_idempotency_key
+from dref_django.core.commands import ABSENT, Status, Write
+from dref_django.core.names import GROUP_SEPARATOR
+
+from .databases.ownership import ADVICE, Ownership
+from .definitions import DRefField
+from .mirror.columns import Columns
+from .mirror.comparison import Comparison, MirrorSource, Pair
+from .operations import Destination
+
+SHOWN: Final = 20
+
+
+class _OldColumns(Columns):
+    """Those of a model in the state of migrations."""
+
+    def __init__(self, place: Destination, model: Any) -> None:
+        self.field, self.model = place.field, model
+        self.value = model._meta.get_field(f"{place.label.field}_mirror")
+        self.version = model._meta.get_field(f"{place.label.field}_version")
+
+
+class _OldComparison(Comparison):
+    """Reads the refs under the names that they have before the plan's renames."""
+
+    place: Destination
+
+    def _pairs(self, rows: Sequence[tuple[Any, Any, int]]) -> list[Pair]:
+        unwritten = self.source.columns.value.get_default(), 0
+        stored = {row[0]: row for row in rows if row[1:] != unwritten}
+        return [
+            Pair(self.place.name(pk, self.database), *stored[pk], reply, self.place.field.decode(reply.data))
+            for pk, reply in self.place.read(stored, self.database).items()
+        ]
+
+
+def find_ahead(place: Destination, rows: models.QuerySet[Any]) -> list[Pair]:
+    """Also notes these columns in the store, so that they stay ahead after `dref accept`."""
+    backend = backends.get_backend(place.field.ref_using)
+    if backend.is_process_local or conf.is_test_run():
+        return []
+    comparison = _OldComparison(backend, MirrorSource(_OldColumns(place, rows.model), [rows.db]), rows.db)
+    comparison.place = place
+    ahead: list[Pair] = []
+    for found in iter(comparison.next_page, None):
+        ahead += found.ahead
+        for note in found.notes:
+            backend.execute([note])
+    return ahead
+
+
+def save_ahead(migration: migrations.Migration, field: DRefField[Any], alias: str, ahead: list[Pair]) -> None:
+    """Copies the columns into missing refs. Raises `CommandError` where a ref has another value."""
+    backend = backends.get_backend(field.ref_using)
+    stop = f"{migration} was not begun: it drops the mirrored column of {field}, which has the last copy of values."
+    if Ownership(field, alias).is_foreign(has_rows=True):
+        raise CommandError(f"{stop} {find_loss(backend) or ADVICE}")
+    commands = []
+    for pair in ahead:
+        (reply,) = backend.execute([Write(pair.name, field.check_value(pair.value), ABSENT, op=new_idempotency_key())])
+        if reply.status is not Status.APPLIED:
+            group, _, name = pair.name.rpartition(GROUP_SEPARATOR)
+            words = [name, json.dumps(pair.value), "--new", *(["--group", group] if group else [])]
+            words += [] if field.ref_using == conf.DEFAULT_ALIAS else ["--using", field.ref_using]
+            commands.append(f"\nmanage.py dref set {shlex.join(words)}  # now {field.decode(reply.data)}")
+    if commands:
+        raise CommandError(
+            f"{stop} The refs of {len(commands):,} rows have other values. Set them as below, and migrate again. Or "
+            "decide for all, in code that has mirror=True: `manage.py dref mirror --once --missing restore`, or "
+            f"`reset`.{''.join(commands[:SHOWN])}"
+        )

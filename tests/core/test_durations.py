@@ -65,10 +65,20 @@ def test_duration_means_the_same_everywhere(place):
 
 
 @pytest.mark.parametrize("place", PLACES)
-@pytest.mark.parametrize("text", ["1h30", "1,5h", "1 month", "5 mn", "-5m", "5m ago"])
+@pytest.mark.parametrize("text", ["1h30", "1,500h", "1 month", "5 mn", "5m ago"])
 def test_unclear_duration_is_refused(place, text):
     with pytest.raises((ValueError, InvalidValue, CommandError, ImproperlyConfigured)):
         PLACES[place](text)
+
+
+@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize(("text", "seconds"), [("1,5h", 5400), ("-5m", -300)])
+def test_only_a_value_that_people_type_has_a_decimal_comma_or_a_sign(place, text, seconds):
+    if place in ("form", "json"):
+        assert PLACES[place](text) == seconds
+    else:
+        with pytest.raises((ValueError, InvalidValue, CommandError, ImproperlyConfigured)):
+            PLACES[place](text)
 
 
 def test_capital_m_is_a_minute_only_where_it_was_one():
@@ -78,5 +88,5 @@ def test_capital_m_is_a_minute_only_where_it_was_one():
 
 
 def test_form_refuses_a_point_that_may_group_thousands():
-    with pytest.raises(InvalidValue, match=r"two ways. For example: 02:30:00 or 2h30m"):
+    with pytest.raises(InvalidValue, match=r"two ways. For example: 500ms, 30s, 1h 30m"):
         PLACES["form"]("1.500 s")

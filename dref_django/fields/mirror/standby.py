@@ -156,5 +156,5 @@ def why_not_flushed(backend: Backend, timeout: float | None = None) -> Iterator[
         yield (
             "no process writes the mirrored columns, so filters and sorting use old values. A web process begins with "
             'its first request; on SQLite in WAL mode only with "transaction_mode": "IMMEDIATE". Elsewhere '
-            "run `manage.py dref mirror`"
+            "run `manage.py dref mirror`; with --once --missing restore, it fills a new store from the columns"
         )

@@ -14,10 +14,10 @@
 #   make browser                the tests that click in a real chromium; wants chromium and npm on the machine
 #                               (DREF_SCREENSHOTS=docs/images writes the README's pictures)
 #   make compose                the recipe of compose.yaml on a real container engine; wants docker with compose
-#   make compatibility          back ends and fields on each row of the table in docs/reference/versions.md, oldest to newest;
+#   make compatibility          backends and fields on each row of the table in docs/reference/versions.md, oldest to newest;
 #                               COMPATIBILITY_ARGS=--newest: the last row, without trials of servers; wants micromamba
 #   make soak                   Raft clusters under simulated faults, the cores and whole nodes, then locks in real
-#                               processes on each back end, ten minutes each; SOAK_ARGS="--seconds 3600"; wants faketime
+#                               processes on each backend, ten minutes each; SOAK_ARGS="--seconds 3600"; wants faketime
 #   make lint                   ruff on everything, mypy on all but the tests
 #   make docs                   the documentation site, in build/docs; a dead link within it is an error
 #   make messages               refreshes and compiles the translations
@@ -49,7 +49,7 @@ ELSEWHERE := --ignore=tests/browser --ignore=tests/ecosystem --ignore=tests/exam
 PYTEST := $(BIN)/python -m pytest $(ELSEWHERE) -n $(WORKERS) --dist worksteal
 # Makes a test fail that needs a proxy, also on a machine that has it.
 NO_PROXIES := DREF_TEST_PGBOUNCER_PROGRAM=only-for-trials DREF_TEST_NGINX_PROGRAM=only-for-trials
-# What the demo needs for a back end with a server.
+# What the demo needs for a backend with a server.
 CLIENT_redis := redis
 CLIENT_postgres := 'psycopg[binary]'
 

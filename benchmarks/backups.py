@@ -1,6 +1,6 @@
 """What do a backup and a restore cost, beside the plain scripts and tools that a project would use?
 
-python -m benchmarks.backups redis:100000 raft:20000    # other back ends and sizes
+python -m benchmarks.backups redis:100000 raft:20000    # other backends and sizes
 
 Each command runs once, in a process of its own, whose start is included. Half of the refs are counters, half are
 values of 100 bytes. The peers copy what the same server stores for these refs; they notify no watcher.

@@ -53,7 +53,7 @@ def start(module: str, *arguments: str) -> subprocess.Popen[str]:
 
 
 def set_up(*apps: str) -> Servers:
-    """Starts Redis (without persistence) and PostgreSQL, configures Django with a back end alias for each, migrates."""
+    """Starts Redis (without persistence) and PostgreSQL, configures Django with a backend alias for each, migrates."""
     from django.core.management import call_command
 
     from tests.support.servers import PostgresServer, RedisServer

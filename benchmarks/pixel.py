@@ -1,6 +1,6 @@
 """How long after a write in one process does a page of another show it?
 
-The demo runs on each back end in turn, a headless Chromium has the page of its first process open, and its last process
+The demo runs on each backend in turn, a headless Chromium has the page of its first process open, and its last process
 is asked over a websocket to increment a counter. The time is from the sending of that message until the browser has
 painted the frame with the new text; both clocks are this machine's. A frame lasts 16.7 ms, so that some 8 ms of each
 figure are waiting for the next one.

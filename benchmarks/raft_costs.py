@@ -132,7 +132,7 @@ class Cluster:
         self.nodes = [Node(each) for each in self._options]
 
     def client(self, *places: str) -> RaftBackend:
-        """A back end of this process that is no node, and asks one of these places, or any."""
+        """A backend of this process that is no node, and asks one of these places, or any."""
         return configured({**self._options[0], "ROLE": "client", "NODES": places or self._places})
 
     def restart(self) -> list[dict[str, Any]]:

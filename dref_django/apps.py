@@ -66,7 +66,7 @@ def _ref_fields() -> Sequence[Any]:
 
 
 def _aliases_that_may_be_raft() -> list[str]:
-    """Reads the settings by hand, so that no back end is imported for it. The system checks report mistakes."""
+    """Reads the settings by hand, so that no backend is imported for it. The system checks report mistakes."""
     several = getattr(settings, "DREF_BACKENDS", None)
     entries = {"default": getattr(settings, "DREF_BACKEND", None), **(several if isinstance(several, Mapping) else {})}
     names = {alias: entry.get("BACKEND") if isinstance(entry, Mapping) else entry for alias, entry in entries.items()}

@@ -3,8 +3,8 @@
 - `DRefError`: the root; catch it to catch everything below.
 - `Conflict`: another writer was first. Nothing was changed; read again and retry.
 - `OutcomeUnknown`: the reply was lost and it cannot be proven whether the mutation was applied.
-- `Unavailable`: the back end cannot be reached in time; the operation was *not* applied.
-- `Unsupported`: a kind of `Unavailable`: the back end cannot do this until somebody migrates or upgrades it.
+- `Unavailable`: the backend cannot be reached in time; the operation was *not* applied.
+- `Unsupported`: a kind of `Unavailable`: the backend cannot do this until somebody migrates or upgrades it.
 - `LockTimeout`: the lock was not free within `timeout` seconds (also a `TimeoutError`).
 - `LockLost`: the lock was held once and is no longer proven to be.
 - `LimitTimeout`: a limit does not allow the call within `timeout` seconds (also a `TimeoutError`).
@@ -26,7 +26,7 @@ class Conflict(DRefError):
 
 
 class OutcomeUnknown(DRefError):
-    """The connection was lost after the command was sent, and the back end cannot prove whether it was applied.
+    """The connection was lost after the command was sent, and the backend cannot prove whether it was applied.
 
     It is never sent again by itself. Read the value and decide; `name` says which ref it was.
     """
@@ -37,11 +37,11 @@ class OutcomeUnknown(DRefError):
 
 
 class Unavailable(DRefError):
-    """The back end cannot be reached within its time limit. The command was not applied."""
+    """The backend cannot be reached within its time limit. The command was not applied."""
 
 
 class Unsupported(Unavailable):
-    """The back end, its database or its cluster lacks a command. Nothing was changed; the message names the cure."""
+    """The backend, its database or its cluster lacks a command. Nothing was changed; the message names the cure."""
 
 
 class LockTimeout(DRefError, TimeoutError):

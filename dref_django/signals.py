@@ -4,7 +4,7 @@
     def switched(sender, name, change, **kwargs): ...
 
 Sent on the process's callback thread, robustly: a receiver that raises is logged and the others are called. Connecting
-with a ref as sender watches that ref; without a sender it watches every ref of every back end, which costs a copy of
+with a ref as sender watches that ref; without a sender it watches every ref of every backend, which costs a copy of
 all of them in this process.
 """
 

@@ -234,7 +234,7 @@ def _announce(demo: Demo) -> None:
     where = " and ".join(demo.addresses)
     both = "Open them side by side" if len(demo.addresses) > 1 else "Open it twice, side by side"
     staff = f"{people.OWNER}, {', '.join(people.RIGHTS)} or {people.SUPERUSER}"
-    print(f"\n  The demo runs on the {demo.backend} back end:\n\n      {where}\n\n  {both}, and click. Ctrl-C ends it.")
+    print(f"\n  The demo runs on the {demo.backend} backend:\n\n      {where}\n\n  {both}, and click. Ctrl-C ends it.")
     print(f"  The admin is at {demo.addresses[0]}admin/ for {staff}; the password is {people.PASSWORD}.\n")
     sys.stdout.flush()
 

@@ -139,7 +139,7 @@ report = DRef("demo.report", default=Report())
 tries = Limit("demo.tries", "10/10s")
 scheduled = DRef("demo.scheduled", default=Scheduled())
 truth = DRef[dict[str, str]]("demo.truth", default=dict, type=dict[str, str])
-"""What the back end says of itself: its server, or the cluster that the processes are."""
+"""What the backend says of itself: its server, or the cluster that the processes are."""
 articles_shown = DRef("demo.articles-shown", default=ARTICLES, history=50)
 """Up to how many rows the page of articles shows. For who runs the site: the admin changes it, and knows who did."""
 step_down = DRef("demo.step-down", default=0)

@@ -25,7 +25,7 @@ LEASE: Final = 3.0
 SHY: Final = 2 * PERIOD
 """Seconds for which a leader that made room leaves the election to the others."""
 FACTS: Final = 5
-"""Every so many beats the leader asks the back end about itself, and tells so many facts."""
+"""Every so many beats the leader asks the backend about itself, and tells so many facts."""
 PROOFREADING: Final = float(os.environ.get("DREF_DEMO_PROOFREADING", "30"))  # seconds
 
 

@@ -157,7 +157,7 @@ def raft_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterSe
 
 @pytest.fixture(params=KINDS)
 def any_backend(request: pytest.FixtureRequest) -> Iterator[Backend]:
-    """Refs without `using=` live on this back end, on a key prefix of the test's own; once for every kind."""
+    """Refs without `using=` live on this backend, on a key prefix of the test's own; once for every kind."""
     with installed(make(request.param, request)) as backend:
         yield backend
 

@@ -95,4 +95,4 @@ PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
 
 DREF_BACKEND = "memory"
 DREF_LIMITS = {"TRUSTED_PROXIES": 0}
-DREF_TEST_BACKEND = None  # these tests are about the back ends themselves
+DREF_TEST_BACKEND = None  # these tests are about the backends themselves

@@ -3,7 +3,7 @@
 Runs each public operation, blocking and async, beside 1,000 others and beside many, and compares the processor time of
 this process and the servers. Needs Linux.
 
-python -m benchmarks.growth redis          # every operation on one back end
+python -m benchmarks.growth redis          # every operation on one backend
 python -m benchmarks.growth redis locks    # those of one kind
 """
 
@@ -48,4 +48,4 @@ def show(figures: list[Figure], title: str) -> None:
         (each.operation, each.backend, each.beside, f"{each.few:,.1f}", f"{each.many:,.1f}", f"{each.ratio:.1f}")
         for each in figures
     ]
-    harness.table((title, "back end", "beside", f"µs beside {FEW:,}", "µs beside all", "ratio"), rows)
+    harness.table((title, "backend", "beside", f"µs beside {FEW:,}", "µs beside all", "ratio"), rows)

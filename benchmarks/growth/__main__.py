@@ -1,4 +1,4 @@
-"""Measures one back end, and prints every operation."""
+"""Measures one backend, and prints every operation."""
 
 from __future__ import annotations
 

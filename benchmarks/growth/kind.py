@@ -26,7 +26,7 @@ class Kind:
 
     many = 10_000
     is_stored = True
-    """False if the things are only in this process, so that one back end stands for all."""
+    """False if the things are only in this process, so that one backend stands for all."""
     needs_database = False
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:

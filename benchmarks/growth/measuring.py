@@ -1,4 +1,4 @@
-"""Starts the servers of a back end, makes the things of each kind, and measures its operations."""
+"""Starts the servers of a backend, makes the things of each kind, and measures its operations."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def measure(backend: str, names: list[str]) -> list[Figure]:
                 folder = f"{root}/{name}"
                 own = setting | {"KEY_PREFIX": name} | ({"OPTIONS": {"DATA_DIR": folder}} if backend == "raft" else {})
                 with override_settings(DREF_BACKENDS={"default": own}, SILENCED_SYSTEM_CHECKS=["dref.W110"]):
-                    kind = KINDS[name](loop)  # keeps its locks until the back end is discarded
+                    kind = KINDS[name](loop)  # keeps its locks until the backend is discarded
                     figures += _figures(backend, kind, servers)
                 _empty(servers)
     return figures
@@ -75,7 +75,7 @@ def measure(backend: str, names: list[str]) -> list[Figure]:
 
 @contextmanager
 def _serving(backend: str, needs_database: bool) -> Iterator[tuple[dict[str, Any], list[Any]]]:
-    """Configures Django. Yields the setting of the back end, and the servers."""
+    """Configures Django. Yields the setting of the backend, and the servers."""
     from django.core.management import call_command
 
     from tests.support.servers import PostgresServer, RedisCluster, RedisServer

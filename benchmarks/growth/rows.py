@@ -1,4 +1,4 @@
-"""Rows that have ref fields, and are fenced and tracked. They are in PostgreSQL, whatever the back end."""
+"""Rows that have ref fields, and are fenced and tracked. They are in PostgreSQL, whatever the backend."""
 
 from __future__ import annotations
 

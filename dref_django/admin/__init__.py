@@ -1,4 +1,4 @@
-"""Refs, locks, schedules and the health of back ends in Django's admin.
+"""Refs, locks, schedules and the health of backends in Django's admin.
 
 Registered with the default site; `register(site)` adds the same pages to a site of your own. Begin with `urls.py`,
 which leads to the file of each page. `editor.py` makes forms from types.

@@ -148,7 +148,7 @@ class Editor:
 
 
 class Sheet:
-    """The form of one or more refs of a back end. `refs` has each with the label to use if it has none."""
+    """The form of one or more refs of a backend. `refs` has each with the label to use if it has none."""
 
     def __init__(self, refs: Sequence[tuple[BaseRef[Any], str]], layout: Layout) -> None:
         self._refs = refs

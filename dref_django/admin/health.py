@@ -35,7 +35,7 @@ def accept_store(layout: Layout, request: HttpRequest) -> HttpResponse:
     if request.method != "POST":
         return HttpResponseNotAllowed(["POST"])
     try:
-        with recorded(request, f"back end {layout.using}", "Accepted another store"):
+        with recorded(request, f"backend {layout.using}", "Accepted another store"):
             if accept(backends.get_backend(layout.using), request.POST.get("store", "")) is None:
                 raise NothingDone
             ownership.settle(layout.using)

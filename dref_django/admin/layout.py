@@ -35,7 +35,7 @@ from .audit import logger, recorded
 
 
 class Layout:
-    """One request: the site it came through, the back end it is about, and its entry of the admin's index."""
+    """One request: the site it came through, the backend it is about, and its entry of the admin's index."""
 
     def __init__(self, model_admin: ModelAdmin[Any], request: HttpRequest, using: str, entry: type[Ref] = Ref) -> None:
         self.using = using
@@ -49,7 +49,7 @@ class Layout:
         request.current_app = model_admin.admin_site.name
 
     def url(self, page: str, *, object_id: str | None = None, entry: type[Ref] | None = None, **query: object) -> str:
-        """The address of a page of this site, about the same back end; by default of the same entry."""
+        """The address of a page of this site, about the same backend; by default of the same entry."""
         args = [] if object_id is None else [quote(object_id)]
         model_name = (entry or self.entry)._meta.model_name
         with translation.override(self._users_language):  # i18n_patterns() puts it into the address

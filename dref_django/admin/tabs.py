@@ -36,7 +36,7 @@ ALWAYS: Final = frozenset({"changelist", "locks", "health"})
 
 
 def in_use(using: str) -> frozenset[str]:
-    """The pages of what this process declares or the back end holds."""
+    """The pages of what this process declares or the backend holds."""
     try:
         found = {
             "elections": any(inspection.locks(kind="election", using=using)),

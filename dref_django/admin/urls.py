@@ -43,7 +43,7 @@ class EntryAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
 
 
 class RefAdmin(EntryAdmin):
-    """Pages over what the back ends hold. The model has no table; none of its own pages are used."""
+    """Pages over what the backends hold. The model has no table; none of its own pages are used."""
 
     def get_urls(self) -> list[URLPattern]:
         def page(route: str, view: str, name: str, entry: type[Ref] = Ref) -> URLPattern:

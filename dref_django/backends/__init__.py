@@ -1,7 +1,7 @@
 """Where values are kept: in memory, Redis, PostgreSQL or an embedded Raft cluster. Begin with `base.py`, the contract.
 
-This file returns the back end of an alias: one object per alias and process, made from the settings at first use.
-`generation` changes whenever back ends are discarded (`override_settings`, tests, a fork). Refs that were bound to one
+This file returns the backend of an alias: one object per alias and process, made from the settings at first use.
+`generation` changes whenever backends are discarded (`override_settings`, tests, a fork). Refs that were bound to one
 of an earlier generation bind again.
 """
 
@@ -35,7 +35,7 @@ _backends: dict[str, Backend] = {}
 
 
 def get_backend(alias: str = DEFAULT_ALIAS) -> Backend:
-    """The back end of an alias. Raises ImproperlyConfigured when the settings are wrong; connects to nothing."""
+    """The backend of an alias. Raises ImproperlyConfigured when the settings are wrong; connects to nothing."""
     lifecycle.current_pid()  # runs the fork hooks in a process forked by uWSGI
     backend = _backends.get(alias)
     if backend is not None:
@@ -51,18 +51,18 @@ def get_backend(alias: str = DEFAULT_ALIAS) -> Backend:
 
 
 def in_use() -> list[tuple[str, Backend]]:
-    """Returns (alias, back end) for each back end that this process has created so far."""
+    """Returns (alias, backend) for each backend that this process has created so far."""
     return list(_backends.items())
 
 
 @hiding_locals()
 def make_backend(configuration: conf.Configuration) -> Backend:
-    """A new back end with this configuration, bound to no alias."""
+    """A new backend with this configuration, bound to no alias."""
     try:
         factory = import_string(configuration.path)
     except ImportError as error:
         raise ImproperlyConfigured(
-            f"The back end {configuration.path!r} of alias {configuration.params.alias!r} cannot be imported: {error}"
+            f"The backend {configuration.path!r} of alias {configuration.params.alias!r} cannot be imported: {error}"
         ) from error
     params = configuration.params
     if params.key_prefix != bare(params.key_prefix):  # not removed: values may be stored under it
@@ -93,7 +93,7 @@ def install(alias: str, backend: Backend | None) -> Backend | None:
 
 
 def reset() -> None:
-    """Closes every back end; the next use makes them anew from the settings."""
+    """Closes every backend; the next use makes them anew from the settings."""
     for alias in list(_backends):
         if (backend := install(alias, None)) is not None:
             backend.close()

@@ -1,7 +1,7 @@
-"""The contract of a back end: it executes batches of commands and delivers notifications.
+"""The contract of a backend: it executes batches of commands and delivers notifications.
 
 `backends.get_backend(alias)` returns the one that the settings name. It connects at its first use, never when it is
-made, and starts anew in a forked child. `retry.py` decides what to do when a reply is lost; a back end only reports
+made, and starts anew in a forked child. `retry.py` decides what to do when a reply is lost; a backend only reports
 *whether* a command may have reached the server, by raising `NotSent` or `ReplyLost`.
 """
 
@@ -46,7 +46,7 @@ CLOCK_STEP = 1.0
 
 
 class NotJoinable(DRefError):
-    """This back end cannot take part in a database transaction."""
+    """This backend cannot take part in a database transaction."""
 
 
 class PoolBusy(NotSent):
@@ -55,7 +55,7 @@ class PoolBusy(NotSent):
 
 @dataclass(frozen=True)
 class Params:
-    """The settings of one back end, checked and with their defaults; made by `settings.py`."""
+    """The settings of one backend, checked and with their defaults; made by `settings.py`."""
 
     alias: str = DEFAULT_ALIAS
     key_prefix: str = "dref"
@@ -73,12 +73,12 @@ class Params:
 
     @property
     def setting(self) -> str:
-        """The setting that configures this back end, for messages."""
+        """The setting that configures this backend, for messages."""
         return f"DREF_BACKENDS[{self.alias!r}]" if getattr(settings, "DREF_BACKENDS", None) else "DREF_BACKEND"
 
     @property
     def database_alias(self) -> str:
-        """The alias in DATABASES that a back end with `supports_join` uses."""
+        """The alias in DATABASES that a backend with `supports_join` uses."""
         return bare(self.options.get("DATABASE_ALIAS", "default"))
 
 
@@ -153,7 +153,7 @@ class Backend(ABC):
     observers: ClassVar[tuple[Observer, ...]] = ()
     """Called with every batch. Empty unless metrics or tracing are on (`observing.py`)."""
     guard: Guard | None = None
-    """Notices a store that has lost values. Only the back ends of the settings have one."""
+    """Notices a store that has lost values. Only the backends of the settings have one."""
 
     observer = OldMember()
 
@@ -171,7 +171,7 @@ class Backend(ABC):
         self._node_id = _new_node_id()  # not at first use: threads that began together would each make one
         _in_process.add(self)
 
-    # --- what a back end implements -----------------------------------------------------------------------------
+    # --- what a backend implements -----------------------------------------------------------------------------
 
     @abstractmethod
     def send(self, commands: Sequence[Command], now: int | None, timeout: float) -> list[Reply]:
@@ -214,7 +214,7 @@ class Backend(ABC):
         """Within it, this thread's commands are part of the surrounding database transaction (`supports_join`)."""
         raise NotJoinable(
             f"{self.params.setting} keeps its values outside the database; join_transaction() needs the "
-            "postgres back end. Use ref.on_commit() to change a ref when the transaction commits."
+            "postgres backend. Use ref.on_commit() to change a ref when the transaction commits."
         )
 
     def is_joined(self) -> bool:
@@ -222,7 +222,7 @@ class Backend(ABC):
         return False
 
     def is_connecting(self) -> bool:
-        """Whether the back end has called the caller to set up a connection. It must not wait for the feed then."""
+        """Whether the backend has called the caller to set up a connection. It must not wait for the feed then."""
         return False
 
     def would_create_store(self) -> bool:
@@ -239,7 +239,7 @@ class Backend(ABC):
 
     async def first_cursors(self, prefixes: Collection[str]) -> Mapping[str, str]:
         """Cursors with which scans of these prefixes may begin, instead of "". Such a scan can miss names that are made
-        after this call. A back end that walks all its keys for any scan does so here, once for all."""
+        after this call. A backend that walks all its keys for any scan does so here, once for all."""
         return {}
 
     def check_settings(self) -> list[CheckMessage]:
@@ -247,7 +247,7 @@ class Backend(ABC):
         return []
 
     def read_contents(self) -> AbstractContextManager[Contents]:
-        """All entries, for a backup. This reads page by page; a back end that can show one moment overrides it."""
+        """All entries, for a backup. This reads page by page; a backend that can show one moment overrides it."""
         now = max(self.server_times())
         return nullcontext(Contents(now, all_rows(partial(self.execute, now=now)), is_one_moment=False))
 
@@ -287,7 +287,7 @@ class Backend(ABC):
         return {}
 
     def gauges(self) -> Mapping[str, float]:
-        """Metrics of this back end, by their name without the prefix "dref_". No I/O: read at every scrape."""
+        """Metrics of this backend, by their name without the prefix "dref_". No I/O: read at every scrape."""
         return {}
 
     # --- what callers use ---------------------------------------------------------------------------------------
@@ -295,7 +295,7 @@ class Backend(ABC):
     def execute(
         self, commands: Sequence[Command], *, now: int | None = None, timeout: float | None = None
     ) -> list[Reply]:
-        """Applies the batch at most once and returns one reply per command, within the back end's time limit.
+        """Applies the batch at most once and returns one reply per command, within the backend's time limit.
 
         `now` (microseconds) replaces the server's clock; absent in production. Raises `Unavailable` when nothing was
         applied because the server could not be reached in time, `OutcomeUnknown` when that cannot be proven.
@@ -356,7 +356,7 @@ class Backend(ABC):
         return Unsupported(
             f"{self.params.setting}: {type(self).__name__} lacks the command {command_type.__name__}. Nothing was "
             "changed. Logs need Append, and limits need Take. Implement it and say so in the method `supports` (a "
-            "wrapper asks the back end that it wraps), or choose another back end with `using=`."
+            "wrapper asks the backend that it wraps), or choose another backend with `using=`."
         )
 
     def _attempt(self, now: int | None, attempt: Attempt) -> list[Reply]:
@@ -373,7 +373,7 @@ class Backend(ABC):
             self.on_doubt()
 
     def node_id(self) -> str:
-        """A unique name for this process on this back end. It changes after a fork and contains no "/"."""
+        """A unique name for this process on this backend. It changes after a fork and contains no "/"."""
         current_pid()  # runs the fork hooks in a process forked by uWSGI
         return self._node_id
 

@@ -1,4 +1,4 @@
-"""All entries of a back end, as `Backend.read_contents()` returns them for backups and copies."""
+"""All entries of a backend, as `Backend.read_contents()` returns them for backups and copies."""
 
 from __future__ import annotations
 

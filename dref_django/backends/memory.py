@@ -69,7 +69,7 @@ class MemoryBackend(Backend):
             self._feeds = [other for other in self._feeds if other is not feed]
 
     def copy(self) -> MemoryBackend:
-        """Another back end that starts with the same entries and leases."""
+        """Another backend that starts with the same entries and leases."""
         made = MemoryBackend(self.params)
         with self._mutex:
             made._store = Store.load(self._store.dump())

@@ -1,4 +1,4 @@
-"""What logs, series and limits have in common: a name on a back end, under which the process declares them."""
+"""What logs, series and limits have in common: a name on a backend, under which the process declares them."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ LONGEST_NAME: Final = 100
 
 
 class Named:
-    """Has a name and the alias of a back end, and runs recipes there."""
+    """Has a name and the alias of a backend, and runs recipes there."""
 
     _kind: ClassVar[str]
     """The public class, for messages."""
@@ -72,7 +72,7 @@ class Registry(Generic[N]):
         return [] if group is None else _living(group)
 
     def all(self) -> list[N]:
-        """Of all back ends. Among those of one name, the oldest comes first."""
+        """Of all backends. Among those of one name, the oldest comes first."""
         return [declared for group in _living(self._groups) for declared in _living(group)]
 
 

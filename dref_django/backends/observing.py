@@ -1,4 +1,4 @@
-"""Calls observers (metrics, tracing) after each batch of commands that a back end has executed."""
+"""Calls observers (metrics, tracing) after each batch of commands that a backend has executed."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from .base import Backend, Observer
 
 
 def add(observer: Observer) -> None:
-    """Calls `observer` with every batch of every back end. Adding it again does nothing."""
+    """Calls `observer` with every batch of every backend. Adding it again does nothing."""
     if observer not in Backend.observers:
         Backend.observers = (*Backend.observers, observer)
 

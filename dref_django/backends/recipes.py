@@ -1,4 +1,4 @@
-"""Runs recipes: operations on a back end that are written once, as generators, for blocking and for async callers.
+"""Runs recipes: operations on a backend that are written once, as generators, for blocking and for async callers.
 
 A recipe (update a ref, take a lock) yields steps and receives their results:
 
@@ -48,7 +48,7 @@ class Call(NamedTuple):
 
 
 class Within(NamedTuple):
-    """A command with a shorter timeout than the back end's. Not for transactions."""
+    """A command with a shorter timeout than the backend's. Not for transactions."""
 
     seconds: float
     command: Command
@@ -64,7 +64,7 @@ class Await(NamedTuple):
     what: str
     """Named in the error when it takes too long."""
     seconds: float | None = None
-    """None: the back end's time limit."""
+    """None: the backend's time limit."""
 
 
 Step: TypeAlias = Command | Sequence[Command] | Within | Call | Pause | Await
@@ -99,7 +99,7 @@ def server_time(backend: Backend) -> int:
 
 
 class Executor(Protocol):
-    """Executes the commands of a recipe: a back end, or a unit of work in its place."""
+    """Executes the commands of a recipe: a backend, or a unit of work in its place."""
 
     @property
     def params(self) -> Params: ...

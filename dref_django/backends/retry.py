@@ -84,7 +84,7 @@ def _prove(backend: Backend, commands: Sequence[Command], error: ReplyLost, dead
     mutations = [command for command in commands if isinstance(command, MUTATIONS)]
     names = ", ".join(repr(command.name) for command in mutations)
     unknown = OutcomeUnknown(
-        f"{names}: the connection was lost before the reply came, and the back end cannot prove whether the change "
+        f"{names}: the connection was lost before the reply came, and the backend cannot prove whether the change "
         "was applied. Read the value and decide; it is not retried automatically.",
         name=mutations[0].name,
     )

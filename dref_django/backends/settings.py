@@ -36,7 +36,7 @@ SHORT_NAMES = {
 _OTHER_NAMES = {"postgresql": "postgres", "valkey": "redis"}
 
 SETTINGS = ("DREF_BACKEND", "DREF_BACKENDS", "DREF_TEST_BACKEND")
-"""Settings whose change discards the back ends in use."""
+"""Settings whose change discards the backends in use."""
 
 _NUMBERS = {
     "TIMEOUT": (0.001, "seconds"),
@@ -49,7 +49,7 @@ _KEYS = {"BACKEND", "KEY_PREFIX", "CODEC", "OPTIONS", *_NUMBERS}
 
 class Configuration(NamedTuple):
     path: str
-    """Dotted path of the back end's class."""
+    """Dotted path of the backend's class."""
     params: Params
 
 
@@ -58,7 +58,7 @@ def is_configured() -> bool:
 
 
 def is_forgotten() -> bool:
-    """Whether no back end is configured in production (DEBUG is off), so that processes share nothing."""
+    """Whether no backend is configured in production (DEBUG is off), so that processes share nothing."""
     return not is_configured() and not settings.DEBUG
 
 
@@ -94,7 +94,7 @@ def configuration(alias: str) -> Configuration:
 def configuration_in_use(alias: str) -> Configuration:
     """The configuration of an alias, or what replaces it while tests run.
 
-    The postgres back end stays unless DREF_TEST_BACKEND is set: Django's test database keeps its values apart.
+    The postgres backend stays unless DREF_TEST_BACKEND is set: Django's test database keeps its values apart.
     """
     configured = configuration(alias)
     if not is_replaced_in_tests():
@@ -105,7 +105,7 @@ def configuration_in_use(alias: str) -> Configuration:
 
 
 def replacement(alias: str, value: object) -> Configuration:
-    """Configures another back end for an alias. If `value` is a string, TIMEOUT, CODEC etc. keep their settings."""
+    """Configures another backend for an alias. If `value` is a string, TIMEOUT, CODEC etc. keep their settings."""
     return _parsed(value, configuration(alias).params if isinstance(value, str) else Params(alias))
 
 
@@ -115,7 +115,7 @@ def _configured() -> dict[str, Any]:
     if several is None:
         return {DEFAULT_ALIAS: "memory" if single is None else single}
     if not isinstance(several, Mapping):
-        raise ImproperlyConfigured("DREF_BACKENDS must be a dict of alias to back end.")
+        raise ImproperlyConfigured("DREF_BACKENDS must be a dict of alias to backend.")
     if single is not None:
         if DEFAULT_ALIAS in several:
             raise ImproperlyConfigured("DREF_BACKEND and DREF_BACKENDS['default'] are both set; remove one of them.")
@@ -153,7 +153,7 @@ def _entry(where: str, value: object) -> Mapping[str, Any]:
     if unknown := sorted(set(entry) - _KEYS):
         raise ImproperlyConfigured(
             f"{where} has unknown keys {', '.join(map(repr, unknown))}; known are {', '.join(sorted(_KEYS))}. "
-            "Settings of one kind of back end go into 'OPTIONS'."
+            "Settings of one kind of backend go into 'OPTIONS'."
         )
     for key, kind in (("KEY_PREFIX", str), ("CODEC", str), ("OPTIONS", Mapping)):
         if key in entry and not isinstance(entry[key], kind):
@@ -176,9 +176,9 @@ def _path(where: str, text: str) -> str:
     name = _name(text)
     path = SHORT_NAMES.get(_OTHER_NAMES.get(name, name), name)
     if "." not in path or any(character in path for character in ":@/="):
-        cause = f"there is no back end {text!r}"
+        cause = f"there is no backend {text!r}"
         if may_be_secret(text):
-            cause = "its text, which may hold a password, names no back end"
+            cause = "its text, which may hold a password, names no backend"
         raise ImproperlyConfigured(
             f"{where}: {cause}; there are {', '.join(SHORT_NAMES)}, and URLs such as redis://host:6379/1."
         )

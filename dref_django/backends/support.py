@@ -1,4 +1,4 @@
-"""Asks a back end's server whether it knows a command. `Backend.supports` speaks only for this process."""
+"""Asks a backend's server whether it knows a command. `Backend.supports` speaks only for this process."""
 
 from __future__ import annotations
 
@@ -14,6 +14,6 @@ def lack_of(backend: Backend, probe: Command, timeout: float) -> Unsupported | N
         backend.execute([probe], timeout=min(timeout, backend.params.timeout))
     except Unsupported as error:
         return error
-    except DRefError:  # others report a back end that does not answer
+    except DRefError:  # others report a backend that does not answer
         return None
     return None

@@ -1,4 +1,4 @@
-"""Turns the URL of a back end into the dict that DREF_BACKEND would hold.
+"""Turns the URL of a backend into the dict that DREF_BACKEND would hold.
 
 No message here shows a part of the URL that may be a password.
 """
@@ -34,7 +34,7 @@ def entry_of(where: str, text: str, keys: Collection[str]) -> dict[str, Any]:
     scheme = scheme.lower()
     if scheme not in _KINDS:
         known = ", ".join(f"{each}://" for each in _KINDS)
-        raise ImproperlyConfigured(f"{where}: no back end has URLs that begin with {scheme}://; there are {known}.")
+        raise ImproperlyConfigured(f"{where}: no backend has URLs that begin with {scheme}://; there are {known}.")
     kind, options_of = _KINDS[scheme]
     try:
         url = _split(scheme, rest)

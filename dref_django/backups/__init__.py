@@ -1,4 +1,4 @@
-"""Takes all refs of a back end elsewhere: into a file and back, or into another back end.
+"""Takes all refs of a backend elsewhere: into a file and back, or into another backend.
 
 Begin with `backup.py`, the shortest of the three operations. `entries.py` decides what is taken along.
 """

@@ -90,7 +90,7 @@ def is_unused_log(backend: Backend, log: str) -> bool:
 
 @contextmanager
 def portable_contents(backend: Backend) -> Iterator[Contents]:
-    """Of one moment, if the back end can do that. Each log is whole in any case."""
+    """Of one moment, if the backend can do that. Each log is whole in any case."""
     # A project's subclass may change names or values in `send`, which its parent's `read_contents` would bypass.
     nearest = next(vars(each) for each in type(backend).__mro__ if vars(each).keys() & {"send", "read_contents"})
     with backend.read_contents() if "read_contents" in nearest else Backend.read_contents(backend) as contents:
@@ -105,7 +105,7 @@ def _with_whole_logs(execute: backup.Execute, rows: Iterator[Row]) -> Iterator[R
 
 
 def batches(backend: Backend, commands: Iterable[C]) -> Iterator[list[C]]:
-    """Splits changes of different names into batches that the back end takes."""
+    """Splits changes of different names into batches that the backend takes."""
     for _, together in groupby(commands, lambda command: backend.slot(command.name)):
         yield from in_batches(together, BATCH, _size)
 

@@ -1,4 +1,4 @@
-"""Writes the refs of a backup file into a back end.
+"""Writes the refs of a backup file into a backend.
 
 The changes are ordinary writes: each gets a new version and notifies watchers, so running processes and open pages
 follow. They are not one atomic step; `unfinished.py` shows a restore that has not reached its end.

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("dref_django")
 
 UNUSED_CLIENT_KWARGS: Final = ("driver_info", "lib_name", "lib_version")
-"""They are for CLIENT SETINFO, which the Redis back end does not send."""
+"""They are for CLIENT SETINFO, which the Redis backend does not send."""
 _BRACES: Final = re.compile(r"\{\{|\}\}|\{(?P<argument>\w+)(?:[.\[!:][^{}]*)?\}|[{}]")
 
 

@@ -68,7 +68,7 @@ def check_stripes(**_: Any) -> list[checks.CheckMessage]:
 
 
 def all_stripes(using: str) -> Iterator[checks.CheckMessage]:
-    """dref.W105 for everything that a back end holds."""
+    """dref.W105 for everything that a backend holds."""
     scanned = pages(backends.get_backend(using), Scan(limit=PAGE))
     return _stripes_among([row.name for page in scanned for row in page if stripes.counter_of(row.name)], using)
 

@@ -19,7 +19,7 @@ from .stripes import MAX_STRIPES, add_up
 R = TypeVar("R")
 
 _buffering: WeakSet[Flow[Any]] = WeakSet()
-"""Recipes that only count in this process. They must work while the back end cannot be reached."""
+"""Recipes that only count in this process. They must work while the backend cannot be reached."""
 
 
 class _AnyBufferedCounter(type):
@@ -32,7 +32,7 @@ class HotCounter(BufferedCounter, metaclass=_AnyBufferedCounter):
     """Counts like a `BufferedCounter`, or without `flush_interval` like a `Counter`. `increment` returns None."""
 
     _added_up_for: object = None
-    """The binding to a back end in which no stripes are left."""
+    """The binding to a backend in which no stripes are left."""
     _has_counted = False
 
     def __init__(
@@ -99,7 +99,7 @@ class HotCounter(BufferedCounter, metaclass=_AnyBufferedCounter):
         drive(self._bind().backend, self._add_up(), in_loop=True)
 
     def _add_up(self) -> Flow[None]:
-        """Runs on the back end itself: a `transaction()` cannot span the slots of a Redis Cluster."""
+        """Runs on the backend itself: a `transaction()` cannot span the slots of a Redis Cluster."""
         bound = self._bind()
         if self._added_up_for is not bound:
             reply = yield from add_up(bound.backend, self.name, self.stripes, self._default)

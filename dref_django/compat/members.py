@@ -39,12 +39,12 @@ is_serialized = property(_is_serialized)
 
 
 def on_discard(callback: Callable[[Backend], None]) -> None:
-    """Calls back with every back end that leaves use, before it is closed."""
+    """Calls back with every backend that leaves use, before it is closed."""
     lifecycle.register(lifecycle.Stage.BACKENDS, on_discard=callback)
 
 
 class _AllObservers:
-    """`Backend.observers` as one object, for a back end with an `execute` of its own."""
+    """`Backend.observers` as one object, for a backend with an `execute` of its own."""
 
     def began(self, backend: Backend, commands: Sequence[Command]) -> Any:
         return backend, commands, time.monotonic()

@@ -21,7 +21,7 @@ MODULES: Final = {
     "metrics": "monitoring.metrics",
     "pytest_plugin": "testing.pytest_plugin",
     "tracing": "monitoring.tracing",
-    # What a project's own back end or codec imports.
+    # What a project's own backend or codec imports.
     "backends.delivery": "backends.retry",
     "background": "core.event_loop",
     "clock": "core.clock",
@@ -71,7 +71,7 @@ NAMES: Final = {
 
 ADVICE: Final = {
     "compat.hot_counter.HotCounter": "dref_django.BufferedCounter",
-    "compat.members.on_discard": "the close() method of your back end",
+    "compat.members.on_discard": "the close() method of your backend",
 }
 """What a warning recommends, where that is not the target itself."""
 

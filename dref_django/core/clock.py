@@ -1,6 +1,6 @@
-"""The clock of a back end, its caches and its leases: the system's, or one that tests move by hand.
+"""The clock of a backend, its caches and its leases: the system's, or one that tests move by hand.
 
-Timeouts (`timeout=`, the back end's TIMEOUT) always use real time, so that a test cannot hang because it does not move
+Timeouts (`timeout=`, the backend's TIMEOUT) always use real time, so that a test cannot hang because it does not move
 its clock.
 """
 
@@ -24,7 +24,7 @@ class Clock:
     call_later = OldMember()
 
     def now(self) -> int | None:
-        """Microseconds since 1970 that the back end uses as `now`. None: the server's own clock."""
+        """Microseconds since 1970 that the backend uses as `now`. None: the server's own clock."""
         return None
 
     def timestamp(self) -> int:
@@ -42,11 +42,11 @@ class Clock:
 SYSTEM: Final = Clock()
 
 clock: Final = SYSTEM.monotonic
-"""The clock for timeouts. Leases use the clock of their back end instead, which tests may move by hand."""
+"""The clock for timeouts. Leases use the clock of their backend instead, which tests may move by hand."""
 
 
 def microseconds() -> int:
-    """`clock` in whole microseconds, for the back ends that keep their own time."""
+    """`clock` in whole microseconds, for the backends that keep their own time."""
     return round(clock() * 1e6)
 
 

@@ -1,7 +1,7 @@
-"""The commands that every back end understands, its replies, and the notices that it sends to watchers.
+"""The commands that every backend understands, its replies, and the notices that it sends to watchers.
 
-A back end receives a batch of commands, applies all of them in one atomic step or none, and returns one `Reply` per
-command. What each command means is defined once, in `store.py`. Back ends that are written in Lua or SQL are compared
+A backend receives a batch of commands, applies all of them in one atomic step or none, and returns one `Reply` per
+command. What each command means is defined once, in `store.py`. Backends that are written in Lua or SQL are compared
 with that store by the tests in `tests/backends/model`.
 
 Versions, times and `ttl` are integers in microseconds; the public API takes seconds. Stored data is an `int` (a signed
@@ -169,7 +169,7 @@ class Take:
     which the cost fits. Both replies have no other fields. WRONG_KIND if the value was not written by a Take.
 
     It makes a new version, but no notice, and leaves the idempotency keys as they are. The entry expires when all its
-    counts have ended. A back end may then forget it at once, without `RETENTION`, and need not list it in a Scan.
+    counts have ended. A backend may then forget it at once, without `RETENTION`, and need not list it in a Scan.
 
     Raises ValueError when it is made with windows or a cost that can never work.
     """
@@ -389,7 +389,7 @@ class Patch(IntEnum):
 
 
 class Notice(NamedTuple):
-    """What a back end sends to watchers about one change. Notices can be lost; the stored version is authoritative.
+    """What a backend sends to watchers about one change. Notices can be lost; the stored version is authoritative.
 
     `base` is the version before. A watcher that last saw another one has missed a change. `left`: as in `Reply`.
     """

@@ -7,7 +7,7 @@ from typing import NamedTuple, Self
 
 
 class Listing(NamedTuple):
-    """All names that a scan found when it began, as sorted UTF-8. `of` identifies the back end, kind and prefix."""
+    """All names that a scan found when it began, as sorted UTF-8. `of` identifies the backend, kind and prefix."""
 
     of: object
     names: Sequence[bytes]

@@ -38,7 +38,7 @@ GROUPS: Final = {
     "dref.election": Group(GroupKind.LOCAL),
     FIELDS: Group(GroupKind.RECORD),
     "dref.health": Group(GroupKind.LOCAL),
-    "dref.limit": Group(GroupKind.LOCAL),  # Redis does not list these, so no back end takes them along
+    "dref.limit": Group(GroupKind.LOCAL),  # Redis does not list these, so no backend takes them along
     "dref.log": Group(GroupKind.VALUE, uses_codec=True),
     "dref.logs": Group(GroupKind.LOCAL),  # logs and consumers register themselves
     "dref.logs.consumed": Group(GroupKind.LOCAL),

@@ -1,7 +1,7 @@
 """Finds the smallest single replacement that turns one byte string into another, so that little has to be sent.
 
 The common prefix and suffix stay, and the bytes between them are replaced: changing one field of a 100 KB value sends
-the bytes of that field. This works for every codec, and each back end applies a splice natively.
+the bytes of that field. This works for every codec, and each backend applies a splice natively.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Defines what every command does: the state machine of the memory and raft back ends, the model for Redis and SQL.
+"""Defines what every command does: the state machine of the memory and raft backends, the model for Redis and SQL.
 
 `Store.apply(commands, now)` returns one reply per command, and the events of this step: notices for watchers, wakes for
 waiters. It has no clock and does no I/O. `now` (microseconds) is an argument, so equal calls lead to equal states.
@@ -175,7 +175,7 @@ class Store:
                 return _aborted(commands, len(replies), failure)
         return replies
 
-    # --- for the replicated store of the raft back end --------------------------------------------------------------
+    # --- for the replicated store of the raft backend --------------------------------------------------------------
 
     def expires_between(self, names: Iterable[str], since: int, now: int) -> bool:
         """Whether one of these entries or leases expires after `since` and up to `now`."""

@@ -70,7 +70,7 @@ def check_aliases(**_: Any) -> list[checks.CheckMessage]:
 
 
 def _aliases_of_back_ends() -> set[object]:
-    """A second alias that gives the postgres back end its own connections is not there to read rows."""
+    """A second alias that gives the postgres backend its own connections is not there to read rows."""
     try:
         return {ownership.alias_of(backends.get_backend(using)) for using in conf.aliases()}
     except ImproperlyConfigured:  # dref.E001 reports it

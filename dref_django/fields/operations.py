@@ -169,7 +169,7 @@ class _CopyOperation(Operation):
         return Destination(field, field.pattern.label, was_empty=False)
 
     def _may_write(self, rows: models.QuerySet[Any]) -> bool:
-        """An empty table needs neither the field nor the back end."""
+        """An empty table needs neither the field nor the backend."""
         return rows.exists() and self._destination(rows).may_write(rows.db)
 
     def _write(self, rows: models.QuerySet[Any], values: Iterable[tuple[Any, Any]]) -> None:
@@ -286,7 +286,7 @@ class FinishCopyToRefs(_CopyOperation):
     def _finish_row(self, rows: models.QuerySet[Any], pk: Any, value: Any, copied: Any) -> None:
         """Adds the difference to a counter exactly once, or sets any other value.
 
-        Back end and database have no common transaction. So a marker is written in one step with the addition, and
+        Backend and database have no common transaction. So a marker is written in one step with the addition, and
         stays until the row has recorded it.
         """
         destination = self._destination(rows)
@@ -335,4 +335,4 @@ def _pages(rows: models.QuerySet[Any], *fields: str) -> Iterator[list[tuple[Any,
 def _apply(tasks: list[Task]) -> None:
     for task, reply in apply(tasks):
         if reply.status is not Status.APPLIED:
-            raise DRefError(f"the back end refused {task.command}: {reply.status.name}. Run the migration again.")
+            raise DRefError(f"the backend refused {task.command}: {reply.status.name}. Run the migration again.")

@@ -59,7 +59,7 @@ class Value(NamedTuple):
     read: int
     """The number of the read; see `RecentNames`."""
     until: float
-    """On the back end's monotonic clock."""
+    """On the backend's monotonic clock."""
 
 
 class SharedValues:
@@ -98,7 +98,7 @@ class SharedValues:
         return (yield from self._fetch({key: name}))[key]
 
     def read_for_page(self, key: Key, name: str) -> Data | None:
-        """Like `read`, but waits only briefly. While the back end is away, returns the last data seen, or None."""
+        """Like `read`, but waits only briefly. While the backend is away, returns the last data seen, or None."""
         if not self._hub.has_given_up(name):
             try:
                 return run(self.read(key, name), self._send_briefly)

@@ -50,7 +50,7 @@ def prefetch_refs(rows: Iterable[models.Model], *fields: str) -> None:
         prefetch_refs(songs, "plays")
         assert [song.plays.loaded for song in songs] == [0, 0]
 
-    One round trip per back end for up to 1,000 values (per node on a Redis Cluster). Rows that are not saved, and
+    One round trip per backend for up to 1,000 values (per node on a Redis Cluster). Rows that are not saved, and
     values that are staged, stay as they are. A row without a value shows the default; nothing is written.
     `"article__views"` follows a relation, which is prefetched unless the rows have it.
     """
@@ -70,7 +70,7 @@ _Wanted = list[tuple[models.Model, row_state.Key, str, str]]
 
 
 def _wanted(rows: Iterable[models.Model], given: Sequence[str]) -> dict[str, _Wanted]:
-    """Returns the refs to read, grouped by the alias of their back end."""
+    """Returns the refs to read, grouped by the alias of their backend."""
     wanted: dict[str, _Wanted] = {}
     for reached, names in lookups.targets([_unwrapped(row) for row in rows], given):
         for model, of_model in groupby(reached, type):

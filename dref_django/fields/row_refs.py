@@ -52,7 +52,7 @@ class RowRef(DRef[T]):
     """A ref that belongs to a field of one row.
 
     With an instance, templates and f-strings show its value: the assigned one, else one that is read together with
-    those of the other rows of its query. `get()` and the other operations always use the back end. They raise
+    those of the other rows of its query. `get()` and the other operations always use the backend. They raise
     `UnsavedRow` while the row is not in the database.
     """
 

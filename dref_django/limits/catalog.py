@@ -43,7 +43,7 @@ def typed_key(limit: Limit, text: str) -> str:
 
 
 def why_unsupported(backend: Backend, timeout: float) -> str:
-    """Why the limits that this process declares can never count on this back end; "" if they can."""
+    """Why the limits that this process declares can never count on this backend; "" if they can."""
     is_used = any(each.using == backend.params.alias for each in declared_limits())
     error = lack_of(backend, PROBE, timeout) if is_used else None
     return "" if error is None else f"limits cannot count: {error}"

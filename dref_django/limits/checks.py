@@ -34,8 +34,8 @@ def check_limits(**_: Any) -> list[checks.CheckMessage]:
     with suppress(ImproperlyConfigured):  # dref.E001
         aliases = conf.aliases()
         messages += [
-            # docs: a limit's `using=` names no back end
-            checks.Error(f"{each!r} names no back end.", hint=f"There are: {', '.join(aliases)}.", id="dref.E141")
+            # docs: a limit's `using=` names no backend
+            checks.Error(f"{each!r} names no backend.", hint=f"There are: {', '.join(aliases)}.", id="dref.E141")
             for each in declared_limits()
             if each.using not in aliases
         ]
@@ -50,7 +50,7 @@ def check_support(**_: Any) -> list[checks.CheckMessage]:
     with suppress(Exception):  # as above
         catalog.load()
     reasons = [catalog.why_unsupported(backend, backend.params.timeout) for backend in used]
-    # docs: `--deploy`: limits are declared on a back end that cannot count yet
+    # docs: `--deploy`: limits are declared on a backend that cannot count yet
     return [checks.Warning(reason, id="dref.W143") for reason in reasons if reason] + _proxies()
 
 

@@ -52,7 +52,7 @@ class Verdict:
     retry_after: float = 0.0
     """Seconds until the same call would be allowed, unless others come first. 0 if it was allowed."""
     unavailable: bool = False
-    """True if the back end did not answer, so that the limit's `unavailable=` has decided."""
+    """True if the backend did not answer, so that the limit's `unavailable=` has decided."""
 
     def __bool__(self) -> bool:
         return self.allowed
@@ -79,7 +79,7 @@ class Limit(Named):
     A key is a text, an integer, a UUID, an IP address, a user, a row or a tuple of these. 7, "7" and the user 7 are one
     key. So are None, "" and an anonymous user, which is the key of calls that give none.
 
-    `unavailable` says what `take` does while the back end is away: "refuse", "allow", or "raise" its error. By default
+    `unavailable` says what `take` does while the backend is away: "refuse", "allow", or "raise" its error. By default
     `DREF_LIMITS["UNAVAILABLE"]` decides, else it refuses. Counts are never part of a transaction.
 
     `using` is the alias in `DREF_BACKENDS`.
@@ -110,7 +110,7 @@ class Limit(Named):
 
     @property
     def unavailable(self) -> WhenUnavailable:
-        """What `take` does while the back end is away: "refuse", "allow" or "raise"."""
+        """What `take` does while the backend is away: "refuse", "allow" or "raise"."""
         return self._unavailable or configured().unavailable
 
     def take(self, key: Key = None, cost: int = 1) -> Verdict:
@@ -138,7 +138,7 @@ class Limit(Named):
         return await self._arun(self._wait(key, cost, timeout))
 
     def usage(self, key: Key = None) -> list[Usage]:
-        """What the key has used of each rate. It counts nothing, and raises `Unavailable` if the back end is away."""
+        """What the key has used of each rate. It counts nothing, and raises `Unavailable` if the backend is away."""
         return self._run(self._usage(key))
 
     async def ausage(self, key: Key = None) -> list[Usage]:
@@ -146,7 +146,7 @@ class Limit(Named):
         return await self._arun(self._usage(key))
 
     def reset(self, key: Key = None) -> bool:
-        """Forgets the counts of one key, and returns whether it had any. Raises `Unavailable` if the back end is away.
+        """Forgets the counts of one key, and returns whether it had any. Raises `Unavailable` if the backend is away.
 
         Other processes may go on refusing the key for a second.
         """
@@ -212,7 +212,7 @@ class Limit(Named):
     def _too_late(self, backend: Backend, verdict: Verdict, patience: float) -> LimitTimeout:
         why = f"it refuses for {verdict.retry_after:.3f} s"
         if verdict.unavailable:
-            why = outages_of(backend).trouble() or "the back end was away"
+            why = outages_of(backend).trouble() or "the backend was away"
         error = LimitTimeout(f"{self!r} does not allow the call within {patience:g} s: {why}")
         error.retry_after = verdict.retry_after
         return error
@@ -253,6 +253,6 @@ def checked_choice(unavailable: WhenUnavailable | None) -> WhenUnavailable | Non
 
 
 def declared_limits() -> list[Limit]:
-    """Of all back ends, in the order of their names. Of several that are alike, one."""
+    """Of all backends, in the order of their names. Of several that are alike, one."""
     found = {(each.name, each.using, each._windows): each for each in _declared.all()}
     return [found[alike] for alike in sorted(found)]

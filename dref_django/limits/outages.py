@@ -1,4 +1,4 @@
-"""Keeps track of a back end that fails to count: for the log, for the health check, and so that callers need not wait.
+"""Keeps track of a backend that fails to count: for the log, for the health check, and so that callers need not wait.
 
 After a failure that has cost its caller much of TIMEOUT, limits stop asking that server. A task on the background loop
 asks in their place until it answers. A quick failure, such as one lost reply, affects only its own call.
@@ -37,7 +37,7 @@ class _Away(NamedTuple):
 
 
 class LastFailure(NamedTuple):
-    """The last of the failures since the back end has counted something."""
+    """The last of the failures since the backend has counted something."""
 
     cause: str
     at: float
@@ -54,7 +54,7 @@ class Outages:
         self._is_closed = False
         self.failure: LastFailure | None = None
         self.uncounted = 0
-        """All calls of this process that the back end has not decided."""
+        """All calls of this process that the backend has not decided."""
 
     def check(self, name: str) -> None:
         """Raises `Unavailable` at once if the server of this entry is known to be away."""

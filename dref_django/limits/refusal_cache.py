@@ -1,4 +1,4 @@
-"""Caches refusals for a moment, so that a client who keeps asking costs the back end one request a second."""
+"""Caches refusals for a moment, so that a client who keeps asking costs the backend one request a second."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dref_django.core.process.lifecycle import PerBackend, Stage
 LONGEST: Final = 1_000_000
 """How long a refusal is cached, in microseconds. A `reset` in another process can take this long to work."""
 MOST: Final = 10_000
-"""Refusals of one process and back end. When there are more, all are forgotten, which only costs round trips."""
+"""Refusals of one process and backend. When there are more, all are forgotten, which only costs round trips."""
 
 
 class Refusal(NamedTuple):
@@ -22,7 +22,7 @@ class Refusal(NamedTuple):
 
 
 class RefusalCache:
-    """Needs no mutex: each step is one operation of a dict. Times are microseconds of the back end's `clock`."""
+    """Needs no mutex: each step is one operation of a dict. Times are microseconds of the backend's `clock`."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend

@@ -32,7 +32,7 @@ __all__ = ["AnonRateThrottle", "ScopedRateThrottle", "SimpleRateThrottle", "User
 
 _USE_A_LIMIT: Final = (
     "The throttles of dref_django count each request before throttle_success(), and not in a cache. To count only "
-    "failures or to reset a count, use a Limit with take() and reset(). To choose a back end, set `using`."
+    "failures or to reset a count, use a Limit with take() and reset(). To choose a backend, set `using`."
 )
 
 

@@ -27,7 +27,7 @@ class Counts(NamedTuple):
     dropped: Mapping[str, int]
     """Pages that the server has disconnected since the process started, by the protocol's error code."""
     lag: float | None
-    """Seconds from the last change until it was ready to be sent, including any offset between the back end's clock and
+    """Seconds from the last change until it was ready to be sent, including any offset between the backend's clock and
     this machine's. None before the first change."""
 
 
@@ -43,7 +43,7 @@ class Tally:
 
 
 tallies: Final[defaultdict[str, Tally]] = defaultdict(Tally)
-"""By alias. They are kept when the alias gets another back end."""
+"""By alias. They are kept when the alias gets another backend."""
 
 
 def counts(alias: str) -> Counts:

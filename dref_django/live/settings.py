@@ -23,7 +23,7 @@ class Limits(NamedTuple):
     max_subscriptions: int = 1_000
     """Names and prefixes that one client watches at a time."""
     max_prefixes: int = 20
-    """Prefixes among them: each may cost a scan of the back end, again with every heartbeat."""
+    """Prefixes among them: each may cost a scan of the backend, again with every heartbeat."""
     max_names: int = 10_000
     """Names whose values one client is sent, those under its prefixes included."""
     rate: float = 20.0

@@ -42,7 +42,7 @@ KIND: Final = "election"
 GROUP: Final = "dref.election"
 """The reserved group of the entries that record the last winner."""
 MAX_METADATA: Final = 65_000
-"""Characters of JSON that every back end keeps beside the holder of a lease."""
+"""Characters of JSON that every backend keeps beside the holder of a lease."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +70,7 @@ class Election:
     - `identity`: what others see of this candidate; default host:pid:random. `metadata`: a dict that JSON can hold,
       in up to 65,000 characters.
     - `on_elected(term)`, `on_lost()`: called on the process's callback thread.
-    - `using`: the back end.
+    - `using`: the backend.
 
     One object may be used by many threads and tasks; within one process, too, only one of them leads.
     """
@@ -149,7 +149,7 @@ class Election:
     # --- seeing the leader --------------------------------------------------------------------------------------
 
     def leader(self) -> Leader | None:
-        """Reads the current leader from the back end; None if there is no leader."""
+        """Reads the current leader from the backend; None if there is no leader."""
         return drive(self._backend(), self._read_current())
 
     async def aleader(self) -> Leader | None:
@@ -240,9 +240,9 @@ def _checked_metadata(name: str, metadata: Mapping[str, Any] | None) -> dict[str
         copy: dict[str, Any] = json.loads(text)
     except RecursionError:
         raise InvalidValue(f"election {name!r}: metadata is {TOO_DEEP}") from None
-    if len(text) > MAX_METADATA:  # not refused: some back ends take more, and projects may rely on that
+    if len(text) > MAX_METADATA:  # not refused: some backends take more, and projects may rely on that
         logger.warning(
-            "dref: the metadata of election %r has %s characters as JSON; the limit for all back ends is %s. Keep "
+            "dref: the metadata of election %r has %s characters as JSON; the limit for all backends is %s. Keep "
             "large values in a ref.",
             name,
             f"{len(text):,}",

@@ -53,7 +53,7 @@ class Grant:
     owner: str
     token: int
     sent: float
-    """Time of the back end's clock when the command that was granted was sent."""
+    """Time of the backend's clock when the command that was granted was sent."""
 
 
 def new_owner(backend: Backend) -> str:
@@ -108,7 +108,7 @@ def acquire_any(
 ) -> Flow[Grant | None]:
     """Waits in the queues of all these leases until one is granted, then leaves the other queues.
 
-    Returns None at the deadline. The owner is then still in all queues. The wait goes on while the back end is away,
+    Returns None at the deadline. The owner is then still in all queues. The wait goes on while the backend is away,
     unless `outlast` is false: an operation that only queues on its way, such as `update`, must fail within TIMEOUT.
     """
     hub = get_hub(backend)
@@ -136,7 +136,7 @@ def acquire_any(
 
 
 def _ask(backend: Backend, commands: Sequence[Acquire]) -> Flow[tuple[float, list[Reply]]]:
-    """Returns when the commands were sent, by the back end's clock, and their replies."""
+    """Returns when the commands were sent, by the backend's clock, and their replies."""
     if lifecycle.is_exiting():
         raise Unavailable(f"Stopped waiting for {commands[0].name!r}: the process is exiting.")
     sent = backend.clock.monotonic()

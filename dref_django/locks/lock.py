@@ -192,7 +192,7 @@ class Lock(Generic[OtherwiseT]):
         return other
 
     def lease(self, name: str) -> str:
-        """Returns the name under which the back end keeps the lease of the lock `name`.
+        """Returns the name under which the backend keeps the lease of the lock `name`.
 
         :meta private:
         """

@@ -61,7 +61,7 @@ class Partitions:
     - `on_gained(partition, term)`: the partition is this process's from now on; `term` is a `LockHandle` with the
       partition's fencing token. `on_lost(partition)`: stop its worker. A partition that goes to another process is
       released when this callback has returned. If the lease was already lost, `term.lost` is set before the call.
-    - `using`: the back end.
+    - `using`: the backend.
 
     For each partition the two callbacks alternate. They run on the thread of this object, one after the other. While
     one of them runs nothing is gained or given back, so they should only start and stop workers. The leases are renewed

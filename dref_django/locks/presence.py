@@ -55,11 +55,11 @@ class Presence:
 
     - `ttl`: the lease of each process in seconds, 1 or more (default 10). The members of a killed process stay listed
       for up to this long. Every process should use the same value.
-    - `using`: the back end. The memory back end lists only the members of this process.
+    - `using`: the backend. The memory backend lists only the members of this process.
 
     A member is a string of up to 200 characters. It is present while any process lists it. After two joins (two browser
     windows, for example) it needs two `leave` calls. Members leave when their process ends; a forked child starts with
-    none. Every method raises `Unavailable` when the back end cannot be reached within its TIMEOUT.
+    none. Every method raises `Unavailable` when the backend cannot be reached within its TIMEOUT.
     """
 
     def __init__(self, name: str, *, ttl: Duration = DEFAULT_TTL, using: str = conf.DEFAULT_ALIAS) -> None:
@@ -82,7 +82,7 @@ class Presence:
 
     def leave(self, member: str) -> bool:
         """Undoes one `join`; returns whether the member had joined in this process. If the write fails, it is retried
-        until the back end is reachable again."""
+        until the backend is reachable again."""
         return drive(self._backend(), self._leave(member))
 
     async def aleave(self, member: str) -> bool:

@@ -82,7 +82,7 @@ class _LocalMembers:
 
 
 class PresencePublisher:
-    """This process's members on one back end, under all names whose lease is `ttl` seconds."""
+    """This process's members on one backend, under all names whose lease is `ttl` seconds."""
 
     def __init__(self, backend: Backend, ttl: float) -> None:
         self._backend = backend
@@ -197,7 +197,7 @@ class PresencePublisher:
                 waiting, self._waiting = self._waiting, []
             try:
                 if self._closed:
-                    raise Unavailable("the back end is not in use any more: the settings were changed")
+                    raise Unavailable("the backend is not in use any more: the settings were changed")
                 await adrive(self._backend, self._write(names))
             except Exception as error:
                 if not isinstance(error, DRefError):
@@ -232,7 +232,7 @@ class PresencePublisher:
         sent = backend.clock.monotonic()
         reply: Reply = yield Acquire(lease_of(session), session, int(self._ttl * 1e6), 0, json.dumps(this_holder()))
         if not is_trusted(backend, sent, self._ttl):
-            raise Unavailable("the back end took longer than the lease of presence")
+            raise Unavailable("the backend took longer than the lease of presence")
         self._session = session
         self._held = hold(backend, session, Grant(lease_of(session), session, reply.token, sent), self._ttl)
         self._held.when_lost(self._lease_lost)
@@ -271,7 +271,7 @@ class PresencePublisher:
         return Write(entry, data, op=new_idempotency_key())
 
     def discard(self) -> None:
-        """Releases the lease when the back end is discarded."""
+        """Releases the lease when the backend is discarded."""
         self._closed = True
         if self._held is not None:
             self._held.release_soon()

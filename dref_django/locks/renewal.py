@@ -1,4 +1,4 @@
-"""Renews the leases that this process holds: one thread for each back end, one batch every third of a lease."""
+"""Renews the leases that this process holds: one thread for each backend, one batch every third of a lease."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ class LeaseRenewer:
         self._called_for = 0.0  # the last requested wake-up time: many short locks in a row wake the thread once
         self._renewing = new_mutex(reentrant=True)  # reentrant: a callback for a lost lock may move a test's clock
         self._lost_at = -math.inf
-        """When the back end last reported that all leases have ended, or may have."""
+        """When the backend last reported that all leases have ended, or may have."""
         self._running = threading.Lock()  # held by the thread for as long as it lives
         self._closed = False
         # The pauses do not grow: leases would expire meanwhile.
@@ -143,7 +143,7 @@ class LeaseRenewer:
             compat("arguments").lose_leases(self, *args)
 
     def lose_all(self, reason: str) -> None:
-        """Marks all leases of this process as lost and notifies their holders at once. The back end calls this."""
+        """Marks all leases of this process as lost and notifies their holders at once. The backend calls this."""
         self._lost_at = self._clock()
         handles = self.live_handles()
         for handle in handles:
@@ -275,7 +275,7 @@ class LeaseRenewer:
         return replies
 
     def _renew(self, shard: object, due: list[LockHandle]) -> bool:
-        """Returns whether the back end has answered."""
+        """Returns whether the backend has answered."""
         sent = self._clock()
         renewals = [Renew(handle.lease, handle.owner, handle.token, int(handle.ttl * 1e6)) for handle in due]
         try:
@@ -335,5 +335,5 @@ renewer_of: Final = lifecycle.PerBackend(
     LeaseRenewer,
     after_fork=LeaseRenewer.forget,
     at_exit=lambda renewer: renewer.close("the process is exiting", at_exit=True),
-    on_discard=lambda renewer: renewer.close("its back end was discarded (the settings were changed)", at_exit=False),
+    on_discard=lambda renewer: renewer.close("its backend was discarded (the settings were changed)", at_exit=False),
 )

@@ -19,7 +19,7 @@ from .handle import LockHandle
 
 T = TypeVar("T")
 Key: TypeAlias = tuple[str, str]
-"""The alias of a back end, and the lease that stands for a lock there."""
+"""The alias of a backend, and the lease that stands for a lock there."""
 
 _GENERATOR: Final = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 

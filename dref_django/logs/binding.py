@@ -1,4 +1,4 @@
-"""A log's declaration together with its back end: what reading and writing both need."""
+"""A log's declaration together with its backend: what reading and writing both need."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ def log_for(name: str, using: str = conf.DEFAULT_ALIAS) -> Log[Any]:
 
 
 def declaring_alias(name: str) -> str | None:
-    """The first back end on which this process declares a log of that name."""
+    """The first backend on which this process declares a log of that name."""
     return next((alias for alias in conf.aliases() if known_log(name, alias)), None)
 
 
@@ -44,7 +44,7 @@ def names(prefix: str = "", using: str = conf.DEFAULT_ALIAS) -> list[str]:
 
 
 def why_unsupported(backend: backends.Backend, timeout: float) -> tuple[str, ...]:
-    """Why the logs that this process declares can take no event on this back end."""
+    """Why the logs that this process declares can take no event on this backend."""
     if not declared_logs(backend.params.alias):
         return ()
     error = lack_of(backend, Append(PROBE, b"probe", PAGE_SIZE, new_idempotency_key()), timeout)

@@ -26,8 +26,8 @@ AHEAD: Final = 1000
 class Follower(Watcher[Event[T]]):
     """The events and gaps of a log, in order: `for`, `async for`, `with` and `async with`.
 
-    Iteration ends after `timeout` seconds without an event (None: never), when the follower is closed, or when its back
-    end is discarded. It waits while the back end is away; with a `timeout`, only once it has begun to read, and it
+    Iteration ends after `timeout` seconds without an event (None: never), when the follower is closed, or when its
+    backend is discarded. It waits while the backend is away; with a `timeout`, only once it has begun to read, and it
     raises `Unavailable` if the time ends meanwhile.
 
     After `poll` quiet seconds (default: HEARTBEAT) it reads, in case a notification was lost.

@@ -27,7 +27,7 @@ def declaration_of(log: Log[Any]) -> LogDeclaration:
 
 
 def binding_of(log: Log[Any]) -> Binding:
-    """The log with its back end and schema, as the recipes of `reading.py` take it."""
+    """The log with its backend and schema, as the recipes of `reading.py` take it."""
     return log._bind()
 
 

@@ -49,7 +49,7 @@ class Log(Named, Generic[T]):
       the three, the log has the bounds that are stored with it, and a new one keeps 10,000 events.
 
     A reader whose next events are gone gets a gap in their place; see `Event`. Every method raises `Unavailable` when
-    the back end cannot be reached within its TIMEOUT.
+    the backend cannot be reached within its TIMEOUT.
     """
 
     _kind = "Log"
@@ -81,7 +81,7 @@ class Log(Named, Generic[T]):
         _declared.add(self)
 
     def __getstate__(self) -> dict[str, Any]:
-        """A copy, also one that another process unpickles, binds to the back end by itself."""
+        """A copy, also one that another process unpickles, binds to the backend by itself."""
         return {**super().__getstate__(), "_bound": None}
 
     # --- writing ------------------------------------------------------------------------------------------------
@@ -101,7 +101,7 @@ class Log(Named, Generic[T]):
     def on_commit(self, using: str | None = None, *, robust: bool = False) -> LogOnCommit[T]:
         """`orders.on_commit().append(event)` appends when the transaction of the database `using` commits.
 
-        The event is lost if the back end is away then, or if the process dies. On postgres, an `append()` within
+        The event is lost if the backend is away then, or if the process dies. On postgres, an `append()` within
         `join_transaction()` cannot be lost.
         """
         return LogOnCommit(self, using, robust)

@@ -1,4 +1,4 @@
-"""Restores a log: replaces a back end's log by a copy, so that no reader or writer sees a mixture of the two.
+"""Restores a log: replaces a backend's log by a copy, so that no reader or writer sees a mixture of the two.
 
 1. Write the entries that the present open page does not lead to.
 2. Switch: one batch changes the open page, the checkpoints, and the entries that readers may be using.

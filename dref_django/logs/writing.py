@@ -92,7 +92,7 @@ def _settle(binding: Binding, key: bytes, time: int, error: OutcomeUnknown) -> F
 
 
 def keep_alive(binding: Binding, *, create: bool = True) -> Flow[None]:
-    """Makes sure that the open page lives for another `ttl`. It asks the back end about once in that time.
+    """Makes sure that the open page lives for another `ttl`. It asks the backend about once in that time.
 
     An append keeps the deadline of the page, so writers call this first. A reader may call it, too: once the open page
     has expired, nothing shows whether events were missed, and every reader gets a gap.

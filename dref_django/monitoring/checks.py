@@ -27,14 +27,14 @@ def check_settings(**_: Any) -> list[checks.CheckMessage]:
     try:
         aliases = conf.aliases()
     except ImproperlyConfigured as error:
-        return [checks.Error(str(error), id="dref.E001")]  # docs: the settings name no usable back end
+        return [checks.Error(str(error), id="dref.E001")]  # docs: the settings name no usable backend
     messages: list[checks.CheckMessage] = []
     if conf.is_forgotten():
         messages.append(
             checks.Warning(
                 "DREF_BACKEND is not set, so each process keeps its own refs and locks in memory.",
                 hint='Set DREF_BACKEND to "redis", "postgres" or "raft"; to "memory" if one process is all there is.',
-                id="dref.W001",  # docs: no back end is set, and `memory` gives each process values of its own
+                id="dref.W001",  # docs: no backend is set, and `memory` gives each process values of its own
             )
         )
     for alias in aliases:
@@ -70,7 +70,7 @@ def check_refs(**_: Any) -> list[checks.CheckMessage]:
 
 
 def check_servers(**_: Any) -> list[checks.CheckMessage]:
-    """The messages of each back end about its server. The ids are in docs/reference/checks.md."""
+    """The messages of each backend about its server. The ids are in docs/reference/checks.md."""
     messages: list[checks.CheckMessage] = []
     try:
         for alias in conf.aliases():
@@ -90,12 +90,12 @@ def _left_behind() -> Iterator[checks.CheckMessage]:
             yield checks.Warning(
                 f"There are refs in {name}, which DREF_BACKEND does not name any more: the site does not see them.",
                 hint=f"Copy them with `manage.py dref copy --from {name} --to ...`, or delete them.",
-                id="dref.W002",  # docs: refs were left behind in another back end when the setting changed
+                id="dref.W002",  # docs: refs were left behind in another backend when the setting changed
             )
 
 
 def _holds_refs(name: str) -> bool:
-    """Whether the back end can be used with this project's settings, and has refs that were not moved."""
+    """Whether the backend can be used with this project's settings, and has refs that were not moved."""
     try:
         with closing(backends.make_backend(conf.replacement(conf.DEFAULT_ALIAS, name))) as backend:
             if not store_id.holds_values(backend, PROBE_TIMEOUT):

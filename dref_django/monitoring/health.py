@@ -1,6 +1,6 @@
-"""Reports the health of each back end, for load balancers, pages and `manage.py dref status`.
+"""Reports the health of each backend, for load balancers, pages and `manage.py dref status`.
 
-- READY: the back end answers, and watched values are up to date.
+- READY: the backend answers, and watched values are up to date.
 - STALE: it answers, but this process's listener is disconnected or catching up: `peek` and pages may show old values.
 - LATE: it answers, but scheduled functions are not started at their times, on any host, or a run is stuck; or a
   consumer of a log is behind, failing or stopped.
@@ -38,14 +38,14 @@ from .probes import Finding
 from .probes import State as State
 
 TIMEOUT: Final = 2.0
-"""Seconds to wait for the back end's answer."""
+"""Seconds to wait for the backend's answer."""
 PROBE: Final = grouped("probe", "dref.health")
 """A name that is only read, never written."""
 
 
 @dataclass(frozen=True, slots=True)
 class Health:
-    """The health of one back end, as this process sees it. `latency`: seconds for one read; None if it failed.
+    """The health of one backend, as this process sees it. `latency`: seconds for one read; None if it failed.
 
     `warnings` do not change the state: a probe that failed for them would take the remaining hosts out of service.
     `findings` are the reasons and warnings, each with its probe.
@@ -61,7 +61,7 @@ class Health:
 
 
 def check(alias: str = conf.DEFAULT_ALIAS, *, timeout: Duration = TIMEOUT) -> Health:
-    """Reads once from the back end and checks the listener. An unreachable server gives DOWN, not an exception."""
+    """Reads once from the backend and checks the listener. An unreachable server gives DOWN, not an exception."""
     timeout = any_seconds("timeout", timeout)
     try:
         backend = backends.get_backend(alias)
@@ -89,7 +89,7 @@ def ping(backend: Backend, timeout: float = TIMEOUT) -> float:
 
 
 def check_all(*, timeout: Duration = TIMEOUT) -> list[Health]:
-    """Checks every back end in the settings, one after the other."""
+    """Checks every backend in the settings, one after the other."""
     try:
         return [check(alias, timeout=timeout) for alias in conf.aliases()]
     except ImproperlyConfigured as error:
@@ -101,12 +101,12 @@ def worst(found: list[Health]) -> State:
 
 
 class HealthView(View):
-    """GET answers {"state": ..., "backends": {alias: state}}; 503 when a back end is DOWN, else 200.
+    """GET answers {"state": ..., "backends": {alias: state}}; 503 when a backend is DOWN, else 200.
 
     Reasons may name hosts, so only users with `dref_django.view_ref` see them, or everybody with `details=True`.
     `stale_status`: the status code for STALE (200: old values are better than none). `late_status`: for LATE (200: this
     process is not the cause). `degraded_status`: for DEGRADED (200: the site keeps serving).
-    `timeout`: seconds per back end. `LoginRequiredMiddleware` lets probes through, unless `details` is set.
+    `timeout`: seconds per backend. `LoginRequiredMiddleware` lets probes through, unless `details` is set.
     """
 
     details = False

@@ -41,7 +41,7 @@ def is_event(command: Command) -> bool:
 
 
 def consumer_metrics() -> Iterator[Metric]:
-    """These cover all hosts, so it is enough to scrape one process. An unreachable back end is skipped."""
+    """These cover all hosts, so it is enough to scrape one process. An unreachable backend is skipped."""
     gauges = {name: GaugeMetricFamily(f"dref_consumer_{name}", GAUGES[name][0], labels=LABELS) for name in GAUGES}
     failures = CounterMetricFamily("dref_consumer_failures", "Tries that have failed, on all hosts.", labels=LABELS)
     for alias in sorted({each.log.using for each in consumers()}):

@@ -3,7 +3,7 @@
     DREF_METRICS = True                                         # in the settings
     path("metrics/", dref_django.monitoring.metrics.scrape)     # or any other view of prometheus_client.REGISTRY
 
-Labels are few: alias of the back end, kind of operation, outcome, kind of lock; never a ref's name or a limit's key.
+Labels are few: alias of the backend, kind of operation, outcome, kind of lock; never a ref's name or a limit's key.
 Operations are counted in one place, `Backend.execute`. Gauges are computed at each scrape.
 """
 
@@ -57,7 +57,7 @@ class Metrics:
         locks: dict[str, Any] = {"labelnames": ["alias", "kind"], "registry": registry}
         self.operations = Counter("dref_operations", "Commands by outcome.", **commands)
         self.latency = Histogram(
-            "dref_operation_seconds", "Time of one exchange with the back end.", buckets=LATENCIES, **exchanges
+            "dref_operation_seconds", "Time of one exchange with the backend.", buckets=LATENCIES, **exchanges
         )
         self.waits = Histogram(
             "dref_lock_wait_seconds", "Time from asking for a lock to holding it.", buckets=WAITS, **locks
@@ -166,7 +166,7 @@ class Metrics:
         yield _mirror()
 
     def describe(self) -> Iterator[Metric]:
-        """Describes no metrics, so that registering does not call `collect`, which uses the back ends."""
+        """Describes no metrics, so that registering does not call `collect`, which uses the backends."""
         return iter(())
 
 
@@ -203,7 +203,7 @@ def _mirror() -> Metric:
 
 
 def _problems() -> Metric:
-    """What health reports. The probe "down" stands for a back end that does not answer; no other runs then."""
+    """What health reports. The probe "down" stands for a backend that does not answer; no other runs then."""
     problems = GaugeMetricFamily("dref_problems", "Findings of each probe of health.", labels=["alias", "probe"])
     for health in check_all():
         problems.add_metric([health.alias, "down"], health.state is State.DOWN)
@@ -214,7 +214,7 @@ def _problems() -> Metric:
 
 
 def _schedules() -> Iterator[Metric]:
-    """These gauges cover all hosts, so it is enough to scrape one process. An unreachable back end is skipped."""
+    """These gauges cover all hosts, so it is enough to scrape one process. An unreachable backend is skipped."""
     running = GaugeMetricFamily("dref_schedulers", "Processes that start schedules, on all hosts.", labels=["alias"])
     late = GaugeMetricFamily("dref_schedules_late", "Schedules that were not started in time.", labels=["alias"])
     stuck = GaugeMetricFamily("dref_schedules_stuck", "Schedules with a run that is stuck.", labels=["alias"])

@@ -1,6 +1,6 @@
-"""The base of all refs: the name, the type, the back end, and this process's copy of the value.
+"""The base of all refs: the name, the type, the backend, and this process's copy of the value.
 
-A ref binds to its back end at first use. Its operations are in `ref.py`. Other packages use `internal.py`.
+A ref binds to its backend at first use. Its operations are in `ref.py`. Other packages use `internal.py`.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ LONGEST_BLOCK: Final = 1.0
 
 @dataclass(slots=True, eq=False)
 class _Bound:
-    """A ref's binding to its back end. It is valid for one `backends.generation`."""
+    """A ref's binding to its backend. It is valid for one `backends.generation`."""
 
     generation: int
     backend: Backend
@@ -85,7 +85,7 @@ class RefOptions(FormOptions, total=False):
 
 
 class BaseRef(ClassAttribute, Generic[T]):
-    """A name that is bound to a back end, and how its values are stored."""
+    """A name that is bound to a backend, and how its values are stored."""
 
     _label: str | Promise = ""
     _help_text: str | Promise = ""
@@ -155,7 +155,7 @@ class BaseRef(ClassAttribute, Generic[T]):
     # --- identity -----------------------------------------------------------------------------------------------
 
     def __getstate__(self) -> dict[str, Any]:
-        """A copy, also one that another process unpickles, binds to the back end by itself."""
+        """A copy, also one that another process unpickles, binds to the backend by itself."""
         return {**vars(self), "_bound": None}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
@@ -171,7 +171,7 @@ class BaseRef(ClassAttribute, Generic[T]):
 
     @property
     def name(self) -> str:
-        """The name in the back end. Raises `InvalidName` for a ref that has none and is no class attribute."""
+        """The name in the backend. Raises `InvalidName` for a ref that has none and is no class attribute."""
         if self._given_name is None:
             self._given_name = naming.grouped(naming.from_attribute(self, self._attribute), self._group)
         return self._given_name
@@ -186,7 +186,7 @@ class BaseRef(ClassAttribute, Generic[T]):
 
     @property
     def using(self) -> str:
-        """The alias of the ref's back end in `DREF_BACKENDS`."""
+        """The alias of the ref's backend in `DREF_BACKENDS`."""
         return self._using
 
     def __repr__(self) -> str:
@@ -290,7 +290,7 @@ class BaseRef(ClassAttribute, Generic[T]):
                 except Unavailable:
                     if in_loop:
                         raise
-                    step = Within(half, read)  # the back end may be reachable although the feed is down
+                    step = Within(half, read)  # the backend may be reachable although the feed is down
             if near is not None:
                 bound.entry = bound.hub.entries.get(self.name)
                 return near
@@ -360,7 +360,7 @@ class BaseRef(ClassAttribute, Generic[T]):
         return ()
 
     def _executor(self) -> Executor:
-        """Where commands go: to the back end, or to the unit of work of the caller's transaction."""
+        """Where commands go: to the backend, or to the unit of work of the caller's transaction."""
         return unit_of_work.executor(self._bind().backend)
 
     def _run(self, flow: Flow[R]) -> R:

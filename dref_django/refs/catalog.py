@@ -98,7 +98,7 @@ class StoredRef:
             return "unreadable"
 
     def value(self) -> Any:
-        """Decoded by the ref that this process declared under the name, else by the back end's codec.
+        """Decoded by the ref that this process declared under the name, else by the backend's codec.
 
         Raises `InvalidValue` for bytes that it cannot read.
         """

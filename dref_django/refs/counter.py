@@ -139,7 +139,7 @@ class _Integer(DRef[int], Generic[N]):
 
 
 class Counter(_Integer[int]):
-    """A signed 64-bit integer. `increment` is one native atomic operation on every back end and never loses one::
+    """A signed 64-bit integer. `increment` is one native atomic operation on every backend and never loses one::
 
         visitors = Counter("visitors")
         assert visitors.increment() == 1
@@ -262,7 +262,7 @@ class BufferedCounter(_Integer[None]):
 
     So `increment` takes no round trip, and returns None because the total is unknown. A process that is killed loses
     the increments of the last `flush_interval` and those that it was writing. A normal exit or a fork loses nothing.
-    Counting continues while the back end cannot be reached.
+    Counting continues while the backend cannot be reached.
 
     All other operations ignore unwritten increments, even those of this process; `flush()` writes them now.
 

@@ -23,18 +23,18 @@ if TYPE_CHECKING:
     Refs: TypeAlias = weakref.WeakValueDictionary[Any, BaseRef[Any]]
 
 _first: Refs = weakref.WeakValueDictionary()
-"""The first ref that was declared for each (back-end alias, name)."""
+"""The first ref that was declared for each (backend alias, name)."""
 _others: Refs = weakref.WeakValueDictionary()
 """Later refs with the same name, by (mark, id). They may outlive the first one."""
 _marks: weakref.WeakValueDictionary[tuple[str, str], _Mark] = weakref.WeakValueDictionary()
-"""Has each (back-end alias, name) that is among `_others`, whose keys keep its mark alive."""
+"""Has each (backend alias, name) that is among `_others`, whose keys keep its mark alive."""
 _attributes: Refs = weakref.WeakValueDictionary()
 """By id: attributes of classes, whose names depend on Django's app registry and are not known yet."""
 _classes: weakref.WeakValueDictionary[str, type[Any]] = weakref.WeakValueDictionary()
 """By dotted path: the classes that have refs as attributes."""
 
 Finder: TypeAlias = "Callable[[str, str], BaseRef[Any] | None]"
-"""From a stored name and the alias of a back end to the ref, if there is one."""
+"""From a stored name and the alias of a backend to the ref, if there is one."""
 _finders: list[Finder] = []
 
 

@@ -46,7 +46,7 @@ def refs_as_they_are() -> Iterator[None]:
 def value_of(ref: Any) -> Any:
     """Returns what a row has loaded or reads with its peers, else the result of `peek`, else None.
 
-    It also works in a running event loop. A page must neither fail nor hang when the back end is down: the first call
+    It also works in a running event loop. A page must neither fail nor hang when the backend is down: the first call
     waits a second at most, and later calls return defaults at once.
     """
     return _or_none(ref, getattr(type(ref), "_value_for_page", peek_briefly))

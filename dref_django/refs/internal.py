@@ -43,7 +43,7 @@ def choices_of(ref: BaseRef[Any]) -> Iterable[tuple[Any, Any]]:
 
 
 def codec_of(ref: BaseRef[Any]) -> str | None:
-    """Its `codec=`. None: that of the back end."""
+    """Its `codec=`. None: that of the backend."""
     return ref._codec
 
 
@@ -56,7 +56,7 @@ def has_default(ref: BaseRef[Any]) -> bool:
     return ref._default is not UNSET
 
 
-# --- with its back end, which these look up but do not ask --------------------------------------------------------
+# --- with its backend, which these look up but do not ask --------------------------------------------------------
 
 
 def default_of(ref: BaseRef[T]) -> T:

@@ -61,7 +61,7 @@ def reporting_failure(change: str, *, robust: bool = False, committed: str = "Th
             error.add_note(text)
             raise
         explained = copy.copy(error)  # other callers may get the same error
-        explained.args = (f"{text} The back end's error: {error}",)
+        explained.args = (f"{text} The backend's error: {error}",)
         raise explained from error
 
 

@@ -1,6 +1,6 @@
 """Distributed refs: named values that every process reads and changes atomically.
 
-A ref may be made at import time: it binds to its back end at first use, and again after a fork or a change of settings.
+A ref may be made at import time: it binds to its backend at first use, and again after a fork or a change of settings.
 Every blocking method has an async twin (`get`, `aget`); both run the same recipe (see `backends/recipes.py`).
 """
 
@@ -65,14 +65,14 @@ class DRef(BaseRef[T]):
       absent ref raises `NotFound`. The default's class is the ref's type unless `type` says otherwise.
     - `type`: a dataclass, `list[int]`, `Settings | None` ...: values are decoded into it, others are refused with
       `InvalidValue`. None: anything that the codec can store.
-    - `using`: the alias in `DREF_BACKENDS`. `codec`: instead of the back end's.
+    - `using`: the alias in `DREF_BACKENDS`. `codec`: instead of the backend's.
     - `group`: refs of one group lie in one slot of a Redis Cluster, so that they can be changed in one atomic step;
       the group is part of the ref's identity.
     - `history`: how many changes to remember, see `history()`. Then each change takes one more round trip.
     - `label`, `help_text`, `validators`: as for a form field, where people edit the value; see docs/guide/editing.md.
 
-    Reads are linearizable (see docs/reference/guarantees.md for what each back end means by that). Every method
-    raises `Unavailable` when the back end cannot be reached within its TIMEOUT (nothing was changed), and the changing
+    Reads are linearizable (see docs/reference/guarantees.md for what each backend means by that). Every method
+    raises `Unavailable` when the backend cannot be reached within its TIMEOUT (nothing was changed), and the changing
     ones `OutcomeUnknown` when it cannot be proven whether the change was applied.
     """
 
@@ -101,7 +101,7 @@ class DRef(BaseRef[T]):
         It is never older than what this process has read or written. Other changes appear when their notification
         arrives (`status` is STALE while the feed is down). Each caller gets its own copy of a mutable value.
 
-        While the back end cannot be reached, a value that this process has never read is its default, if it has one:
+        While the backend cannot be reached, a value that this process has never read is its default, if it has one:
         the first such call waits for TIMEOUT, later ones return at once. `get()` raises `Unavailable` instead.
         Allowed inside a running event loop, where the first call blocks for a moment; `await apeek()` does not.
         """
@@ -461,7 +461,7 @@ def ref_for(name: str, using: str = conf.DEFAULT_ALIAS) -> DRef[Any]:
 
 
 def values_of(refs: Sequence[DRef[T]]) -> list[T]:
-    """The current values of refs of one back end, up to `AT_ONCE` in each exchange."""
+    """The current values of refs of one backend, up to `AT_ONCE` in each exchange."""
     values: list[T] = []
     for start in range(0, len(refs), AT_ONCE):
         some = refs[start : start + AT_ONCE]
@@ -486,7 +486,7 @@ def watch(
 
     It starts with the snapshot of every existing one, in any order. The process keeps a copy of all that match, and
     compares the stored versions at each heartbeat (15 s), so watch what is needed. Values are decoded by the ref that
-    this process declared under the name, else by the back end's codec.
+    this process declared under the name, else by the backend's codec.
 
     `every`, `buffer` and `timeout` are those of `DRef.changes`. `using` is the alias in `DREF_BACKENDS`.
     """

@@ -69,7 +69,7 @@ class Transaction:
         if outer is None:
             unit_of_work.current.set(UnitOfWork(backend).outermost)
             return
-        unit_of_work.executor(backend)  # refuses another back end
+        unit_of_work.executor(backend)  # refuses another backend
         unit_of_work.current.set(outer.unit.open_block(outer))
 
     # --- as a decorator -----------------------------------------------------------------------------------------
@@ -204,7 +204,7 @@ def transaction(function: Any = None, /, **options: Any) -> Any:
     A block inside another one, or a decorated function called there, becomes part of the outermost: nothing is written
     before its end; when the inner one raises, its changes are forgotten, and those of other tasks stay.
 
-    All refs must use one back end (`using`), and on a Redis Cluster one `group`. `edit()` is not allowed inside. Locks,
+    All refs must use one backend (`using`), and on a Redis Cluster one `group`. `edit()` is not allowed inside. Locks,
     streams and database transactions do not take part. `version()` of a ref that was changed inside is provisional.
     Raises `OutcomeUnknown` at the end when it cannot be proven whether the batch was applied.
     """
@@ -219,7 +219,7 @@ def join_transaction(using: str = conf.DEFAULT_ALIAS) -> AbstractContextManager[
                 order.save()
                 Counter("sold").increment()
 
-    Only on the postgres back end, inside `transaction.atomic()` of its database alias; raises `NotJoinable` on others.
+    Only on the postgres backend, inside `transaction.atomic()` of its database alias; raises `NotJoinable` on others.
     The change is committed or rolled back with that transaction; watchers are notified on commit. Reads have that
     transaction's isolation, serialization failures raise `Conflict`, nothing is retried, and `peek` is bypassed.
 

@@ -1,6 +1,6 @@
 """The unit of work: what a `transaction()` has read, and the changes that it will write at its end.
 
-Inside a transaction the refs' commands go to the `UnitOfWork` instead of the back end. It keeps a `TrackedValue` per
+Inside a transaction the refs' commands go to the `UnitOfWork` instead of the backend. It keeps a `TrackedValue` per
 name: a small store (`core/store.py`) with the value that was read, so that each command means the same as outside. Only
 reads are sent. The end sends one atomic batch: a Check for each name that was only read, and a Write or Delete that
 expects the version that was read for each name that was changed.
@@ -47,7 +47,7 @@ logger = logging.getLogger("dref_django")
 
 
 class UnitOfWork:
-    """Takes the place of the back end in a transaction. Several threads and tasks may use it at once."""
+    """Takes the place of the backend in a transaction. Several threads and tasks may use it at once."""
 
     def __init__(self, backend: Backend) -> None:
         self.backend = backend
@@ -269,7 +269,7 @@ current: Final[ContextVar[Savepoint | None]] = ContextVar("dref_django.transacti
 
 
 def executor(backend: Backend) -> Backend | UnitOfWork:
-    """Where a ref's commands go: to the back end, or to the unit of work of the caller's transaction."""
+    """Where a ref's commands go: to the backend, or to the unit of work of the caller's transaction."""
     scope = current.get()
     if scope is None:
         return backend
@@ -277,8 +277,8 @@ def executor(backend: Backend) -> Backend | UnitOfWork:
     if unit.backend is not backend:
         ours, theirs = unit.params.alias, backend.params.alias
         raise DRefError(
-            f"transaction(using={ours!r}): a ref with using={theirs!r} cannot take part, one transaction has one back "
-            "end. Use it before or after the block, or give both refs the same alias."
+            f"transaction(using={ours!r}): a ref with using={theirs!r} cannot take part, one transaction has one "
+            "backend. Use it before or after the block, or give both refs the same alias."
         )
     return unit
 

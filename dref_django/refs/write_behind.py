@@ -1,8 +1,8 @@
 """Counts increments in this process and writes the sums in intervals: what is behind `Counter(..., flush_interval=)`.
 
-One thread per process writes them, all counters of one back end together, no later than the interval after the first
+One thread per process writes them, all counters of one backend together, no later than the interval after the first
 increment that is not written. So a process that is killed loses what it counted in the last interval, and what it was
-just writing (TIMEOUT bounds that). When the interpreter exits, or a back end is discarded, everything is written first.
+just writing (TIMEOUT bounds that). When the interpreter exits, or a backend is discarded, everything is written first.
 A forked child starts with nothing pending: the parent writes its own increments.
 
 Series are written in the same way, by a thread of their own (`series/pending.py`).
@@ -57,7 +57,7 @@ class WriteBehind(ABC, Generic[P]):
 
     what: ClassVar[str]
     writes_together: ClassVar[bool] = True
-    """Whether a name that is due takes all others of its back end along."""
+    """Whether a name that is due takes all others of its backend along."""
 
     def __init__(self) -> None:
         self.forget()
@@ -87,7 +87,7 @@ class WriteBehind(ABC, Generic[P]):
             self._thread = start_thread(self._supervisor.run, "dref-flush", self._run)
 
     def flush(self, backend: Backend | None = None, name: str | None = None, due: float = math.inf) -> list[DRefError]:
-        """Writes what is pending (of one back end, one name, up to a time) in the caller's thread.
+        """Writes what is pending (of one backend, one name, up to a time) in the caller's thread.
 
         Returns what went wrong.
         """
@@ -166,7 +166,7 @@ class PendingCounters(WriteBehind[PendingIncrements]):
         except OutcomeUnknown as error:
             return [OutcomeUnknown(f"{names}: it is unknown whether the last flush was applied. {error}")]
         except DRefError as error:
-            if len({backend.slot(name) for name in batch}) > 1:  # the back end has only now found that it has slots
+            if len({backend.slot(name) for name in batch}) > 1:  # the backend has only now found that it has slots
                 return self._write_each(backend, batch)
             return [DRefError(f"{names}: what was counted since the last flush is lost. {error}")]
         if all(reply.status is Status.APPLIED for reply in replies):

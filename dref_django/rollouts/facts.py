@@ -84,7 +84,7 @@ def wait_for_thread(function: Callable[[], T]) -> T:
 
 
 _reported: Final[dict[tuple[int, str], float]] = {}
-"""When each problem was last logged. New back ends, as in a test or after a fork, begin anew."""
+"""When each problem was last logged. New backends, as in a test or after a fork, begin anew."""
 
 
 def report(problem: str, error: BaseException | None = None) -> None:

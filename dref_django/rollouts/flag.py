@@ -84,7 +84,7 @@ class Flag(DRef[bool]):
         """Whether it is on for a request, a user, a key, a Channels scope, or a mapping of attributes (see `Visitor`).
 
         Like `peek()`, it needs a round trip only the first time. It loads the user, the groups and the attributes if a
-        rule needs them, once per request; on an event loop that blocks, and `aon()` does not. While the back end is
+        rule needs them, once per request; on an event loop that blocks, and `aon()` does not. While the backend is
         down, it uses the last known values. No rule makes it raise: what cannot be loaded is logged, and gives False.
         """
         return self.explain(who).on
@@ -324,7 +324,7 @@ def declared_flags() -> list[Flag]:
 
 
 def flags_of(using: str = conf.DEFAULT_ALIAS) -> list[Flag]:
-    """Returns the flags of a back end that are declared here or have a rollout, sorted by name. Scans all rollouts."""
+    """Returns the flags of a backend that are declared here or have a rollout, sorted by name. Scans all rollouts."""
     found = {flag.name: flag for flag in declared_flags() if flag.using == using}
     for rows in pages(backends.get_backend(using), Scan(ROLLOUTS)):
         for row in rows:

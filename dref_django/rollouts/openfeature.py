@@ -47,7 +47,7 @@ def context_of(who: object) -> EvaluationContext:
 
 
 class DRefProvider(AbstractProvider):
-    """Resolves the flags of one back end: as booleans, or as strings (the name of the visitor's variant).
+    """Resolves the flags of one backend: as booleans, or as strings (the name of the visitor's variant).
 
     Any other ref resolves to its value, which is the same for everybody.
 
@@ -68,7 +68,7 @@ class DRefProvider(AbstractProvider):
     # --- events -------------------------------------------------------------------------------------------------
 
     def initialize(self, evaluation_context: EvaluationContext) -> None:
-        """Reads all flags, so that no evaluation waits. Raises if the back end is unreachable; flags are then off."""
+        """Reads all flags, so that no evaluation waits. Raises if the backend is unreachable; flags are then off."""
         try:
             get_hub(backends.get_backend(self._using)).start()
             for flag in flags_of(self._using):
@@ -95,7 +95,7 @@ class DRefProvider(AbstractProvider):
     def _announce_status(self, is_stale: bool) -> None:
         if is_stale and not self._is_stale:
             self.emit_provider_stale(
-                ProviderEventDetails(message="the back end cannot be reached; the last known rules still apply")
+                ProviderEventDetails(message="the backend cannot be reached; the last known rules still apply")
             )
         elif self._is_stale and not is_stale:
             self.emit_provider_ready(ProviderEventDetails())

@@ -24,7 +24,7 @@ _services = BackgroundServices()
 
 
 def start_schedules(*, threads: int = THREADS, stop_within: Duration = STOP_WITHIN) -> None:
-    """Runs due schedules in this process, with up to `threads` functions at once per back end::
+    """Runs due schedules in this process, with up to `threads` functions at once per backend::
 
         # in wsgi.py
         application = get_wsgi_application()

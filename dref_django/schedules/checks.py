@@ -53,7 +53,7 @@ def _check_timetable(schedule: Schedule) -> Iterator[checks.CheckMessage]:
         # docs: an argument of a schedule is ignored: `timezone=`, `nowfun=` or `overlap=`
         yield checks.Warning(f"{schedule!r} has a period, so its timezone= is ignored.", hint=hint, id="dref.W093")
     if getattr(schedule.expression, "nowfun", None):
-        hint = "Schedules follow the clock of the back end. For a time zone, use schedule(..., timezone=...)."
+        hint = "Schedules follow the clock of the backend. For a time zone, use schedule(..., timezone=...)."
         yield checks.Warning(f"{schedule!r}: nowfun= of its crontab() is ignored.", hint=hint, id="dref.W093")
 
 
@@ -107,6 +107,6 @@ def _check_using(schedule: Schedule) -> Iterator[checks.CheckMessage]:
     except ImproperlyConfigured:  # the check of the settings reports it
         return
     if schedule.using not in known:
-        message = f"{schedule!r} never runs: there is no back end {schedule.using!r}."
-        # docs: a schedule's `using=` names no back end, so it never runs
+        message = f"{schedule!r} never runs: there is no backend {schedule.using!r}."
+        # docs: a schedule's `using=` names no backend, so it never runs
         yield checks.Warning(message, hint=f"using= takes one of: {', '.join(known)}.", id="dref.W095")

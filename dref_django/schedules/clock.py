@@ -1,4 +1,4 @@
-"""The clock of a back end's server. All hosts use it for schedules instead of their own clocks."""
+"""The clock of a backend's server. All hosts use it for schedules instead of their own clocks."""
 
 from __future__ import annotations
 

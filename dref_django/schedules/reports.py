@@ -55,4 +55,4 @@ def _still_running(runs: list[Run]) -> str:
 
 def restored(what: str) -> None:
     extra = {"dref_event": "schedule_restored"}
-    logger.warning("dref: the back end had lost %s; this scheduler has stored that again", what, extra=extra)
+    logger.warning("dref: the backend had lost %s; this scheduler has stored that again", what, extra=extra)

@@ -1,4 +1,4 @@
-"""Decides which occurrence of a schedule starts now. These rules use no clock, thread or back end.
+"""Decides which occurrence of a schedule starts now. These rules use no clock, thread or backend.
 
 Each schedule has one `ScheduleState`, a ref that all hosts share. A host claims a due occurrence by adding its own
 `Run` to the state with a compare-and-set. So only one host gets the occurrence, and the state's `after` only rises.
@@ -54,7 +54,7 @@ class Outcome(StrEnum):
 
 @dataclass(frozen=True)
 class Run:
-    """One occurrence that was claimed, or left out. All times are UTC, by the back end's clock."""
+    """One occurrence that was claimed, or left out. All times are UTC, by the backend's clock."""
 
     planned: datetime
     token: int
@@ -186,7 +186,7 @@ def _nearest(timetable: Timetable, moment: datetime) -> datetime | None:
 def wake_at(schedule: Schedule, state: ScheduleState) -> datetime | None:
     """Returns when the schedule is next due. None: never, unless the state changes or a run is lost."""
     if not state.timetable:
-        return EPOCH  # it is new, or the back end has lost it
+        return EPOCH  # it is new, or the backend has lost it
     planned = state.requests[0].planned if state.requests else first_due(schedule, state)
     return None if planned is None or state.paused_by or _must_wait(schedule, state, planned) else planned
 
@@ -342,7 +342,7 @@ def pause(state: ScheduleState, actor: str) -> ScheduleState | None:
 
 
 def keep_pause(before: ScheduleState, state: ScheduleState) -> ScheduleState | None:
-    """Pauses the schedule again if the back end has lost the state `before`. Returns None if it has not.
+    """Pauses the schedule again if the backend has lost the state `before`. Returns None if it has not.
 
     Another scheduler may have begun a new state already. That is known by its token, which otherwise never falls.
     """

@@ -48,16 +48,16 @@ TTL: Final = 10.0
 RESULT_DELAY: Final = 0.05
 """Seconds between writes of run results while all threads are busy and more schedules are due."""
 IDLE_CHECK: Final = 300.0
-"""Seconds between checks of a schedule that is not due, in case the back end has lost its state."""
+"""Seconds between checks of a schedule that is not due, in case the backend has lost its state."""
 LIVENESS_CHECK: Final = 5.0
 """Seconds between checks that the host of a run is still alive."""
 REACQUIRE_GRACE: Final = 4.0
-"""Seconds for which the lease of a scheduler must be free before its runs count as lost. After an outage of the back
-end all leases may be free, and live hosts need time to acquire theirs again."""
+"""Seconds for which the lease of a scheduler must be free before its runs count as lost. After an outage of the backend
+all leases may be free, and live hosts need time to acquire theirs again."""
 
 
 class Scheduler:
-    """Starts the declared schedules whose state is on the back end `using`. `run()` returns after `stop()`.
+    """Starts the declared schedules whose state is on the backend `using`. `run()` returns after `stop()`.
 
     The thread that calls `run` decides and writes, for all schedules at once. Other threads call the functions.
     """
@@ -135,7 +135,7 @@ class Scheduler:
         return pause
 
     def _prepare(self) -> tuple[LockHandle, BackendClock]:
-        """Returns a valid session lease, which shows that this host is alive, and the back end's clock."""
+        """Returns a valid session lease, which shows that this host is alive, and the backend's clock."""
         if self._session is None or self._session.lost:
             # The name stays the same, because this host's unfinished runs refer to it.
             self._session = SchedulerLease(self._name, ttl=TTL, using=self._using).acquire(TTL)

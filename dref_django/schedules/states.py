@@ -94,14 +94,14 @@ class CachedEntry(Generic[T]):
 
 
 class KnownTimes:
-    """What this process knows of the changed times on one back end."""
+    """What this process knows of the changed times on one backend."""
 
     def __init__(self, using: str) -> None:
         self.entry = CachedEntry(changed_times(using), "the changed times of schedules cannot be read")
         self.all: AllTimes = {}
 
     def keep(self) -> None:
-        """Call it after a read. The entry is never deleted, so if it is gone, the back end has lost it."""
+        """Call it after a read. The entry is never deleted, so if it is gone, the backend has lost it."""
         if self.all and self.entry.version == ABSENT and self.entry.value is not None:
             if self.entry.ref.set_if_absent(self.all):
                 reports.restored("the changed times of schedules")
@@ -120,7 +120,7 @@ class KnownState:
         self.copies = [CachedEntry(ref, if_unreadable) for ref in copies_of(schedule)]
         self.ref = self.copies[0].ref
         self.earlier = ScheduleState()
-        """The state after the read before, to notice that the back end has lost it."""
+        """The state after the read before, to notice that the backend has lost it."""
         self._followed: Times | None = None
 
     @property
@@ -195,7 +195,7 @@ def write(states: Mapping[KnownState, ScheduleState]) -> list[KnownState]:
 
 
 def mend(some: Sequence[KnownState]) -> None:
-    """Call it after a read. Stores a pause again that the back end has lost, and makes the copies of a state equal."""
+    """Call it after a read. Stores a pause again that the backend has lost, and makes the copies of a state equal."""
 
     def mended(known: KnownState, state: ScheduleState) -> ScheduleState | None:
         return keep_pause(known.earlier, state) or (state if any(c.value != state for c in known.copies) else None)

@@ -93,7 +93,7 @@ def _is_signature(job: Any) -> bool:
 def database_of(job: Any) -> str | None:
     """The alias of the database in which a task of django.tasks is enqueued; None when it is enqueued elsewhere.
 
-    A task back end counts as a database back end if it belongs to an installed app with models.
+    A task backend counts as a database backend if it belongs to an installed app with models.
     """
     get_backend = getattr(job, "get_backend", None)
     if get_backend is None:

@@ -2,7 +2,7 @@
 
 Each such intervention raises one counter, which all schedulers watch. The same transaction adds the schedule's names to
 a short list. If that list explains the whole change of the counter, a scheduler reads only those states. Otherwise it
-reads all: an earlier release or a restore has raised the counter, the back end has lost data, or the list is too short.
+reads all: an earlier release or a restore has raised the counter, the backend has lost data, or the list is too short.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ KEPT: Final = 16
 class Intervention:
     names: tuple[str, ...]
     follows: int
-    """The counter's version before. Its value would not do: that repeats after the back end has lost data."""
+    """The counter's version before. Its value would not do: that repeats after the backend has lost data."""
     count: int
     """The counter's value afterwards."""
 
@@ -50,7 +50,7 @@ def announce(schedule: Schedule) -> None:
 
 
 class Wakeups:
-    """What one scheduler has seen of the interventions on its back end."""
+    """What one scheduler has seen of the interventions on its backend."""
 
     def __init__(self, using: str) -> None:
         self.counter = interventions(using)
@@ -67,7 +67,7 @@ class Wakeups:
         if self._seen is not None and count == self._seen[0]:
             return set()
         read_entries([self._count, self._recent])
-        if not self._count.value:  # keep it above 0, so that schedulers see a change if the back end loses its data
+        if not self._count.value:  # keep it above 0, so that schedulers see a change if the backend loses its data
             self._seen = None
             self.counter.set_if_absent(1)
             read_entries([self._count])

@@ -41,7 +41,7 @@ def series_for(name: str, using: str = conf.DEFAULT_ALIAS) -> Series:
 
 
 def declaring_alias(name: str) -> str | None:
-    """The first back end on which this process declares a series of that name."""
+    """The first backend on which this process declares a series of that name."""
     return next((alias for alias in conf.aliases() if known_series(name, alias)), None)
 
 

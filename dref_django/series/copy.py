@@ -1,4 +1,4 @@
-"""Copies series to another back end, while workers add to them on both sides.
+"""Copies series to another backend, while workers add to them on both sides.
 
 As with counters, the target gets what the source has gained since the last pass. Beside each page it keeps the source's
 page as it was copied last, and both change in one batch. So a page that is copied again adds nothing.

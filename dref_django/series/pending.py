@@ -1,6 +1,6 @@
 """Collects the values that this process adds to series, and writes them in intervals.
 
-While the back end is away, values wait here, summed up as finely as their age still needs. So a series takes no more
+While the backend is away, values wait here, summed up as finely as their age still needs. So a series takes no more
 memory than twice its stored buckets, and no value is dropped that the series would still have.
 """
 

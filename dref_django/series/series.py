@@ -59,7 +59,7 @@ class Series(Named):
 
     `keep` maps each step to the time for which its buckets are kept. A process collects its values and writes them
     within `flush_interval` seconds, each exactly once. If it is killed, it loses those that it has not written; a
-    normal exit, a fork and a back end that is away for a while lose nothing. `label` names the series in charts.
+    normal exit, a fork and a backend that is away for a while lose nothing. `label` names the series in charts.
 
     `using` is the alias in `DREF_BACKENDS`.
     """
@@ -110,7 +110,7 @@ class Series(Named):
     def flush(self) -> None:
         """Writes what this process has added and not written yet, and waits for it.
 
-        Raises `Unavailable` if the back end is away. The values are kept then, and written later.
+        Raises `Unavailable` if the backend is away. The values are kept then, and written later.
         """
         refuse_running_loop()
         for error in pending_series.flush(self._apart("flush"), self.name):

@@ -1,6 +1,6 @@
 """Delivers changes of refs to the processes that watch them.
 
-Begin with `hub.py`. The feed of a back end gives the hub notifications; it keeps the near cache up to date, re-reads
+Begin with `hub.py`. The feed of a backend gives the hub notifications; it keeps the near cache up to date, re-reads
 what may be out of date, and hands each change to streams, callbacks and live pages.
 """
 

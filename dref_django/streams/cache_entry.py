@@ -18,7 +18,7 @@ class NearValue(NamedTuple):
     version: int
     data: Data | None
     expires: float | None
-    """On the back end's monotonic clock."""
+    """On the backend's monotonic clock."""
     checked: float
     """When the value was last confirmed, on the same clock."""
 

@@ -104,13 +104,13 @@ class Subscription(Generic[T]):
         self.close()
 
     def bind(self) -> None:
-        """Listens on the current back end, unless it does already."""
+        """Listens on the current backend, unless it does already."""
         backend = backends.get_backend(self._alias)
         with _mutex:
             hub = get_hub(backend)
             if hub is self._hub or self._closed:
                 return
-            if self.started is not None:  # it has listened before, in a parent process or on another back end
+            if self.started is not None:  # it has listened before, in a parent process or on another backend
                 self._known = self._handled or None
             self._hub = hub
             self._bound_at = clock()
@@ -119,7 +119,7 @@ class Subscription(Generic[T]):
             self.started = hub.add(self._buffer, name=self._name, prefix=self._prefix)
 
     def unbind(self, backend: Backend) -> None:
-        """Detaches from a discarded back end, and drops the undelivered changes."""
+        """Detaches from a discarded backend, and drops the undelivered changes."""
         with _mutex:
             if self._hub is not None and self._hub.backend is backend:
                 self._hub = self._buffer = None
@@ -163,7 +163,7 @@ class Subscription(Generic[T]):
 
 
 def _version_at(backend: Backend, moment: float) -> float:
-    """A version that is lower than all that were written after this `clock()` time; 0 if the back end does not say.
+    """A version that is lower than all that were written after this `clock()` time; 0 if the backend does not say.
 
     Versions are the server's time, so this host's wall clock does not matter.
     """
@@ -197,7 +197,7 @@ _dispatcher: JobThread[Callable[[], Any]] = JobThread("dref-callbacks", run_job,
 
 
 def start(alias: str | None = None) -> None:
-    """Starts listening for everything that is registered (`on_change`, signal receivers), on every back end::
+    """Starts listening for everything that is registered (`on_change`, signal receivers), on every backend::
 
         notice = DRef("notice", default="")
         subscription = notice.on_change(print)

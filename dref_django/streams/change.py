@@ -39,7 +39,7 @@ class Reader(Protocol):
     def push(self, raw: RawChange) -> None: ...
 
     def end(self) -> None:
-        """The hub is closed, since its back end was discarded. Nothing follows."""
+        """The hub is closed, since its backend was discarded. Nothing follows."""
 
 
 class Change(Generic[T]):

@@ -1,4 +1,4 @@
-"""The hub: one per back end and process. Everything that watches refs goes through it.
+"""The hub: one per backend and process. Everything that watches refs goes through it.
 
     feed -> notification -> near cache, if it continues what is known -> RawChange -> every reader
                          -> otherwise the name is read again (`resync.py`)
@@ -60,11 +60,11 @@ class FeedStatus(StrEnum):
 
 
 status_callbacks: Final[list[Callable[[str, FeedStatus], object]]] = []
-"""Called with the alias of a back end and its new status, on the event loop, so they must not block."""
+"""Called with the alias of a backend and its new status, on the event loop, so they must not block."""
 
 
 class Hub:
-    """Connects the feed of one back end with the near cache, the readers, and those who wait for a lease."""
+    """Connects the feed of one backend with the near cache, the readers, and those who wait for a lease."""
 
     def __init__(self, backend: Backend) -> None:
         self.backend = backend
@@ -105,7 +105,7 @@ class Hub:
         self._down_since: float | None = None
         self._recovered_at = -math.inf
         self._unreachable: set[object] = set()
-        """The shards for whose unread values `peek` returns the default at once. Reset when the back end responds."""
+        """The shards for whose unread values `peek` returns the default at once. Reset when the backend responds."""
         self._probed_at: dict[object, float] = {}
         """By shard: when it has last answered a `probe`."""
 
@@ -116,7 +116,7 @@ class Hub:
 
     @property
     def is_unreachable(self) -> bool:
-        """Whether a read for `peek` has failed, and the back end has not responded since."""
+        """Whether a read for `peek` has failed, and the backend has not responded since."""
         return bool(self._unreachable)
 
     @property
@@ -201,13 +201,13 @@ class Hub:
     # --- from any thread: outages ---------------------------------------------------------------------------------
 
     def has_given_up(self, name: str) -> bool:
-        """Whether `give_up` was called for this name's shard, or for a back end whose shards were not known."""
+        """Whether `give_up` was called for this name's shard, or for a backend whose shards were not known."""
         if not self._unreachable:
             return False
         return None in self._unreachable or self.backend.shard(name) in self._unreachable
 
     def give_up(self, name: str, error: DRefError) -> None:
-        """Records that a read for a page or `peek` failed. Until the back end responds, they do not wait for it."""
+        """Records that a read for a page or `peek` failed. Until the backend responds, they do not wait for it."""
         if self.has_given_up(name):
             return
         self._unreachable.add(self.backend.shard(name))
@@ -215,11 +215,11 @@ class Hub:
         self.start().call_soon_threadsafe(self._read_until_answered, name)
         alias = self.backend.params.alias
         extra = {"dref_event": "unreachable", "dref_alias": alias}
-        text = "dref: back end %r cannot be reached; peek() returns defaults for what was never read: %s"
+        text = "dref: backend %r cannot be reached; peek() returns defaults for what was never read: %s"
         logger.warning(text, alias, error, extra=extra)
 
     def was_away_since(self, moment: float) -> bool:
-        """Whether the back end is out of reach, or has been after this `clock()` time."""
+        """Whether the backend is out of reach, or has been after this `clock()` time."""
         return bool(self.trouble) or self.is_unreachable or self._recovered_at > moment
 
     def probe(self, name: str | None) -> Future[None] | None:
@@ -463,7 +463,7 @@ class Hub:
             self._change_status(FeedStatus.READY)
 
     def _end_outage(self) -> None:
-        """Records that the back end responds."""
+        """Records that the backend responds."""
         if self.trouble or self._unreachable:
             self._recovered_at = clock()
         self.trouble = ""
@@ -508,7 +508,7 @@ class Hub:
             effect = "the server has restarted or is another one, so watched values are read again"
         alias = self.backend.params.alias
         extra = {"dref_event": "reconnected", "dref_alias": alias, "dref_seconds": round(away, 3)}
-        logger.warning("dref: back end %r reconnected after %.1f s: %s", alias, away, effect, extra=extra)
+        logger.warning("dref: backend %r reconnected after %.1f s: %s", alias, away, effect, extra=extra)
 
     def down(self, reason: str) -> None:
         """The feed has lost its connection, or has failed to connect. Only the former is logged."""
@@ -516,7 +516,7 @@ class Hub:
             self._down_since = time.monotonic()
             alias = self.backend.params.alias
             extra = {"dref_event": "disconnected", "dref_alias": alias}
-            logger.warning("dref: back end %r lost its listener: %s", alias, reason, extra=extra)
+            logger.warning("dref: backend %r lost its listener: %s", alias, reason, extra=extra)
         self.trouble = reason
         self._change_status(FeedStatus.STALE)
         self._subscriptions.down()
@@ -543,4 +543,4 @@ class Hub:
 
 
 get_hub: Final = lifecycle.PerBackend(lifecycle.Stage.STREAMS, Hub, on_discard=Hub.close)
-"""The hub of a back end in this process; it listens from its first subscription on."""
+"""The hub of a backend in this process; it listens from its first subscription on."""

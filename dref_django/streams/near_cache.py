@@ -1,6 +1,6 @@
 """The near cache: this process's copies of watched values, moved forward by notifications and reads.
 
-Notifications may be lost, duplicated or (on some back ends) out of order. One is applied only if it follows the cached
+Notifications may be lost, duplicated or (on some backends) out of order. One is applied only if it follows the cached
 version (`notice.base == entry.version`); otherwise the value is read again (`resync.py`). An entry goes back to an
 older version only if a read after a fail-over, or at a heartbeat, returns one.
 """
@@ -23,7 +23,7 @@ from .change import RawChange, Reader
 from .recent import RecentNames
 
 EARLY_WAIT: Final = 0.1
-"""Seconds that a notification waits for the one before it, on back ends that do not keep their order."""
+"""Seconds that a notification waits for the one before it, on backends that do not keep their order."""
 EARLY_LIMIT: Final = 64
 EXPIRY_SLACK: Final = 0.002
 

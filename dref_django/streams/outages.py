@@ -1,4 +1,4 @@
-"""Lets a wait for a lock, a change or an event go on while the back end is away."""
+"""Lets a wait for a lock, a change or an event go on while the backend is away."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ R = TypeVar("R")
 
 
 def outlasting(attempt: Callable[[], Flow[R]], what: str, waker: Waker, deadline: float = math.inf) -> Flow[R]:
-    """Repeats `attempt` until the back end answers. Raises `Unavailable` if it is still away at the deadline.
+    """Repeats `attempt` until the backend answers. Raises `Unavailable` if it is still away at the deadline.
 
     `waker` ends the pause between two attempts early.
     """
@@ -32,7 +32,7 @@ def outlasting(attempt: Callable[[], Flow[R]], what: str, waker: Waker, deadline
             if isinstance(error, Unsupported) or lifecycle.is_exiting() or clock() >= deadline:
                 raise
             if not is_logged:
-                logger.warning("dref: still waiting for %r, until the back end answers again: %s", what, error)
+                logger.warning("dref: still waiting for %r, until the backend answers again: %s", what, error)
                 is_logged = True
             yield Pause(max(min(RETRY, deadline - clock()), 0), waker)
             if clock() >= deadline:

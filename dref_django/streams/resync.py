@@ -3,7 +3,7 @@
 A name is read when it is first watched, when a notification does not continue what is known, when a value may have
 expired, after every reconnect, and at every heartbeat, in case a notification was lost.
 
-On a back end with shards, each shard's names are read by a task of their own, so one that is down holds up no others.
+On a backend with shards, each shard's names are read by a task of their own, so one that is down holds up no others.
 """
 
 from __future__ import annotations
@@ -229,7 +229,7 @@ class Resync:
     ) -> None:
         """Reads all values with the prefix, and checks known names that are not among them.
 
-        Each request has the back end's time limit; the whole scan has none.
+        Each request has the backend's time limit; the whole scan has none.
         """
         seen = set[str]()
         while True:
@@ -245,7 +245,7 @@ class Resync:
             cursor = reply.cursor
             if not cursor:
                 break
-            await asyncio.sleep(0)  # the memory back end never gives way to other tasks
+            await asyncio.sleep(0)  # the memory backend never gives way to other tasks
             if between_pages is not None:
                 await between_pages()
         for entry in self.cache.entries.under(prefix):
@@ -276,7 +276,7 @@ class Resync:
 
 
 async def _attempt(reading: Awaitable[None], backoff: Backoff) -> None:
-    """Awaits a read, and pauses if the back end has failed."""
+    """Awaits a read, and pauses if the backend has failed."""
     try:
         await reading
     except DRefError as error:

@@ -24,8 +24,8 @@ class Stream(Watcher[Change[T]]):
     """The changes of one ref or of a prefix: `for`, `async for`, `with` and `async with`.
 
     The first change is the snapshot. Iteration ends after `timeout` seconds without a change (None: never), when the
-    stream is closed, or when its back end is discarded. Leaving the `with` block, `close()` or dropping the last
-    reference ends the subscription. If the time ends while the back end is away, it raises `Unavailable`.
+    stream is closed, or when its backend is discarded. Leaving the `with` block, `close()` or dropping the last
+    reference ends the subscription. If the time ends while the backend is away, it raises `Unavailable`.
     """
 
     def __init__(

@@ -41,7 +41,7 @@ class PollResult(NamedTuple, Generic[T]):
 class Watcher(ABC, Generic[T]):
     """Supports `for`, `async for`, `with` and `async with`, each of which opens it. `Stream` describes when it ends.
 
-    It waits while the back end is away. With a `timeout` it raises `Unavailable` if it cannot read its first item, or
+    It waits while the backend is away. With a `timeout` it raises `Unavailable` if it cannot read its first item, or
     if the time ends during an outage.
     """
 
@@ -131,7 +131,7 @@ class Watcher(ABC, Generic[T]):
                 yield Await(hub.subscribed(self._prefix), f"{what} cannot be watched: subscribing")
                 is_read = Waker()
                 opened.add_done_callback(lambda _: is_read.set())
-                yield Pause(None, is_read)  # there may be any number of pages, and each has the back end's time limit
+                yield Pause(None, is_read)  # there may be any number of pages, and each has the backend's time limit
             yield Await(opened, f"{what} cannot be watched: reading its value")
         except BaseException:
             opened.cancel()

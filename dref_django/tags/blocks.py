@@ -39,7 +39,7 @@ from .elements import as_ref, carried
 from .rights import showing
 
 CLOCK_SKEW: Final = 60.0
-"""Seconds by which the back end's clock may be behind this host's."""
+"""Seconds by which the backend's clock may be behind this host's."""
 
 _IN_COMMENT: Final = {ord("<"): r"\u003c", ord(">"): r"\u003e"}
 """The page keeps a block's state in a comment."""

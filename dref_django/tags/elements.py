@@ -41,7 +41,7 @@ _TABLE_PART: Final = re.compile(
 
 
 def as_ref(ref: object, using: str = conf.DEFAULT_ALIAS) -> DRef[Any]:
-    """`using` is the back end in which a name is looked up."""
+    """`using` is the backend in which a name is looked up."""
     if isinstance(ref, DRef):
         return ref
     if isinstance(ref, str):

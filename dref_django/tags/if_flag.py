@@ -46,7 +46,7 @@ def if_flag(parser: Parser, token: Token) -> _IfFlag:
 
 def is_on_for_visitor(flag: Flag, context: Context) -> bool:
     """Whether the flag is on for the request's visitor. As with `value_of`, a page neither fails nor waits for long
-    while the back end is down."""
+    while the backend is down."""
     if not flag.can_roll_out:
         return bool(value_of(flag))
     request = getattr(context, "request", None) or context.get("request")

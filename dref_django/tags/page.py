@@ -37,7 +37,7 @@ def dref_status(text: str = "", **options: Any) -> SafeString:
 
 
 def dref_ticket(log: Log[Any]) -> str:
-    """The `ticket` for `follow()` in a script: the log's back end, codec and type, signed. It gives no right."""
+    """The `ticket` for `follow()` in a script: the log's backend, codec and type, signed. It gives no right."""
     if not isinstance(log, Log):
         raise TemplateSyntaxError(f"dref_ticket takes a Log, not {log!r}. Is its variable missing from the context?")
     return tickets.issue_for_log(log)

@@ -42,7 +42,7 @@ logger = logging.getLogger("dref_django")
 MOST_POINTS: Final = {"lines": USUAL_POINTS, "bars": 60}
 """By the kind of a chart, if it is given no step."""
 REST: Final = 5.0
-"""Seconds for which pages do not wait for a back end again after it has failed one."""
+"""Seconds for which pages do not wait for a backend again after it has failed one."""
 
 _failed_at: Final[WeakKeyDictionary[Backend, float]] = WeakKeyDictionary()
 
@@ -105,7 +105,7 @@ def series_chart(series: Sequence[Series], window: Any, label: str, options: Map
 
 
 def _carried(chart: Chart, steps: str = "") -> dict[str, str]:
-    """To a page, the points are a ref on the back end of their series."""
+    """To a page, the points are a ref on the backend of their series."""
     name = check_name(chart.name).removeprefix(PREFIX)
     return carried(undeclared(DRef[Any](using=chart.series.using), name), prefix=PREFIX, steps=steps)
 
@@ -125,7 +125,7 @@ def _declared_step(chart: Chart) -> int:
 
 
 def _value(chart: Chart) -> dict[str, Any] | None:
-    """Also works in a running event loop. A page must neither fail nor hang while the back end is down."""
+    """Also works in a running event loop. A page must neither fail nor hang while the backend is down."""
     backend = backends.get_backend(chart.series.using)
     if time.monotonic() - _failed_at.get(backend, -math.inf) < REST:
         return None

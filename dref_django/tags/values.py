@@ -38,7 +38,7 @@ def dref(ref: DRef[Any] | Series | str, field: str = "", **options: Any) -> Safe
     Django's plain filters, such as `floatformat` and `date`, apply to each new value.
 
     `field` is a dotted path into the value; `format="number"` groups digits; `on`, `off` are shown for a boolean,
-    `empty` where there is no value. While the back end is down it shows the default, else `empty`. Further keyword
+    `empty` where there is no value. While the backend is down it shows the default, else `empty`. Further keyword
     arguments become attributes (`class`, `id`, `aria_live`).
 
     Of a series it shows the total of the last `window` ("24h"), or another statistic with `of`.

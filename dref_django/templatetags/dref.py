@@ -9,7 +9,7 @@
 {% dref_chart "visits" window="60s" %}        its last minute
 {% dref_progress "export" max=100 %}          a bar
 {% dref_block orders_changed %}...{% enddref_block %}                rendered again when the ref changes
-{% dref_ticket orders %}                      what follow() needs for a log of another back end
+{% dref_ticket orders %}                      what follow() needs for a log of another backend
 {% dref_status %}                             whether what the page shows is current
 {% dref_script %}                             once, in the head or at the end of the body
 """

@@ -1,8 +1,8 @@
-"""Tools for testing projects that use refs: an isolated back end per test, and a clock that tests move by hand.
+"""Tools for testing projects that use refs: an isolated backend per test, and a clock that tests move by hand.
 
     from dref_django.testing import ManualClock, isolate
 
-`conformance` is the test suite for back ends. With pytest, the fixtures `dref_isolated` and `dref_clock` are there as
+`conformance` is the test suite for backends. With pytest, the fixtures `dref_isolated` and `dref_clock` are there as
 soon as the package is installed. The names are loaded when they are first used, since pytest loads the plugin in this
 package in every project.
 """

@@ -1,4 +1,4 @@
-"""Gives a test an isolated, empty back end."""
+"""Gives a test an isolated, empty backend."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ SETTINGS: Final = "settings"
 
 
 class isolate(ContextDecorator):  # noqa: N801 -- reads as a verb wherever it is used
-    """Replaces every alias by an empty back end of its own, and restores the previous ones at the end::
+    """Replaces every alias by an empty backend of its own, and restores the previous ones at the end::
 
         visits = Counter("visits")
         with isolate():  # also inside TestCase, and in coroutines
@@ -39,12 +39,12 @@ class isolate(ContextDecorator):  # noqa: N801 -- reads as a verb wherever it is
         @isolate()  # functions, coroutine functions, test classes
         class VisitsTests(TestCase): ...
 
-    - `backend`: "memory"; "settings" for the back end of the settings under a unique key prefix, which is cleaned
+    - `backend`: "memory"; "settings" for the backend of the settings under a unique key prefix, which is cleaned
       afterwards; or any value of DREF_BACKEND.
     - `clock`: a `ManualClock`, so that values and leases expire without sleeping. Default: real time.
 
     TIMEOUT, CODEC and the other common settings of each alias stay as they are. Registered callbacks move
-    to the isolated back ends and back; open streams end. Refs and locks belong to the process, not to a
+    to the isolated backends and back; open streams end. Refs and locks belong to the process, not to a
     thread: two isolated tests at once need two processes. On a class it wraps each test, including setUp and
     tearDown, but not setUpClass or setUpTestData.
     """
@@ -126,7 +126,7 @@ class IsolatedRefsMixin:
 
 
 def clear(backend: Backend) -> None:
-    """Deletes every entry and frees every lease under the back end's key prefix.
+    """Deletes every entry and frees every lease under the backend's key prefix.
 
     The server keeps the records of deleted names for an hour, and then removes them itself.
     """

@@ -48,7 +48,7 @@ def _dref_rolled_back(request: pytest.FixtureRequest) -> Iterator[None]:
 
 @pytest.fixture
 def dref_isolated() -> Iterator[isolate]:
-    """Refs and locks live in an empty memory back end of the test's own."""
+    """Refs and locks live in an empty memory backend of the test's own."""
     from . import isolate
 
     with isolate() as isolation:

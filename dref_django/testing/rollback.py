@@ -2,7 +2,7 @@
 
 While tests run, `backends.settings` replaces the configured servers by memory (see DREF_TEST_BACKEND). Here each test
 gets a copy of that memory: it finds what its class has set up, and leaves nothing behind. So it is on a server that
-DREF_TEST_BACKEND names, and for the postgres back end, which stays, on Django's test database.
+DREF_TEST_BACKEND names, and for the postgres backend, which stays, on Django's test database.
 """
 
 from __future__ import annotations
@@ -65,9 +65,9 @@ def _memory_copied() -> Iterator[None]:
 
 
 def _servers() -> list[tuple[str, Backend]]:
-    """The other back ends. Not postgres on the site's own database, which Django keeps if no test needs a database."""
+    """The other backends. Not postgres on the site's own database, which Django keeps if no test needs a database."""
     found = []
-    with suppress(ImproperlyConfigured):  # a test that uses the back end says so
+    with suppress(ImproperlyConfigured):  # a test that uses the backend says so
         for alias in conf.aliases():
             if conf.configuration_in_use(alias).path == conf.SHORT_NAMES["memory"]:
                 continue
@@ -84,7 +84,7 @@ def _has_test_database(backend: Backend) -> bool:
 
 @contextmanager
 def _set_back(alias: str, outer: Backend) -> Iterator[None]:
-    """The block gets a new back end object, so that nothing which this process has cached or buffered outlives it."""
+    """The block gets a new backend object, so that nothing which this process has cached or buffered outlives it."""
     before = None
     with suppress(DRefError, ImproperlyConfigured):  # the tables may be missing; a test that needs them says so
         before = _contents(outer)

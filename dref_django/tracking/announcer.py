@@ -1,7 +1,7 @@
-"""Raises the counters of tracked models, without failing or delaying the caller while the back end is away.
+"""Raises the counters of tracked models, without failing or delaying the caller while the backend is away.
 
 The caller raises the counter itself, so it has risen when `save()` returns. After one failure, callers only leave a
-note, and a thread tries until the back end answers. A change whose outcome is unknown is sent again: a counter that
+note, and a thread tries until the backend answers. A change whose outcome is unknown is sent again: a counter that
 rises twice costs one needless refresh, and one that does not rise leaves pages wrong.
 """
 
@@ -29,7 +29,7 @@ from dref_django.refs.internal import incrementing
 logger = logging.getLogger("dref_django")
 
 LONGEST_WAIT = 1.0
-"""Seconds for which a caller waits for an answer of the back end."""
+"""Seconds for which a caller waits for an answer of the backend."""
 
 
 def announce(counter: Counter, *, may_block: bool = True) -> None:
@@ -42,7 +42,7 @@ def announce(counter: Counter, *, may_block: bool = True) -> None:
 
 
 class _Hurried:
-    """The back end, with `LONGEST_WAIT` as its time limit."""
+    """The backend, with `LONGEST_WAIT` as its time limit."""
 
     def __init__(self, backend: Backend) -> None:
         self.params, self.aexecute = backend.params, backend.aexecute
@@ -53,7 +53,7 @@ class _Hurried:
 
 
 class Announcer:
-    """Raises the counters of one back end."""
+    """Raises the counters of one backend."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
@@ -71,7 +71,7 @@ class Announcer:
             except (WrongKind, CounterOverflow):
                 raise
             except DRefError as error:
-                logger.warning("dref: rows were changed; %r is raised when the back end answers: %s", counter, error)
+                logger.warning("dref: rows were changed; %r is raised when the backend answers: %s", counter, error)
             else:
                 return
         with self._mutex:

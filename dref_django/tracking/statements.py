@@ -30,7 +30,7 @@ _WRITE: Final = re.compile(
 _QUOTES: Final = re.compile(r"""["`[\]]""")
 
 _tracked: dict[tuple[type[Model], str, str], Counter] = {}
-"""By model, name and alias of the back end."""
+"""By model, name and alias of the backend."""
 
 
 def track(
@@ -47,7 +47,7 @@ def track(
 
     It sees what the ORM writes, in any database: saves, deletions and their cascades, bulk operations, many-to-many
     relations, and changes through a proxy, a child model or a parent. It does not see triggers, and may miss raw SQL.
-    A back end that is away fails no query; the counter rises when it is back.
+    A backend that is away fails no query; the counter rises when it is back.
 
     - `name`: of the counter; the default is "shop.order.changes". Models that are given one name share the counter.
     - `using`: the alias in `DREF_BACKENDS`.

@@ -1,4 +1,4 @@
-"""The admin on every back end, and a client for each kind of user."""
+"""The admin on every backend, and a client for each kind of user."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Makes a back end run out of time, without hurrying what a test does before and after."""
+"""Makes a backend run out of time, without hurrying what a test does before and after."""
 
 import time
 from contextlib import contextmanager

@@ -27,7 +27,7 @@ from tests.support.scripted import PATIENCE
 
 @pytest.fixture
 def crowd(served_backend: Backend, request: pytest.FixtureRequest) -> Crowd:
-    """Processes on the same back end as the test."""
+    """Processes on the same backend as the test."""
     params = served_backend.params
     setting = {"BACKEND": "raft", "KEY_PREFIX": params.key_prefix, "OPTIONS": dict(params.options)}
     match served_backend:

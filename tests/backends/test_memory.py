@@ -1,4 +1,4 @@
-"""A time limit that strikes within a transaction on the memory back end leaves all of it, or nothing."""
+"""A time limit that strikes within a transaction on the memory backend leaves all of it, or nothing."""
 
 from __future__ import annotations
 

@@ -89,7 +89,7 @@ class TestMistakes:
     @pytest.mark.parametrize(
         ("settings", "sentence"),
         [
-            ({"DREF_BACKEND": "rediss"}, "there is no back end 'rediss'; there are memory, redis, postgres"),
+            ({"DREF_BACKEND": "rediss"}, "there is no backend 'rediss'; there are memory, redis, postgres"),
             ({"DREF_BACKEND": 5}, "must be one of memory, redis, postgres, raft, a dotted path, or a dict"),
             ({"DREF_BACKEND": {"KEY_PREFIX": "x"}}, "or a dict with the key 'BACKEND'"),
             ({"DREF_BACKEND": {"BACKEND": "memory", "URL": "x"}}, "unknown keys 'URL'.* go into 'OPTIONS'"),
@@ -104,7 +104,7 @@ class TestMistakes:
             ({"DREF_BACKEND": {"BACKEND": "memory", "HEARTBEAT": 0}}, "0.05 or more"),
             ({"DREF_BACKEND": {"BACKEND": "memory", "OPTIONS": []}}, r"\['OPTIONS'\] must be a Mapping"),
             ({"DREF_BACKEND": {"BACKEND": "memory", "KEY_PREFIX": 5}}, r"\['KEY_PREFIX'\] must be a str"),
-            ({"DREF_BACKENDS": "memory"}, "must be a dict of alias to back end"),
+            ({"DREF_BACKENDS": "memory"}, "must be a dict of alias to backend"),
             ({"DREF_BACKENDS": {"fast": "memory"}}, "needs an alias 'default'"),
             ({"DREF_BACKEND": "memory", "DREF_BACKENDS": {"default": "memory"}}, "both set; remove one"),
         ],

@@ -1,4 +1,4 @@
-"""The back ends that keep their own time go on counting while the machine sleeps."""
+"""The backends that keep their own time go on counting while the machine sleeps."""
 
 import time
 

@@ -61,7 +61,7 @@ def checkpoint(log):
 
 @contextmanager
 def between_requests(backend, act):
-    """Calls `act` after each request of this thread to the back end, except for its own."""
+    """Calls `act` after each request of this thread to the backend, except for its own."""
     execute, thread = backend.execute, threading.current_thread()
 
     def interrupted(*args, **kwargs):
@@ -84,13 +84,13 @@ def between_requests(backend, act):
 
 @pytest.fixture
 def page_by_page(monkeypatch):
-    """The memory back end is read as Redis is."""
+    """The memory backend is read as Redis is."""
     monkeypatch.setattr(MemoryBackend, "read_contents", Backend.read_contents)
 
 
 @pytest.fixture
 def sides(request):
-    """The default back end, and one with the alias "new"."""
+    """The default backend, and one with the alias "new"."""
     kind = getattr(request, "param", "memory")
     with installed(make("memory", request)) as old, installed(make(kind, request, alias="new"), "new") as new:
         yield old, new

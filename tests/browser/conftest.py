@@ -1,4 +1,4 @@
-"""One browser for the run, and the demo on each back end, started on first use."""
+"""One browser for the run, and the demo on each backend, started on first use."""
 
 import os
 from collections.abc import Callable, Iterator
@@ -38,7 +38,7 @@ def get_demo(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GetDemo]:
 
 @pytest.fixture(params=sorted(PROCESSES))
 def demo(request: pytest.FixtureRequest, get_demo: GetDemo) -> Demo:
-    """The demo on each back end in turn: one process on memory, two on the others."""
+    """The demo on each backend in turn: one process on memory, two on the others."""
     return get_demo(request.param)
 
 

@@ -1,4 +1,4 @@
-"""Locks, elections, presence, and who may see and do what in the demo's admin, on each back end."""
+"""Locks, elections, presence, and who may see and do what in the demo's admin, on each backend."""
 
 from __future__ import annotations
 

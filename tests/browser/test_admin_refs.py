@@ -1,4 +1,4 @@
-"""Refs in the demo's admin, in a real browser, on each back end."""
+"""Refs in the demo's admin, in a real browser, on each backend."""
 
 from __future__ import annotations
 

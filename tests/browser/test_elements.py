@@ -97,7 +97,7 @@ class TestStatus:
         since = text.removeprefix("values may be old since ")
         module.run("window.now += 60000")
         module.drop()
-        # From the moment on at which the server lost its back end, not from the later one.
+        # From the moment on at which the server lost its backend, not from the later one.
         assert self.shown(module) == (f"reconnecting, values as of {since}", "reconnecting")
         module.sockets(2)
         module.greet()

@@ -155,7 +155,7 @@ def test_large_metadata_names_the_limit(request, caplog):
         with Election("e", metadata={"a": "x" * 64_900}).lead(PATIENCE):
             assert "the limit" not in caplog.text
         large = Election("e", metadata={"a": "x" * 70_000})
-        assert "the limit for all back ends is 65,000" in caplog.text
+        assert "the limit for all backends is 65,000" in caplog.text
         with pytest.raises(ValueTooLarge, match="takes up to 65,536"):
             large.campaign(PATIENCE)
 

@@ -1,1 +1,1 @@
-"""One small site under every common way to run Django, on every back end that several processes share."""
+"""One small site under every common way to run Django, on every backend that several processes share."""

@@ -1,4 +1,4 @@
-"""Fixtures of the deployments: the back end, and a database that the site's processes share."""
+"""Fixtures of the deployments: the backend, and a database that the site's processes share."""
 
 from __future__ import annotations
 

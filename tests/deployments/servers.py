@@ -49,7 +49,7 @@ QUEUES: Final = {
 
 
 class Process(Server):
-    """A server's command in the environment of the site, on a back end given as in `settings.DREF_BACKEND`."""
+    """A server's command in the environment of the site, on a backend given as in `settings.DREF_BACKEND`."""
 
     name = "site"
     graceful = signal.SIGTERM

@@ -1,4 +1,4 @@
-"""Settings of the site: the suite's, with the back end that the test has chosen."""
+"""Settings of the site: the suite's, with the backend that the test has chosen."""
 
 import json
 import os

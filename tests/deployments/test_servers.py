@@ -21,7 +21,7 @@ from tests.support.patience import PATIENCE
 from tests.support.processes import running, wait_until
 
 STOPS = {"redis": "Ctrl-C", "postgres": "SIGTERM", "raft": "SIGTERM"}
-"""How the server is stopped on each back end."""
+"""How the server is stopped on each backend."""
 ROWS = [
     (command, kind, stop)
     for command in COMMANDS

@@ -1,6 +1,6 @@
 """A lab is one kind of server of a test's own, a proxy before it, and a door behind the library's back.
 
-What a test asks is the same for every back end: kill the listeners, count the connections, change a value so that no
+What a test asks is the same for every backend: kill the listeners, count the connections, change a value so that no
 hint goes out, spoil an entry. How that is done is the lab's.
 """
 
@@ -79,7 +79,7 @@ class Lab(ABC):
     def proxied_url(self) -> str:
         return self.proxy.through(self.server.url)
 
-    # --- processes and back ends --------------------------------------------------------------------------------
+    # --- processes and backends --------------------------------------------------------------------------------
 
     def worker(self, *, proxied: bool = False, kind: type[Worker] = Worker, **settings: Any) -> Worker:
         """A new process that does what it is told; it ends with the test."""
@@ -95,7 +95,7 @@ class Lab(ABC):
         return program(source, self._environment(proxied, settings))
 
     def here(self, *, proxied: bool = True, **settings: Any) -> AbstractContextManager[str]:
-        """A back end in this process; yields the alias for `using=`."""
+        """A backend in this process; yields the alias for `using=`."""
         return self.here_at((self.proxy if proxied else self.server).port, **settings)
 
     @contextmanager
@@ -115,7 +115,7 @@ class Lab(ABC):
                 backend.close()
 
     def finish_background_work(self, alias: str) -> None:  # noqa: B027
-        """Returns when the back end uses no connection that a caller did not ask for."""
+        """Returns when the backend uses no connection that a caller did not ask for."""
 
     def _settings(self, url: str, given: Mapping[str, Any]) -> dict[str, Any]:
         own = {"BACKEND": self.kind, "KEY_PREFIX": self.prefix, "TIMEOUT": TIMEOUT, "HEARTBEAT": HEARTBEAT}
@@ -138,7 +138,7 @@ class Lab(ABC):
 
     @contextmanager
     def _reachable_here(self, url: str) -> Iterator[dict[str, Any]]:
-        """Further OPTIONS with which a back end in this process finds the server."""
+        """Further OPTIONS with which a backend in this process finds the server."""
         yield {}
 
     def close(self) -> None:

@@ -1,4 +1,4 @@
-"""Settings of the processes that fault tests start: the suite's, with the back end of the lab that started them."""
+"""Settings of the processes that fault tests start: the suite's, with the backend of the lab that started them."""
 
 import json
 import os

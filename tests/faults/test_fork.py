@@ -1,4 +1,4 @@
-"""A process forks while its back end and its hub are at work: both sides go on, and share no connection."""
+"""A process forks while its backend and its hub are at work: both sides go on, and share no connection."""
 
 from __future__ import annotations
 

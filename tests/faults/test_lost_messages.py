@@ -72,7 +72,7 @@ OPERATIONS = [
 
 
 def prepared(lab: Lab, alias: str, operation: Operation) -> DRef[Any]:
-    """The ref with the value before; the back end has said its first words."""
+    """The ref with the value before; the backend has said its first words."""
     ref: DRef[Any]
     if "crement" in operation.label:
         ref = Counter("ref-under-test", using=alias)
@@ -158,7 +158,7 @@ def test_a_change_that_never_arrived_is_not_sent_again_where_it_might_be_a_secon
         else:
             assert answer is OutcomeUnknown
             assert (stored(ref), ref.version()) == (operation.before, before)
-            # The back end is as good as new.
+            # The backend is as good as new.
             assert outcome(lambda: operation.act(ref)) == operation.answer
         assert stored(ref) == operation.after
 

@@ -20,7 +20,7 @@ GUARDS = {
     "rwlock": lambda **options: ReadWriteLock("job", ttl=FOR_EVER, **options).write(),
 }
 ANSWERED = set()
-"""The waiting threads that the back end has told to go on waiting."""
+"""The waiting threads that the backend has told to go on waiting."""
 
 
 @pytest.fixture(autouse=True)

@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 
 def set_time_limit(seconds: float, alias: str = "default") -> None:
-    # In place, because parts of a back end keep its parameters.
+    # In place, because parts of a backend keep its parameters.
     object.__setattr__(get_backend(alias).params, "timeout", seconds)
 
 

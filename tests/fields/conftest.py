@@ -1,4 +1,4 @@
-"""Rows in one database, their refs on one back end."""
+"""Rows in one database, their refs on one backend."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.fields.shop.models import Article
 from tests.support.kinds import installed, make
 
 PAIRS = [("default", "memory"), ("pg", "redis"), ("pg", "postgres"), ("default", "raft")]
-"""Each database, and each back end."""
+"""Each database, and each backend."""
 
 
 @pytest.fixture(params=PAIRS, ids="-".join)
@@ -46,7 +46,7 @@ def articles(database: str) -> DRefQuerySet[Article]:
 
 @pytest.fixture
 def memory() -> Iterator[None]:
-    """For what asks nothing of the back end."""
+    """For what asks nothing of the backend."""
     with isolate():
         yield
 

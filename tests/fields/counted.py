@@ -1,4 +1,4 @@
-"""How often a back end is asked."""
+"""How often a backend is asked."""
 
 from __future__ import annotations
 

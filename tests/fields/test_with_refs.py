@@ -1,4 +1,4 @@
-"""`with_refs`: the refs of a page of rows in one round trip, in both databases and on every back end."""
+"""`with_refs`: the refs of a page of rows in one round trip, in both databases and on every backend."""
 
 from __future__ import annotations
 
@@ -138,5 +138,5 @@ def test_on_a_cluster_one_page_costs_one_round_trip_a_node(request: pytest.Fixtu
         with sent(backend) as batches:
             shown = {row.views.loaded for row in Article.objects.with_refs("views")}
         assert shown == set(range(30))
-        assert len(batches) == 1  # which the back end sends as one pipeline a node
+        assert len(batches) == 1  # which the backend sends as one pipeline a node
         articles.all().delete()

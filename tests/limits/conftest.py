@@ -9,7 +9,7 @@ from dref_django.testing import ManualClock, isolate
 
 @pytest.fixture(autouse=True)
 def own_limits(monkeypatch):
-    """A limit that stayed declared would make the health checks of later tests probe their back ends."""
+    """A limit that stayed declared would make the health checks of later tests probe their backends."""
     monkeypatch.setattr("dref_django.limits.limit._declared", Registry())
     monkeypatch.setattr("dref_django.limits.view_names._numbers", {})
     monkeypatch.setattr("dref_django.limits.view_names._numbers_of_classes", weakref.WeakKeyDictionary())
@@ -19,7 +19,7 @@ def own_limits(monkeypatch):
 
 @pytest.fixture
 def clock():
-    """Of an empty back end in memory."""
+    """Of an empty backend in memory."""
     clock = ManualClock()
     with isolate(clock=clock):
         yield clock

@@ -22,7 +22,7 @@ from tests.support.patience import FOR_EVER, PATIENCE
 
 @pytest.fixture
 def sent():
-    """Only to the test's own back end: that of an earlier test may still be trying to release a lock."""
+    """Only to the test's own backend: that of an earlier test may still be trying to release a lock."""
     batches = []
 
     def note(batch):

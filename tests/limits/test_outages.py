@@ -1,4 +1,4 @@
-"""Limits while the back end is away, loses a reply, or lacks the command; and what operators see of them."""
+"""Limits while the backend is away, loses a reply, or lacks the command; and what operators see of them."""
 
 from urllib.parse import urlsplit
 

@@ -1,4 +1,4 @@
-"""Fixtures for the live protocol: an isolated memory back end, and hosts and limits that tests choose."""
+"""Fixtures for the live protocol: an isolated memory backend, and hosts and limits that tests choose."""
 
 from collections.abc import Iterator
 from typing import Any

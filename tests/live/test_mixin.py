@@ -75,7 +75,7 @@ async def test_a_consumer_may_unwatch_as_it_is_called(hub: Hub) -> None:
 
 
 class Both(Plain):
-    """Watches one name on two back ends."""
+    """Watches one name on two backends."""
 
     async def connect(self) -> None:
         await super().connect()

@@ -1,4 +1,4 @@
-"""Processes that hold locks on one back end; each test has an empty namespace of its own."""
+"""Processes that hold locks on one backend; each test has an empty namespace of its own."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class Site:
         self.setting = setting
 
     def holder(self, **options: Any) -> Holder:
-        """Another process. `options` override those of the back end."""
+        """Another process. `options` override those of the backend."""
         holder = self._pool.take()
         self._stack.callback(self._pool.put, holder)
         setting = {**self.setting, "OPTIONS": {**self.setting["OPTIONS"], **options}}

@@ -1,4 +1,4 @@
-"""Locks on every back end, each test with an empty namespace of its own."""
+"""Locks on every backend, each test with an empty namespace of its own."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def kind(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture
 def backend(kind: str, request: pytest.FixtureRequest, settings: Settings) -> Iterator[Backend]:
-    """The back end behind `lock(...)` in this test."""
+    """The backend behind `lock(...)` in this test."""
     settings.DREF_BACKEND = backend_setting(kind, request)
     yield backends.get_backend()
     backends.reset()
@@ -81,7 +81,7 @@ def backends_of(request: pytest.FixtureRequest) -> set[Backend]:
 
 @pytest.fixture
 def clock(request: pytest.FixtureRequest, tmp_path: Path) -> SharedClock:
-    """On the test's back ends no lease, reservation or place in a queue runs out until this clock is moved."""
+    """On the test's backends no lease, reservation or place in a queue runs out until this clock is moved."""
     clock = SharedClock(tmp_path / "clock")
     for backend in backends_of(request):
         backend.clock = clock

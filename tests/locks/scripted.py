@@ -1,4 +1,4 @@
-"""The memory back end with a network between: replies take turns of the loop, and get lost when a test says so."""
+"""The memory backend with a network between: replies take turns of the loop, and get lost when a test says so."""
 
 from __future__ import annotations
 

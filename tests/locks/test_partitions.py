@@ -54,7 +54,7 @@ class Member:
 
 @pytest.fixture
 def members(any_backend: Backend, peer: str) -> Iterator[Callable[..., Member]]:
-    """Makes started members, in turn on either of two back ends; stopped at the end."""
+    """Makes started members, in turn on either of two backends; stopped at the end."""
     Member.active, Member.clashes = {}, []
     turns = ["default", peer]
     with ExitStack() as stack:

@@ -26,7 +26,7 @@ def entries(log):
 
 @pytest.fixture
 def clock():
-    """Of an empty back end in memory."""
+    """Of an empty backend in memory."""
     clock = ManualClock()
     with isolate(clock=clock):
         yield clock

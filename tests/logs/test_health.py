@@ -1,4 +1,4 @@
-"""Health reports a back end that takes no events."""
+"""Health reports a backend that takes no events."""
 
 from dref_django import Log
 from dref_django.backends.base import Backend, Params

@@ -1,4 +1,4 @@
-"""Logs in a project's tests on the postgres back end, which stays in place there."""
+"""Logs in a project's tests on the postgres backend, which stays in place there."""
 
 import pytest
 from django.db import connections, transaction

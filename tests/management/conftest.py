@@ -1,4 +1,4 @@
-"""`manage.py dref ...` in this process, on a back end of the test's own."""
+"""`manage.py dref ...` in this process, on a backend of the test's own."""
 
 from __future__ import annotations
 

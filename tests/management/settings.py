@@ -1,4 +1,4 @@
-"""Settings of the processes that these tests start: the suite's, with the back end of the test that started them."""
+"""Settings of the processes that these tests start: the suite's, with the backend of the test that started them."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""`dref copy`: all refs go to another back end, and changes on both sides are kept."""
+"""`dref copy`: all refs go to another backend, and changes on both sides are kept."""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ from tests.support.rewriting import rewriting
 from tests.support.servers import HasUrl, PostgresServer, RedisServer
 
 HARMLESS: Final = {"dref.W001", "dref.I023", "dref.W031"}
-"""Of the tests' own settings and servers: no back end is named, nothing is kept on the disk."""
+"""Of the tests' own settings and servers: no backend is named, nothing is kept on the disk."""
 
 
 def found() -> dict[str, str]:

@@ -98,7 +98,7 @@ def test_mistyped_consumer_gets_a_suggestion(command):
 
 @pytest.mark.parametrize("command", ["get", "log", "series", "limits", "schedules --using default --pause"])
 def test_name_of_another_back_end_says_which(command):
-    assert "is on another back end: add --using fast." in dref(*command.split(), "canteen.hits").err
+    assert "is on another backend: add --using fast." in dref(*command.split(), "canteen.hits").err
 
 
 def test_name_that_looks_like_a_prefix_is_still_shown():

@@ -119,7 +119,7 @@ class TestScrape:
         assert "dref_listener_ready" in scraped(registry)
 
     def test_pages_that_were_disconnected(self, any_backend: Backend, registry: Registry) -> None:
-        Counter("visits").increment()  # the back end is in use
+        Counter("visits").increment()  # the backend is in use
         before = value(registry, "dref_live_dropped_total", reason="rate")
         tallies["default"].dropped["rate"] += 1
         assert value(registry, "dref_live_dropped_total", reason="rate") == before + 1

@@ -1,4 +1,4 @@
-"""The backup of docs/operations/backups.md can be restored, and the manifest of raft.md fits the back end."""
+"""The backup of docs/operations/backups.md can be restored, and the manifest of raft.md fits the backend."""
 
 from __future__ import annotations
 

@@ -96,7 +96,7 @@ def run_examples():
     given = {item.__name__: item for item in (HttpResponse, TestCase, View, atomic, get_wsgi_application)}
     given.update(exports(), models=models, request=RequestFactory().get("/"), __name__=__name__)
     texts = {name: text for name, _, text in explained()}
-    # Those that start threads come last, so that `isolate` replaces no back end under them.
+    # Those that start threads come last, so that `isolate` replaces no backend under them.
     for name in sorted(texts, key=lambda name: name.startswith("start")):
         for code in EXAMPLE.findall(texts[name]):
             run_example(name, textwrap.dedent(code), dict(given))

@@ -1,4 +1,4 @@
-"""The examples of the guide's pages on the admin run on the memory back end."""
+"""The examples of the guide's pages on the admin run on the memory backend."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The first example on each main topic works every time, as written, on every back end."""
+"""The first example on each main topic works every time, as written, on every backend."""
 
 import gc
 import queue

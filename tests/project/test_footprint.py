@@ -29,7 +29,7 @@ ROWS_OF = {
     "rest_framework": [REF, FIELD, "a ref field and Django REST framework"],
     "track": [REF, "the first `track()`"],
     "personal_flag": [REF, "the first flag that depends on the visitor"],
-    "uvicorn": [REF, "the first use of a back end, under uvicorn"],
+    "uvicorn": [REF, "the first use of a backend, under uvicorn"],
     "runserver": [REF, "the first import of a ref or lock, in the reloader of `runserver`"],
     "refresh": ["the first refresh that Django's own handler serves"],
     "test_run": ["a test run"],

@@ -1,4 +1,4 @@
-"""The examples of the README and the first pages run, in order, in one namespace, on the memory back end."""
+"""The examples of the README and the first pages run, in order, in one namespace, on the memory backend."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The examples of docs/guide/transactions.md run on the memory back end."""
+"""The examples of docs/guide/transactions.md run on the memory backend."""
 
 from __future__ import annotations
 

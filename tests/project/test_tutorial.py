@@ -230,7 +230,7 @@ def watching(server: RunServer) -> Iterator[Callable[[str], Any]]:
 
 
 def test_the_tutorial_ends_with_a_live_poll_on_two_processes(reader: Reader) -> None:
-    reader.follow_section()  # the back end
+    reader.follow_section()  # the backend
     reader.follow_section()  # counters on a model
     first, second = reader.servers
     staff = log_in_to_the_admin(first)

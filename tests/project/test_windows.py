@@ -31,8 +31,8 @@ def test_refs_locks_admin_and_shell_work_on_redis(redis_server):
 @pytest.mark.parametrize(
     ("backend", "command", "what"),
     [
-        ("raft", "check", "The raft back end"),
-        ("postgres", "dref get visits", "The postgres back end"),
+        ("raft", "check", "The raft backend"),
+        ("postgres", "dref get visits", "The postgres backend"),
         ("memory", "dref run --lock report -- true", "manage.py dref run"),
     ],
 )

@@ -35,7 +35,7 @@ SOON = 0.05
 
 
 def recorded(backend: Backend, monkeypatch: pytest.MonkeyPatch) -> list[Any]:
-    """The batches that go to the back end from now on."""
+    """The batches that go to the backend from now on."""
     batches: list[Any] = []
     send = backend.send
 

@@ -56,7 +56,7 @@ class TestRefsThemselves:
             visitors = Counter()
             named = Counter("explicit")
 
-        assert repr(Site.visitors).startswith("Counter('TestRefs")  # the back end's name needs the app registry
+        assert repr(Site.visitors).startswith("Counter('TestRefs")  # the backend's name needs the app registry
         assert Site.visitors.name == "tests.site.visitors"
         assert Site.named.name == "explicit"
 

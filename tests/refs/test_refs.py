@@ -1,4 +1,4 @@
-"""Refs on every back end: what each operation does and answers, from threads and from coroutines."""
+"""Refs on every backend: what each operation does and answers, from threads and from coroutines."""
 
 from __future__ import annotations
 

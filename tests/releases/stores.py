@@ -1,7 +1,7 @@
 """The recorded releases: their packages, the stores that they wrote, and processes that run on them.
 
 `data/<release>/` holds `package.tar.xz`, `migrations.json` (checksums) and one archive per kind of store. Each
-is the shop's folder: its migrations, its database, the back end's data, and in `read.json` what the release read there.
+is the shop's folder: its migrations, its database, the backend's data, and in `read.json` what the release read there.
 """
 
 import hashlib

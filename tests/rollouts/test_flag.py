@@ -1,4 +1,4 @@
-"""`Flag.roll_out()` and `Flag.on()` on every back end, beside processes that know nothing of rollouts."""
+"""`Flag.roll_out()` and `Flag.on()` on every backend, beside processes that know nothing of rollouts."""
 
 from __future__ import annotations
 

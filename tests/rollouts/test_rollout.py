@@ -1,4 +1,4 @@
-"""The rules alone: who gets a flag, without a back end, a request or a clock."""
+"""The rules alone: who gets a flag, without a backend, a request or a clock."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a schedule keeps when its function moves, when the back end loses its data, and beside an old release."""
+"""What a schedule keeps when its function moves, when the backend loses its data, and beside an old release."""
 
 import json
 import subprocess

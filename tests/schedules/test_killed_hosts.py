@@ -1,6 +1,6 @@
 """Schedules due each second, on processes of which one is killed again and again.
 
-DREF_SOAK=600 python -m pytest tests/schedules/test_killed_hosts.py -s        # seconds for each back end
+DREF_SOAK=600 python -m pytest tests/schedules/test_killed_hosts.py -s        # seconds for each backend
 """
 
 import os

@@ -1,4 +1,4 @@
-"""Schedulers on every back end: who starts what, and what is known of it afterwards."""
+"""Schedulers on every backend: who starts what, and what is known of it afterwards."""
 
 import logging
 import os

@@ -1,4 +1,4 @@
-"""States that a scheduler reads and replaces together, on every back end."""
+"""States that a scheduler reads and replaces together, on every backend."""
 
 from unittest.mock import patch
 

@@ -36,7 +36,7 @@ def totals(of, statistic="sum"):
 
 @pytest.fixture
 def clock():
-    """Of an empty back end in memory. It stands at `NOON`, and the time zone is UTC."""
+    """Of an empty backend in memory. It stands at `NOON`, and the time zone is UTC."""
     clock = clock_at()
     with isolate(clock=clock), timezone.override(UTC):
         yield clock

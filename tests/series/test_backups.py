@@ -1,4 +1,4 @@
-"""Series in backups, and in a move to another back end."""
+"""Series in backups, and in a move to another backend."""
 
 from decimal import Decimal
 

@@ -1,4 +1,4 @@
-"""No value is lost or added twice: with many writers, lost replies, a back end that is away, forks and exits."""
+"""No value is lost or added twice: with many writers, lost replies, a backend that is away, forks and exits."""
 
 import random
 import tracemalloc
@@ -49,7 +49,7 @@ def away(*_):
 
 @pytest.fixture
 def impatient(request):
-    """A back end in memory that gives up at once."""
+    """A backend in memory that gives up at once."""
     backend = make("memory", request, timeout=0.001)
     backend.clock = clock_at()
     with installed(backend):

@@ -1,4 +1,4 @@
-"""Back ends on which no heartbeat makes up for a notification that was never sent."""
+"""Backends on which no heartbeat makes up for a notification that was never sent."""
 
 from collections.abc import Iterator
 

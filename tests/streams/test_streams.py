@@ -1,4 +1,4 @@
-"""Change streams on every back end: a snapshot, then what follows, with no hole that is not announced."""
+"""Change streams on every backend: a snapshot, then what follows, with no hole that is not announced."""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ from dref_django.refs.base import BaseRef
 
 
 class Caller:
-    """Calls a method of a ref or back end in this thread, or its a-twin on a loop."""
+    """Calls a method of a ref or backend in this thread, or its a-twin on a loop."""
 
     def __init__(self, runner: asyncio.Runner | None) -> None:
         self._runner = runner

@@ -1,4 +1,4 @@
-"""Processes that run a few lines of a test's own on the test's back end, and talk to it in lines.
+"""Processes that run a few lines of a test's own on the test's backend, and talk to it in lines.
 
     with Child(program, backend) as child:
         child.hears("leads")                  # waits for `say("leads", ...)` and returns what else it said
@@ -129,7 +129,7 @@ class Child(Conversation):
 
 
 def join() -> None:
-    """Sets Django up, and puts the back end of the test in the place of the default one."""
+    """Sets Django up, and puts the backend of the test in the place of the default one."""
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "tests.settings")
     import django
     from django.db import connections

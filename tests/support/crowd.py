@@ -1,4 +1,4 @@
-"""Several processes with several threads each at work on the same refs, on one back end.
+"""Several processes with several threads each at work on the same refs, on one backend.
 
 `python -m tests.support.crowd` is one of the processes: it reads one JSON line that says what to do, answers "ready",
 waits for "go", does it on all its threads at once, and ends. The settings come from the environment (see `Crowd`).

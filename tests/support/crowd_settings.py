@@ -1,4 +1,4 @@
-"""Settings of the processes of a crowd: the suite's, with the back end that the crowd shares."""
+"""Settings of the processes of a crowd: the suite's, with the backend that the crowd shares."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""The back ends that tests run on, each on a key prefix of its own."""
+"""The backends that tests run on, each on a key prefix of its own."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ KINDS: Final = ("memory", "raft", "redis", "postgres")
 SERVED: Final = ("redis", "postgres", "nodes")
 """Those that several processes share. "nodes" is a Raft cluster of three processes, and who uses it is its client."""
 SHORT_NAMES: Final = {"cluster": "redis", "sharded": "redis", "nodes": "raft"}
-"""Of the back ends of those kinds that are not called like them."""
+"""Of the backends of those kinds that are not called like them."""
 
 
 def options_of(kind: str, request: pytest.FixtureRequest) -> dict[str, Any]:
-    """OPTIONS with which a back end finds the test run's server, which runs from now on."""
+    """OPTIONS with which a backend finds the test run's server, which runs from now on."""
     match kind:
         case "redis":
             return {"URL": request.getfixturevalue("redis_server").url}
@@ -55,7 +55,7 @@ def make(
     timeout: float = PATIENCE / 2,
     **params: Any,
 ) -> Backend:
-    """A back end of its own unless it shares the `prefix`; the caller closes it. `options` go beyond the server's."""
+    """A backend of its own unless it shares the `prefix`; the caller closes it. `options` go beyond the server's."""
     name = SHORT_NAMES.get(kind, kind)
     given = Params(
         alias,
@@ -69,7 +69,7 @@ def make(
 
 @contextmanager
 def installed(backend: Backend, alias: str = "default") -> Iterator[Backend]:
-    """The back end in the place of an alias, closed at the end."""
+    """The backend in the place of an alias, closed at the end."""
     before = backends.install(alias, backend)
     try:
         yield backend

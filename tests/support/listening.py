@@ -1,4 +1,4 @@
-"""A feed of one back end that runs in the test's own loop, and what it says."""
+"""A feed of one backend that runs in the test's own loop, and what it says."""
 
 from __future__ import annotations
 

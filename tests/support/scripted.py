@@ -1,4 +1,4 @@
-"""The memory back end with a line to its listener that does what a test says: loses, holds back, doubles, breaks."""
+"""The memory backend with a line to its listener that does what a test says: loses, holds back, doubles, breaks."""
 
 from __future__ import annotations
 

@@ -43,5 +43,5 @@ class SharedClock(ManualClock):
 
 
 def follow(path: str) -> None:
-    """Puts the default back end on the clock in this file. Call it before the first use."""
+    """Puts the default backend on the clock in this file. Call it before the first use."""
     backends.get_backend().clock = SharedClock(Path(path))

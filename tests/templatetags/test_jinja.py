@@ -1,4 +1,4 @@
-"""Refs in Django's Jinja2 back end."""
+"""Refs in Django's Jinja2 backend."""
 
 from django.template.backends.jinja2 import Jinja2
 

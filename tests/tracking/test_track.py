@@ -299,7 +299,7 @@ def test_back_end_that_is_away_is_waited_for_once_and_told_later(changed, redis_
             proxy.refuse()
             for _ in range(20):
                 Order.objects.create()
-            assert caplog.text.count("is raised when the back end answers") == 1
+            assert caplog.text.count("is raised when the backend answers") == 1
             proxy.accept()
             wait_until(lambda: changed.get() >= 20, "the changes to be announced", PATIENCE)
             wait_until(lambda: not supervisor.failures("default"), "the health check to be clean", PATIENCE)

@@ -46,7 +46,7 @@ class Loss(NamedTuple):
         }
         evicted = ", and its server has evicted keys" if self.has_evictions else ""
         return (
-            f"The store of the back end {self.alias!r} {happened[self.cause]}{evicted}. Lost values read as their "
+            f"The store of the backend {self.alias!r} {happened[self.cause]}{evicted}. Lost values read as their "
             "defaults or as older values, jobs that ran once may run again, and a lock may have had two holders."
         )
 
@@ -139,7 +139,7 @@ def end_move(source: Backend, target: Backend) -> None:
 
 
 def has_had_a_store(backend: Backend) -> bool:
-    """Whether the database remembers a store of this alias. Does not use the back end. Raises `Unavailable`."""
+    """Whether the database remembers a store of this alias. Does not use the backend. Raises `Unavailable`."""
     if backend.guard is None or not backend.guard.is_active():
         return False
     with _database() as using:

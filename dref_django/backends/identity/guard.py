@@ -335,7 +335,7 @@ class Guard:
 
 
 def guarded(backend: Backend) -> Backend:
-    """Gives the back end of an alias its guard, unless its store ends with the process anyway."""
+    """Gives the backend of an alias its guard, unless its store ends with the process anyway."""
     if not backend.is_process_local and not conf.is_test_run():
         backend.guard = Guard(backend)
     return backend

@@ -1,4 +1,4 @@
-"""The PostgreSQL back end keeps refs and leases in three tables of the project's own database.
+"""The PostgreSQL backend keeps refs and leases in three tables of the project's own database.
 
 Begin with `backend.py`, then `statements.py`. The tables and functions are in `migrations/postgres_0001.sql`.
 
@@ -12,7 +12,7 @@ try:
     import psycopg  # noqa: F401
 except ImportError as error:
     raise ImproperlyConfigured(
-        "The postgres back end needs psycopg 3: install dref-django[postgres] (and psycopg[binary] or libpq). "
+        "The postgres backend needs psycopg 3: install dref-django[postgres] (and psycopg[binary] or libpq). "
         f"It could not be imported: {error}"
     ) from error
 

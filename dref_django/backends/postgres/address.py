@@ -58,7 +58,7 @@ class Address:
         if vendor != ENGINE_VENDOR:
             raise ImproperlyConfigured(
                 f"{self._where}: DATABASES[{self.alias!r}] is {vendor}, not PostgreSQL. Set OPTIONS['DATABASE_ALIAS'] "
-                "to the alias of a PostgreSQL database, or choose another back end."
+                "to the alias of a PostgreSQL database, or choose another backend."
             )
 
     def _engine(self) -> type[BaseDatabaseWrapper]:

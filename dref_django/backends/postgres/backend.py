@@ -65,7 +65,7 @@ class PostgresBackend(Backend):
     inline_size = 1600  # a row of more than about 2 KB has its value in TOAST, where only a vacuum frees old copies
 
     def __init__(self, params: Params) -> None:
-        require_posix("The postgres back end", 'DREF_BACKEND = "memory" or "redis"')
+        require_posix("The postgres backend", 'DREF_BACKEND = "memory" or "redis"')
         super().__init__(params)
         options = self._checked(params.options)
         self.address = Address(options.get("DATABASE_ALIAS", "default"), options.get("LISTEN_DSN", ""), params.setting)
@@ -85,7 +85,7 @@ class PostgresBackend(Backend):
         where = self.params.setting
         if unknown := sorted(set(options) - set(OPTIONS)):
             raise ImproperlyConfigured(
-                f"{where}: unknown OPTIONS {', '.join(unknown)}; the postgres back end has {', '.join(OPTIONS)}."
+                f"{where}: unknown OPTIONS {', '.join(unknown)}; the postgres backend has {', '.join(OPTIONS)}."
             )
         options = {name: bare(value) if isinstance(value, str) else value for name, value in options.items()}
         if "POOL_SIZE" in options:

@@ -42,7 +42,7 @@ LOADED: Final = 4
 MOST_NOTICES: Final = 2000
 """The limit of queued notices. Beyond it, one message announces that everything may have changed."""
 CLOSE_TIMEOUT: Final = 1.0
-"""Seconds allowed for sending queued notices when the process ends or the back end is closed."""
+"""Seconds allowed for sending queued notices when the process ends or the backend is closed."""
 TICK: Final = 2.0
 """Seconds between two checks of the pool while it has connections."""
 SWEEP_PERIOD: Final = 300.0

@@ -111,7 +111,7 @@ def parse(payload: str) -> list[Item | Wake | int]:
             raise ValueError("not an array of items")
         return [_item(*fields) for fields in raw]
     except (TypeError, msgpack.UnpackException, msgpack.ExtraData) as error:
-        raise ValueError("a payload that this back end did not make") from error
+        raise ValueError("a payload that this backend did not make") from error
 
 
 def _item(*fields: Any) -> Item | int:

@@ -73,7 +73,7 @@ def _only_the_test_holds(holder: BaseDatabaseWrapper, commands: Sequence[Command
 
 
 class Joining:
-    """The joined transactions of one back end."""
+    """The joined transactions of one backend."""
 
     def __init__(self, alias: str, params: Params, announce: Announce) -> None:
         self._alias = alias

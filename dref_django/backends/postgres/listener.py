@@ -97,7 +97,7 @@ class PostgresListener:
         for feed in list(self._feeds):
             feed.sink.wake(wake)
 
-    def close(self, reason: str = "the back end was closed", *, has_failed: bool = False) -> None:
+    def close(self, reason: str = "the backend was closed", *, has_failed: bool = False) -> None:
         """Closes the connection. The listener reconnects if a feed is still attached, or for the next lease."""
         if self._task is None:
             return

@@ -1,4 +1,4 @@
-"""The embedded Raft back end: the project's own processes keep the state, replicated over their hosts.
+"""The embedded Raft backend: the project's own processes keep the state, replicated over their hosts.
 
 Begin with `node/state_machine.py`, which defines the replicated state. An increment takes this path:
 

@@ -1,6 +1,6 @@
-"""The Raft back end: sends batches of commands to the embedded cluster, from threads and from event loops.
+"""The Raft backend: sends batches of commands to the embedded cluster, from threads and from event loops.
 
-A process joins when it begins to serve (`joining.py`), or at the first use of the back end: it hosts its machine's
+A process joins when it begins to serve (`joining.py`), or at the first use of the backend: it hosts its machine's
 node, or is a client of the process that does (`attachment.py`). Writes are linearizable and durable on a majority
 before they are acknowledged, reads are linearizable, and both are carried out by the leader. All aliases of a process
 with one `DATA_DIR` share its node.
@@ -40,7 +40,7 @@ class RaftBackend(Backend):
     """Options: see `options.py` and `docs/reference/raft.md`."""
 
     def __init__(self, params: Params) -> None:
-        require_posix("The raft back end", 'DREF_BACKEND = "memory" or "redis"')
+        require_posix("The raft backend", 'DREF_BACKEND = "memory" or "redis"')
         super().__init__(params)
         self.options = read_options(params)
         self._start_anew()
@@ -94,13 +94,13 @@ class RaftBackend(Backend):
         if commands and isinstance(first := commands[0], Acquire) and len(first.meta) > MAX_TEXT:
             raise ValueTooLarge(
                 f"The identity and metadata of {first.name!r} have {len(first.meta):,} characters as JSON; the Raft "
-                f"back end takes up to {MAX_TEXT:,}. Nothing was changed. Keep large values in a ref."
+                f"backend takes up to {MAX_TEXT:,}. Nothing was changed. Keep large values in a ref."
             )
         caller = self.attach().caller
         call = PendingBatch(self.params.key_prefix, commands, now, time.monotonic() + timeout, awaited)
         if len(call.commands) > MAX_BATCH:
             raise ValueTooLarge(
-                f"A batch of {len(commands)} changes has {len(call.commands):,} bytes; the Raft back end takes up to "
+                f"A batch of {len(commands)} changes has {len(call.commands):,} bytes; the Raft backend takes up to "
                 f"{MAX_BATCH:,} in one step. Nothing was changed. Use smaller transactions."
             )
         try:
@@ -167,7 +167,7 @@ class RaftBackend(Backend):
 def _halves(commands: Sequence[Command]) -> tuple[Sequence[Command], Sequence[Command]]:
     """Splits a read-only batch whose answer was too large."""
     if len(commands) < 2:
-        raise ValueTooLarge(f"The answer to {commands[0]!r:.200} is larger than the Raft back end can send.")
+        raise ValueTooLarge(f"The answer to {commands[0]!r:.200} is larger than the Raft backend can send.")
     middle = len(commands) // 2
     return commands[:middle], commands[middle:]
 

@@ -103,7 +103,7 @@ class RaftFeed:
 
     @cached_property
     def _attachment(self) -> Attachment:
-        """Cached, so that the feed keeps its attachment even after the back end is closed."""
+        """Cached, so that the feed keeps its attachment even after the backend is closed."""
         return self._attach()
 
     async def run(self) -> None:

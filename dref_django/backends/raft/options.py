@@ -1,6 +1,6 @@
-"""Reads and checks `OPTIONS` of the Raft back end.
+"""Reads and checks `OPTIONS` of the Raft backend.
 
-Without options the back end is a cluster of one host: it opens no network port, and keeps its data in `dref-data` in
+Without options the backend is a cluster of one host: it opens no network port, and keeps its data in `dref-data` in
 BASE_DIR. Options that are not set may come from the environment: DREF_NODE_ADDRESSES, DREF_NODE_SERVICES (both
 lists with commas), DREF_PORT, DREF_DATA_DIR.
 """

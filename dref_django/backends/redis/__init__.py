@@ -1,4 +1,4 @@
-"""The back end for Redis and Valkey: one server, a primary found through Sentinel, or a Redis Cluster.
+"""The backend for Redis and Valkey: one server, a primary found through Sentinel, or a Redis Cluster.
 
 Begin with `backend.py`, then `operations.py`. The commands themselves are Lua scripts, which `scripts.py` calls.
 """
@@ -9,7 +9,7 @@ try:
     import redis as _client  # noqa: F401
 except ModuleNotFoundError as error:
     raise ImproperlyConfigured(
-        "The redis back end needs the package redis: pip install 'dref-django[redis]'."
+        "The redis backend needs the package redis: pip install 'dref-django[redis]'."
     ) from error
 
 from .backend import RedisBackend

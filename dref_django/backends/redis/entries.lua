@@ -8,7 +8,7 @@
 -- r0 to r7 the ring of idempotency keys, "op version result" each; n the index of the newest.
 --
 -- No error may follow a write, or the caller would believe that nothing was changed. So notices are published with
--- pcall; the back end checks at each heartbeat that it may publish.
+-- pcall; the backend checks at each heartbeat that it may publish.
 --
 -- The fast paths (reads, one change of a value without deadline, one Append) come before all definitions, which alone
 -- would take half of their time. They have the same effect as the rules below, or fall through to them.

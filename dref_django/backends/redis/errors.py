@@ -46,7 +46,7 @@ def refused(error: client.RedisError, where: str, acl: str = "") -> Exception:
     if isinstance(error, client.NoPermissionError) or any(words in str(error) for words in DENIED_IN_SCRIPT):
         return Unavailable(
             f"{where} refuses a permission: {error}. Nothing was changed. "
-            f"What the back end needs: ACL SETUSER <name> {acl}"
+            f"What the backend needs: ACL SETUSER <name> {acl}"
         )
     if isinstance(error, client.AuthenticationError):
         return Unavailable(f"{where} refuses the credentials: {error}. Nothing was changed. Check user and password.")

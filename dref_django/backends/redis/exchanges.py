@@ -1,4 +1,4 @@
-"""The requests that an operation of the Redis back end yields, and that the back end carries out."""
+"""The requests that an operation of the Redis backend yields, and that the backend carries out."""
 
 from __future__ import annotations
 

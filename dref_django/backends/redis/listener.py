@@ -85,7 +85,7 @@ class RedisFeed:
                 reason = str(error) or type(error).__name__
                 if isinstance(error, DRefError) and reason != refused:  # a retry will not fix it
                     refused = reason
-                    logger.warning("dref: back end %r cannot listen: %s", self._backend.params.alias, reason)
+                    logger.warning("dref: backend %r cannot listen: %s", self._backend.params.alias, reason)
             finally:
                 self._session = None
             if session.is_up:
@@ -269,7 +269,7 @@ class FeedSession:
             raise error
         if not self._has_warned:
             self._has_warned = True
-            text = "dref: back end %r cannot subscribe to prefixes, so their changes are seen only every %g s: %s"
+            text = "dref: backend %r cannot subscribe to prefixes, so their changes are seen only every %g s: %s"
             logger.warning(text, self._backend.params.alias, self._backend.params.heartbeat, error)
 
     def _on_message(self, channel: bytes, payload: bytes) -> None:

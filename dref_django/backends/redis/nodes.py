@@ -27,7 +27,7 @@ REDIRECTS: Final = 5
 
 
 class Nodes:
-    """The servers of one back end. The address None is the URL's server."""
+    """The servers of one backend. The address None is the URL's server."""
 
     def __init__(self, server: Server, keys: Keys, topology: Topology) -> None:
         self._where = server.where

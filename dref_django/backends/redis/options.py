@@ -1,4 +1,4 @@
-"""Reads `OPTIONS` of the Redis back end, and the cache whose connection it may share."""
+"""Reads `OPTIONS` of the Redis backend, and the cache whose connection it may share."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ CONNECTION_ARGUMENTS: Final = (
     "socket_type",
 )
 """The arguments that go to redis-py's connections unchanged, besides all that begin with "ssl_". The others are about
-time limits, retries, decoding and pools, which the back end decides."""
+time limits, retries, decoding and pools, which the backend decides."""
 BOOLEAN_ARGUMENTS: Final = (
     "ssl",
     "ssl_check_hostname",
@@ -164,7 +164,7 @@ def _client_kwargs(given: Mapping[str, Any], where: str) -> dict[str, Any]:
         extra = compat("arguments").without_unused_client_kwargs(extra)
     if refused := sorted(name for name in extra if not _is_known(name)):
         raise ImproperlyConfigured(
-            f"{where}['CLIENT_KWARGS'] may not set {refused[0]!r}: the back end decides it, or has no use for it. "
+            f"{where}['CLIENT_KWARGS'] may not set {refused[0]!r}: the backend decides it, or has no use for it. "
             f"There are {', '.join(sorted(CONNECTION_ARGUMENTS))}, and what begins with ssl_."
         )
     return extra

@@ -13,7 +13,7 @@ PROTOCOL: Final = 5
 
 
 class PickleCodec:
-    """Stores any picklable value. Anyone who can write to the back end can run code in every process that reads."""
+    """Stores any picklable value. Anyone who can write to the backend can run code in every process that reads."""
 
     name = "pickle"
     natives: Final[frozenset[type]] = frozenset(TEXT)

@@ -40,7 +40,7 @@ class _Failure(NamedTuple):
 class Supervisor:
     """Supervises one thread or task.
 
-    `what`: the work, to be followed by "failed". `alias`: the back end whose health shows it; None for all.
+    `what`: the work, to be followed by "failed". `alias`: the backend whose health shows it; None for all.
     `expected`: errors that are no defect, and are logged as a warning without a traceback. `backoff`: the pauses.
     """
 
@@ -117,7 +117,7 @@ lifecycle.register(lifecycle.Stage.PROCESS, after_fork=_failures.clear)
 
 
 def failures(alias: str) -> tuple[str, ...]:
-    """Describes the work of this process for a back end that has failed and not recovered yet."""
+    """Describes the work of this process for a backend that has failed and not recovered yet."""
     now = clock()
     current = {  # many pages may run the same work; one of them is shown
         supervisor.what: failure

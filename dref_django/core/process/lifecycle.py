@@ -1,7 +1,7 @@
-"""The registry of hooks that run when this process forks or exits, or when a back end is discarded.
+"""The registry of hooks that run when this process forks or exits, or when a backend is discarded.
 
 A module registers once, at import, with its stage. After a fork the child runs the stages in ascending order, so the
-dependencies of each stage are already reset. At exit, and when changed settings discard a back end, the stages run in
+dependencies of each stage are already reset. At exit, and when changed settings discard a backend, the stages run in
 descending order: counters are flushed before locks are released, and both before connections close.
 
 uWSGI forks in C and runs none of Python's fork hooks. So code that uses per-process state first calls `current_pid()`,
@@ -36,7 +36,7 @@ T = TypeVar("T")
 
 
 class Stage(IntEnum):
-    """The order of hooks: ascending after a fork, descending at exit and when a back end is discarded."""
+    """The order of hooks: ascending after a fork, descending at exit and when a backend is discarded."""
 
     PROCESS = 0
     NODE = 1
@@ -102,7 +102,7 @@ def register(
     at_exit: Callable[[], None] | None = None,
     on_discard: Callable[[Any], None] | None = None,
 ) -> None:
-    """Registers a module's hooks for a forked child, for interpreter exit, and for a discarded back end.
+    """Registers a module's hooks for a forked child, for interpreter exit, and for a discarded backend.
 
     Hooks of one stage run in the order of their registration. `after_fork` must not touch anything that the parent
     still uses. What `at_exit` raises is logged, and the next hook runs. `before_fork` runs in the parent, only if
@@ -115,10 +115,10 @@ def register(
 
 
 class PerBackend(Generic[T]):
-    """One object for each back end of this process, made at its first use; call it to get the object.
+    """One object for each backend of this process, made at its first use; call it to get the object.
 
     A forked child starts with no objects, since the existing ones belong to the parent. `after_fork` and `at_exit` are
-    called with every object, `on_discard` with the objects of the discarded back end. `weak`: an object is also dropped
+    called with every object, `on_discard` with the objects of the discarded backend. `weak`: an object is also dropped
     when nothing else refers to it.
     """
 
@@ -139,7 +139,7 @@ class PerBackend(Generic[T]):
         register(stage, after_fork=self._forget, at_exit=self._end, on_discard=self._discard)
 
     def __call__(self, *key: Any) -> T:
-        """Returns the object for the back end `key[0]`. Each combination of further arguments has its own object."""
+        """Returns the object for the backend `key[0]`. Each combination of further arguments has its own object."""
         found = self._made.get(key)
         if found is None:
             with self._mutex:
@@ -182,7 +182,7 @@ def is_exiting() -> bool:
 
 
 def discard(backend: object) -> None:
-    """Runs the `on_discard` hooks for a back end that is no longer used. Does not close the back end."""
+    """Runs the `on_discard` hooks for a backend that is no longer used. Does not close the backend."""
     for hooks in reversed(_hooks):
         if hooks.on_discard is not None:
             hooks.on_discard(backend)

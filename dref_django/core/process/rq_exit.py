@@ -20,7 +20,7 @@ IN_WORK_HORSE: Final = frozenset(("fork_work_horse", "main_work_horse"))
 
 @cache
 def install() -> None:
-    """Call it at the first use of a back end, which may be in a job, or in the worker before it forks."""
+    """Call it at the first use of a backend, which may be in a job, or in the worker before it forks."""
     _wrap_in_work_horse()
     register(Stage.PROCESS, after_fork=_wrap_in_work_horse)
 

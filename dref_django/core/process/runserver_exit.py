@@ -24,7 +24,7 @@ GRACE: Final = 30.0
 
 
 def install() -> None:
-    """Call it at import: the reloader never uses a back end, and only the main thread can set a handler."""
+    """Call it at import: the reloader never uses a backend, and only the main thread can set a handler."""
     if sys.argv[1:2] != ["runserver"]:
         return
     has_reloader = "--noreload" not in sys.argv

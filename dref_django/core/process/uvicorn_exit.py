@@ -19,9 +19,9 @@ from .lifecycle import end_process
 
 
 def install() -> None:
-    """Call it at the first use of a back end. Without one, nothing is left to do at the exit."""
+    """Call it at the first use of a backend. Without one, nothing is left to do at the exit."""
     _wrap_if_imported()
-    request_started.connect(_at_first_request)  # a command may use a back end, and import uvicorn afterwards
+    request_started.connect(_at_first_request)  # a command may use a backend, and import uvicorn afterwards
 
 
 def _at_first_request(**_: object) -> None:

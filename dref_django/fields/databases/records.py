@@ -1,4 +1,4 @@
-"""The JSON records that ref fields keep about themselves in the back end; docs/internals/format.md describes them."""
+"""The JSON records that ref fields keep about themselves in the backend; docs/internals/format.md describes them."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Decides whether a stored value was written early for a new row, or belongs to a deleted row with the same key.
 
-Both look the same in the back end, and `at()` makes no query. So a process remembers what it has done with each name.
+Both look the same in the backend, and `at()` makes no query. So a process remembers what it has done with each name.
 Of a name that it does not know, only the key can tell: a random UUID is never given to a second row.
 """
 
@@ -17,7 +17,7 @@ from dref_django.backends.base import Backend
 from dref_django.core.commands import Add, Delete, Reply, Status, Write
 
 NAMES: Final = 50_000
-"""Names that are remembered per back end; the oldest are dropped first."""
+"""Names that are remembered per backend; the oldest are dropped first."""
 FRESH: Final = 3600.0
 """Seconds for which another process's value waits for its row, as long as `dref prune` spares it."""
 

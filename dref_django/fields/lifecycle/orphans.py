@@ -78,7 +78,7 @@ def orphans(field: DRefField[Any], databases: list[str], older_than: float) -> I
     """Yields, sorted by name, the refs whose row is in none of `databases`. These must share one namespace.
 
     Those that changed less than `older_than` seconds ago are left out: their row may be in a transaction that has not
-    committed yet. (A version is the time of the change, by the back end's clock.)
+    committed yet. (A version is the time of the change, by the backend's clock.)
     """
     backend = backends.get_backend(field.ref_using)
     newest = backend.clock.timestamp() - older_than * 1e6

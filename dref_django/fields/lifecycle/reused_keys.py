@@ -39,12 +39,12 @@ logger = logging.getLogger("dref_django")
 READS: Final = 1000
 """Refs that are read in one round trip."""
 PAUSE: Final = 10.0
-"""Seconds for which new rows do not wait for a back end again after it has failed."""
+"""Seconds for which new rows do not wait for a backend again after it has failed."""
 
 
 @dataclass
 class _Known:
-    """What this process knows of one back end."""
+    """What this process knows of one backend."""
 
     seen: set[tuple[str, str]] = field(default_factory=set)
     """Aliases and namespaces whose first sight is recorded."""
@@ -76,7 +76,7 @@ class NewRows:
     is_fixture: bool = False
 
     def clear(self) -> None:
-        """Does not fail for a back end that is away: a row can be created without it."""
+        """Does not fail for a backend that is away: a row can be created without it."""
         fields = own_fields(self.model)
         for using in {each.ref_using for each in fields} if self.rows else ():
             backend = backends.get_backend(using)

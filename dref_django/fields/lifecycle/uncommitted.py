@@ -12,7 +12,7 @@ from . import saving
 
 
 class Uncommitted:
-    """Stands in for the back end. Refuses changes that the commit would replace.
+    """Stands in for the backend. Refuses changes that the commit would replace.
 
     With `shown`, reads return the value that the ref has after the commit, as a query of a column would.
     """

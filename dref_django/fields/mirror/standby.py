@@ -54,7 +54,7 @@ class StandbyFlusher(Flusher):
 
     def _take(self, lock: Lock) -> LockHandle | None:
         """Takes the lock if there is work that nobody else does. Otherwise waits until the next look."""
-        with suppress(DRefError):  # another process was faster, or the health check reports the back end already
+        with suppress(DRefError):  # another process was faster, or the health check reports the backend already
             if self._goes_on() and not self._is_locked() and self.sources():
                 return lock.acquire(timeout=0)
         connections.close_all()

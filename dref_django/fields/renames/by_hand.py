@@ -41,7 +41,7 @@ def field_move(field: DRefField[Any], alias: str, source: str, new: Label) -> Mo
 
 
 def moves(old: str, new: str, group: str | None = None) -> list[tuple[str, Move]]:
-    """Each with the alias of its back end. Raises `InvalidName` if nothing is called `new`, or something is `old`.
+    """Each with the alias of its backend. Raises `InvalidName` if nothing is called `new`, or something is `old`.
 
     `group`: the former group, "" for none; None if it has not changed.
     """

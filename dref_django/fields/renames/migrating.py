@@ -1,6 +1,6 @@
 """Moves the values of renamed models and fields during `migrate`, forwards and backwards.
 
-Database and back end have no common transaction. So a migration first notes its moves in a journal in the back end.
+Database and backend have no common transaction. So a migration first notes its moves in a journal in the backend.
 They are carried out when the database has recorded the migration: a migration that fails moves nothing, and the next
 `migrate` finishes one that was interrupted. A plan that would move another database's values does not begin.
 """
@@ -36,7 +36,7 @@ _Renames: TypeAlias = list[tuple[Rename, DRefField[Any]]]
 
 
 class MoveJournal:
-    """The moves that the migrations of one database still have to make in a field's namespace and back end."""
+    """The moves that the migrations of one database still have to make in a field's namespace and backend."""
 
     def __init__(self, field: DRefField[Any], alias: str) -> None:
         self.ownership = ownership.Ownership(field, alias)
@@ -109,7 +109,7 @@ def before(plan: Plan, state: Apps, alias: str, report: Report) -> None:
 
 
 def _renames(planned: PlannedMigrations) -> dict[Key, _Renames]:
-    """The renames whose values are to be moved. Those that an empty table has in the back end are another's."""
+    """The renames whose values are to be moved. Those that an empty table has in the backend are another's."""
     found: dict[Key, _Renames] = defaultdict(list)
     alias, backwards = planned.alias, planned.backwards
     replaced = {tuple(key) for migration, _ in planned.plan for key in migration.replaces}
@@ -150,7 +150,7 @@ def _begin(
 
 
 def after(plan: Plan, alias: str, report: Report, warn: Report) -> None:
-    """Finishes the moves, and tells of values that nothing names. Only a rename needs the back end to be there."""
+    """Finishes the moves, and tells of values that nothing names. Only a rename needs the backend to be there."""
     must_succeed = any(isinstance(each, GuardOperation) for migration, _ in plan for each in migration.operations)
     try:
         for journal in journals(alias):

@@ -55,7 +55,7 @@ class Move(NamedTuple):
 
 @dataclass
 class Mover:
-    """Carries out moves on one back end, and counts. `keep`: which value stays where both names have one."""
+    """Carries out moves on one backend, and counts. `keep`: which value stays where both names have one."""
 
     backend: Backend
     keep: Keep = None

@@ -1,7 +1,7 @@
 """Finds unclaimed values: they look like those of a field or class attribute, but have a name that none has.
 
 Refs may have any name, and most are not declared. So a name counts only if it differs from a declared one in just one
-of app, class and attribute, or only in its group, its back end, its key's type, or a second alias of its database.
+of app, class and attribute, or only in its group, its backend, its key's type, or a second alias of its database.
 """
 
 from __future__ import annotations
@@ -60,13 +60,13 @@ class Unclaimed:
     group: str | None = None
     """The former group, "" for none, if only that differs."""
     using: tuple[str, str] | None = None
-    """The former back end and the present one, if only these differ."""
+    """The former backend and the present one, if only these differ."""
 
     @property
     def text(self) -> str:
         if self.using is not None:
             former, present = self.using
-            return f"Values of {self.old} are in the back end {former!r}, but not in {present!r} ({self.count} found)."
+            return f"Values of {self.old} are in the backend {former!r}, but not in {present!r} ({self.count} found)."
         if self.group is not None:
             return f"Values of {self.old} are stored with another group= than it has now ({self.count} found)."
         if not self.candidates:
@@ -77,7 +77,7 @@ class Unclaimed:
     def hint(self) -> str:
         if self.using is not None:
             copy = "manage.py dref copy --from {} --to {} --once".format(*self.using)
-            return f"If its using= has changed, change it back, or copy all refs of that back end: `{copy}`."
+            return f"If its using= has changed, change it back, or copy all refs of that backend: `{copy}`."
         new = self.candidates[0] if len(self.candidates) == 1 else "NEW"
         choice = f" (NEW: {', '.join(self.candidates)})" if new == "NEW" else ""
         command = f"manage.py dref rename {shlex.quote(self.old)}"
@@ -110,7 +110,7 @@ def find(*, sample: bool = False) -> list[Unclaimed]:
         for _, values in search.names(sample=sample):
             found.setdefault((values.old, values.group), values).count += 1
         for other in conf.aliases():
-            with suppress(DRefError, ImproperlyConfigured):  # a back end that this process does not need may be away
+            with suppress(DRefError, ImproperlyConfigured):  # a backend that this process does not need may be away
                 if other != using and not backends.get_backend(other).would_create_store():
                     for values in search.left_in(other, sample=sample):
                         found.setdefault((values.old, values.using), values).count += 1
@@ -118,7 +118,7 @@ def find(*, sample: bool = False) -> list[Unclaimed]:
 
 
 def check_unclaimed() -> list[checks.CheckMessage]:
-    with suppress(DRefError, ImproperlyConfigured):  # the checks of the back end report these
+    with suppress(DRefError, ImproperlyConfigured):  # the checks of the backend report these
         # docs: `--deploy`: values have a name that no field or declared ref has; see docs/guide/renames.md
         return [checks.Warning(values.text, hint=values.hint, id="dref.W121") for values in find(sample=True)]
     return []
@@ -141,7 +141,7 @@ class _Shape(NamedTuple):
 
 
 class Search:
-    """In one back end."""
+    """In one backend."""
 
     def __init__(self, using: str) -> None:
         self._using = using
@@ -173,7 +173,7 @@ class Search:
                 yield stored, values
 
     def left_in(self, other: str, *, sample: bool) -> Iterator[Unclaimed]:
-        """One for each value that a ref of this back end lacks, while the back end `other` has it."""
+        """One for each value that a ref of this backend lacks, while the backend `other` has it."""
         unknown = self._unknown(other, sample)
         ours = ((stored, ref) for stored, name in unknown if (ref := known_ref(name, self._using)) is not None)
         while page := list(islice(ours, PAGE)):
@@ -184,7 +184,7 @@ class Search:
                     yield Unclaimed(what, [what], using=(other, self._using))
 
     def _unknown(self, using: str, sample: bool) -> Iterator[tuple[str, str]]:
-        """The stored names that nothing declares in that back end, each with the name of its ref."""
+        """The stored names that nothing declares in that backend, each with the name of its ref."""
         prefixes = {shape.space for shape, _, _ in self._shapes}
         if self._attributes:  # a tenant's search does not read the rows of all other tenants
             prefixes |= {ROLLOUTS, *(name.partition(".")[0] + "." for name in self._attributes)} if prefixes else {""}

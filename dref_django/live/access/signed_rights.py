@@ -1,6 +1,6 @@
 """Signs and verifies the rights that template tags give under the policy `AsRendered`.
 
-A right is a time and a signature. The signature covers one watched name, its back end, and the holder: the user and
+A right is a time and a signature. The signature covers one watched name, its backend, and the holder: the user and
 session for whom the page was rendered. None of these is in the right itself, so a page reveals no session key.
 """
 

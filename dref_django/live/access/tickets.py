@@ -1,6 +1,6 @@
 """Tickets: what a process must know about a ref, besides its name, to serve it to a page that another one rendered.
 
-A ticket is signed, so a page can name only the back end, codec and type that a tag has written for that very name. It
+A ticket is signed, so a page can name only the backend, codec and type that a tag has written for that very name. It
 gives no right: the policy is asked about the name, as for any other.
 """
 
@@ -40,7 +40,7 @@ def issue(ref: DRef[Any], prefix: str = "", *, for_filters: bool = False) -> str
 
 
 def issue_for_log(log: logs.Log[Any]) -> str:
-    """It has the back end in it, since a script passes nothing else on."""
+    """It has the backend in it, since a script passes nothing else on."""
     facts = _facts(declaration_of(log).codec, binding_of(log).schema)
     if log.using != conf.DEFAULT_ALIAS:
         facts["using"] = log.using
@@ -92,7 +92,7 @@ def problem_of(error: Exception) -> str:
 
 def _checked_alias(alias: str) -> str:
     if alias not in conf.aliases():
-        raise LookupError(f"there is no back end {alias!r}")
+        raise LookupError(f"there is no backend {alias!r}")
     return alias
 
 

@@ -42,7 +42,7 @@ from .outbox import Outbox
 logger = logging.getLogger("dref_django")
 
 STATUS_INTERVAL: Final = 1.0
-"""Seconds between two status checks, which ask whether the back end is lost or back."""
+"""Seconds between two status checks, which ask whether the backend is lost or back."""
 CATCHING_UP: Final = 5
 """Number of status checks to wait for a hub to catch up before pages are marked stale. A failure counts at once."""
 
@@ -110,9 +110,9 @@ class SharedSubscription:
 
 
 class Fanout:
-    """The fan-out of one back end to the pages of one event loop; a server process has one loop.
+    """The fan-out of one backend to the pages of one event loop; a server process has one loop.
 
-    Pages whose connection serves another back end have a fan-out of their own, whose messages add `suffix` to names.
+    Pages whose connection serves another backend have a fan-out of their own, whose messages add `suffix` to names.
     """
 
     def __init__(self, backend: Backend, loop: asyncio.AbstractEventLoop, suffix: str = "") -> None:
@@ -155,7 +155,7 @@ class Fanout:
     # --- on the loop of the pages -------------------------------------------------------------------------------
 
     def join(self, outbox: Outbox) -> None:
-        """Until `leave`, the page learns without waiting for its heartbeat that the back end is lost, or back."""
+        """Until `leave`, the page learns without waiting for its heartbeat that the backend is lost, or back."""
         if self.ended:
             self._loop.call_soon(outbox.end)
         self._pages.add(outbox)
@@ -340,7 +340,7 @@ def _is_ref(name: str) -> bool:
 
 
 def _is_change(raw: RawChange) -> bool:
-    """Whether this is a fresh write, whose version is the back end's time of the write in microseconds."""
+    """Whether this is a fresh write, whose version is the backend's time of the write in microseconds."""
     return not (raw.first or raw.gap or raw.data is None) and _is_ref(raw.name)
 
 
@@ -349,4 +349,4 @@ _encoder: JobThread[Fanout] = JobThread("dref-fanout", Fanout.encode, "a change 
 lifecycle.register(lifecycle.Stage.LIVE, after_fork=_encoder.forget)
 
 fanout_of: Final = lifecycle.PerBackend(lifecycle.Stage.LIVE, Fanout, on_discard=Fanout.end, weak=True)
-"""Returns the fan-out of a back end for an event loop. It lives as long as pages use it. Opens no connection."""
+"""Returns the fan-out of a backend for an event loop. It lives as long as pages use it. Opens no connection."""

@@ -139,7 +139,7 @@ class Outbox:
         return now - since < (PINGS_MISSED - 0.5) * self._limits.heartbeat
 
     def tell_staleness(self) -> None:
-        """Pings now if the last ping no longer says the truth about the back ends."""
+        """Pings now if the last ping no longer says the truth about the backends."""
         if self._ping_due is None and self._is_stale() != self._told_stale:
             self._ping_due = time.monotonic()
             self._work.set()

@@ -94,7 +94,7 @@ class FollowedLogs:
                 refused[key] = each
                 continue
             log, place = each
-            fanout = self._watches.fanout("" if log.using == self._alias else log.using)  # tells of a lost back end
+            fanout = self._watches.fanout("" if log.using == self._alias else log.using)  # tells of a lost backend
             self._followed[key] = _Followed(log.name, self._spawn(self._send(key, log, place, fanout)))
         self._refuse(refused, {key: each.name for key, each in fresh.items()}, request)
         self._reply(wire.answer("following", request, logs=[key for key in wanted if key in self._followed]))
@@ -133,7 +133,7 @@ class FollowedLogs:
             except Exception as error:  # an import may raise anything
                 return _Refusal("invalid-ticket", "load the page again", tickets.problem_of(error))
         if known_log(name, self._alias) is None and (alias := declaring_alias(name)):
-            why = f"the log is on the back end {alias!r}, so follow() needs the ticket of {{% dref_ticket %}}"
+            why = f"the log is on the backend {alias!r}, so follow() needs the ticket of {{% dref_ticket %}}"
             return _Refusal("invalid-ticket", "this log needs a ticket", why)
         return log_for(name, self._alias), place
 
@@ -186,7 +186,7 @@ _feeds: Final[dict[tuple[Fanout, str, str], LogFeed]] = {}
 
 @contextmanager
 def _feed_of(log: Log[Any], fanout: Fanout, most_characters: int) -> Iterator[LogFeed]:
-    """Pages share a feed if they have the same back end and loop, and read the log alike."""
+    """Pages share a feed if they have the same backend and loop, and read the log alike."""
     key = fanout, log.name, repr(declaration_of(log))
     if key not in _feeds or _feeds[key].is_ended:
         _feeds[key] = LogFeed(log, most_characters)

@@ -19,7 +19,7 @@ from dref_django.refs.ref import DRef
 class Watches:
     """Used on the page's event loop. Its `keys` are names, with an alias where that is not the connection's own.
 
-    `make_flags(alias, suffix)` returns what evaluates the flags of a back end for the page's visitor.
+    `make_flags(alias, suffix)` returns what evaluates the flags of a backend for the page's visitor.
     """
 
     def __init__(
@@ -39,7 +39,7 @@ class Watches:
         return len(self.keys) + len(self.prefixes)
 
     def __contains__(self, key: str) -> bool:
-        """The policy is asked about each room and each flag, and another back end needs a ticket: no prefix includes
+        """The policy is asked about each room and each flag, and another backend needs a ticket: no prefix includes
         those."""
         is_plain = flag_of(key) is None and wire.ALIAS_SEPARATOR not in key
         return key in self.keys or (is_plain and bool(prefixes_including(key, self.prefixes)))
@@ -68,7 +68,7 @@ class Watches:
                 self._outbox.resume(key, position)
         for key in keys | (self._resumed & resume.keys()):
             name, alias = wire.split_key(key)
-            fanout = self.fanout(alias)  # also for a flag: it tells when the back end is lost
+            fanout = self.fanout(alias)  # also for a flag: it tells when the backend is lost
             if flag_of(name) is None:
                 fanout.watch(self._outbox, name=name, described=refs.get(key))
                 continue
@@ -124,7 +124,7 @@ class Watches:
             flags.change_user(user)
 
     def fanout(self, alias: str) -> Fanout:
-        """That of the connection's own back end for "". From now on the page is stale while that back end is lost."""
+        """That of the connection's own backend for "". From now on the page is stale while that backend is lost."""
         if alias not in self._fanouts:
             loop, suffix = asyncio.get_running_loop(), wire.ALIAS_SEPARATOR + alias
             self._fanouts[alias] = fanout_of(backends.get_backend(alias), loop, suffix) if alias else self.own

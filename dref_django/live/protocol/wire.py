@@ -24,7 +24,7 @@ REVISION: Final = 5
 5: columns, filters and batches."""
 
 ALIAS_SEPARATOR: Final = "\x1e"
-"""A key is a name, or a name, this character and the alias of a back end. No name contains it."""
+"""A key is a name, or a name, this character and the alias of a backend. No name contains it."""
 MAX_DERIVED: Final = 2000
 """Characters of a name that is never stored: that of a column with its row's key, or of a part with its filters."""
 MAX_KEY: Final = MAX_DERIVED + MAX_NAME_LENGTH + 1
@@ -181,7 +181,7 @@ def _follow(key: str, wanted: object) -> Follow:
 
 
 def split_key(key: str) -> tuple[str, str]:
-    """Returns the name and the alias; "" is the connection's own back end."""
+    """Returns the name and the alias; "" is the connection's own backend."""
     name, _, alias = key.partition(ALIAS_SEPARATOR)
     return name, alias
 

@@ -138,7 +138,7 @@ class Points:
         self._is_ended = False
 
     def open(self, receiver: Any) -> None:
-        """Calls the receiver's `push` with each version, and `end` when the back end is out of use."""
+        """Calls the receiver's `push` with each version, and `end` when the backend is out of use."""
         supervisor = Supervisor("watching a series for pages", self._backend.params.alias)
         self._future: Future[None] = event_loop.submit(supervisor.arun(partial(self._run, receiver)))
 

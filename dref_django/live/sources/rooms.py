@@ -116,7 +116,7 @@ class MemberList:
         self._closed = False
 
     def open(self, receiver: Any) -> None:
-        """Calls the receiver's `push` with each version, and `end` when the back end is out of use."""
+        """Calls the receiver's `push` with each version, and `end` when the backend is out of use."""
         self._future: Future[None] = event_loop.submit(self._supervisor.arun(partial(self._run, receiver)))
 
     def close(self) -> None:
@@ -129,7 +129,7 @@ class MemberList:
             try:
                 async for change in self._stream:
                     receiver.push(self._value.change_to({"count": len(change.members), "members": change.members}))
-                if not self._closed:  # the hub ended the stream: its back end is out of use, for every page
+                if not self._closed:  # the hub ended the stream: its backend is out of use, for every page
                     receiver.end()
                 return
             except DRefError as error:

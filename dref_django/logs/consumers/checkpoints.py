@@ -61,7 +61,7 @@ class Checkpoint:
     accepts_gap: bool = False
     """Whether a gap right after `position` is passed. A busy log is trimmed further until the holder looks."""
     resume: Position | None = None
-    """Where it goes on once the gap is accepted, if the back end was set back: the position that was stored then."""
+    """Where it goes on once the gap is accepted, if the backend was set back: the position that was stored then."""
     token: int = 0
     """Of the election's term in which the last holder has claimed it."""
     running: Running | None = None
@@ -140,7 +140,7 @@ class Stored:
         self.log = log
         self.label = label_of(log, names[0])
         self.was_set_back = False
-        """Set when the back end shows an older version than before. A restore or an operator writes a newer one."""
+        """Set when the backend shows an older version than before. A restore or an operator writes a newer one."""
         self._names = [checkpoint_name(log.name, name) for name in names]
         self._versions = [ABSENT] * len(names)
         self._data: Data | None = None

@@ -34,7 +34,7 @@ def check_consumers(**_: Any) -> list[checks.CheckMessage]:
 
 
 def why_not_atomic(consumer: Consumer) -> str:
-    """Why the back end in use cannot run the consumer; "" if it can. In tests, memory stands in for postgres."""
+    """Why the backend in use cannot run the consumer; "" if it can. In tests, memory stands in for postgres."""
     backend = backends.get_backend(consumer.log.using)
     if not consumer.atomic or backend.supports_join or (backend.is_process_local and conf.is_test_run()):
         return ""
@@ -43,7 +43,7 @@ def why_not_atomic(consumer: Consumer) -> str:
 
 def _needs_postgres(consumer: Consumer, setting: str) -> str:
     return (
-        f"{consumer!r} has atomic=True, which needs the postgres back end: {setting} keeps the checkpoint outside the "
+        f"{consumer!r} has atomic=True, which needs the postgres backend: {setting} keeps the checkpoint outside the "
         "database. Use postgres, or remove atomic=True and make the handler idempotent."
     )
 
@@ -70,12 +70,12 @@ def _check_handler(consumer: Consumer) -> Iterator[checks.CheckMessage]:
         signature.bind(None)
     except TypeError as error:
         hint = "A handler takes one argument, the event."
-        # docs: a consumer's handler does not take one argument, or its log's `using=` names no back end
+        # docs: a consumer's handler does not take one argument, or its log's `using=` names no backend
         yield checks.Error(f"{consumer!r} fails at each event: {error}.", hint=hint, id="dref.E151")
 
 
 def _check_backend(consumer: Consumer) -> Iterator[checks.CheckMessage]:
-    """By the settings, so that a test run, which replaces the back end, finds it too."""
+    """By the settings, so that a test run, which replaces the backend, finds it too."""
     using = consumer.log.using
     try:
         known = conf.aliases()
@@ -85,7 +85,7 @@ def _check_backend(consumer: Consumer) -> Iterator[checks.CheckMessage]:
         return
     if configured is None:
         hint = f"using= of its log takes one of: {', '.join(known)}."
-        yield checks.Error(f"{consumer!r} never runs: there is no back end {using!r}.", hint=hint, id="dref.E151")
+        yield checks.Error(f"{consumer!r} never runs: there is no backend {using!r}.", hint=hint, id="dref.E151")
     elif consumer.atomic and kind is MemoryBackend:  # settings for development must not keep `runserver` from starting
         if not conf.is_test_run():
             # docs: a consumer has `atomic=True` on memory, outside tests

@@ -66,7 +66,7 @@ def seek(log: Log[Any], name: str, to: Start | Position | str, *, actor: str = "
 def accept_gap(log: Log[Any], name: str, *, actor: str = "") -> bool:
     """Lets a consumer that has stopped at a gap go on with the oldest event that the log has then.
 
-    If the back end was set back, it goes on from the checkpoint that the back end had then.
+    If the backend was set back, it goes on from the checkpoint that the backend had then.
     """
     stored = _stored(log, name)
 

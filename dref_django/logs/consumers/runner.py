@@ -75,7 +75,7 @@ class _HookFailed(Exception):
 class ConsumerRunner:
     """One consumer in one process, over any number of terms. `call` runs the handler of a consumer that is not atomic.
 
-    Errors of the back end propagate. A result that could not be stored is kept, and the next step stores it first.
+    Errors of the backend propagate. A result that could not be stored is kept, and the next step stores it first.
     """
 
     def __init__(self, consumer: Consumer, call: Callable[[Event[Any]], object] | None = None) -> None:
@@ -121,9 +121,9 @@ class ConsumerRunner:
         return self._go_on(checkpoint)
 
     def look(self) -> Checkpoint | None:
-        """Reads the checkpoint. If the back end has lost events that this runner has seen, that stops the consumer.
+        """Reads the checkpoint. If the backend has lost events that this runner has seen, that stops the consumer.
 
-        A host that is not the holder calls it, too: after the back end has restarted, any host may win the election.
+        A host that is not the holder calls it, too: after the backend has restarted, any host may win the election.
         """
         checkpoint = self._stored.read()
         if self._stored.was_set_back:
@@ -136,7 +136,7 @@ class ConsumerRunner:
         return checkpoint
 
     def settle(self) -> None:
-        """Stores the result of the last try, if the back end was away then."""
+        """Stores the result of the last try, if the backend was away then."""
         if self._unwritten is not None:
             self._stored.change(self._unwritten)
             self.checkpoint = self._stored.get() or self.checkpoint
@@ -188,7 +188,7 @@ class ConsumerRunner:
             return StepResult(StepOutcome.MOVED)
 
         if old is None and self.checkpoint is not None:
-            self._report(logging.WARNING, "restored", "has stored its checkpoint again, which the back end had lost")
+            self._report(logging.WARNING, "restored", "has stored its checkpoint again, which the backend had lost")
         elif died is not None:
             self._report_failure(died, new, f"{INTERRUPTED}, on {died.host}")
         self._token = token
@@ -340,8 +340,8 @@ class ConsumerRunner:
         backend = self._log._bind().backend
         params = backend.params if backend.supports_join else conf.configuration(self._log.using).params
         database = params.database_alias
-        # `joins`: the checkpoint is written in the handler's transaction. That is false only in tests, where the back
-        # end may be unable to join, or a `TestCase` surrounds this transaction; `_try` then stores the result.
+        # `joins`: the checkpoint is written in the handler's transaction. That is false only in tests, where the
+        # backend may be unable to join, or a `TestCase` surrounds this transaction; `_try` then stores the result.
         joins = backend.supports_join and not connections[database].in_atomic_block
         committed = threading.Event()
         try:

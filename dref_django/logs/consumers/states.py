@@ -79,7 +79,7 @@ def states(log: Log[Any]) -> list[ConsumerState]:
 
 
 def declared_states(using: str) -> list[ConsumerState]:
-    """Of all consumers on a back end that this process declares."""
+    """Of all consumers on a backend that this process declares."""
     declared = consumers(using)
     ends = {name: log.info().last for name, log in {each.log.name: each.log for each in declared}.items()}
     return [_state(each.log, each.name, each, ends[each.log.name]) for each in declared]
@@ -154,7 +154,7 @@ def why_at_gap(label: str, checkpoint: Checkpoint, gap: Position) -> str:
     missed = gap.number - position.number
     cause = f"it has missed {counted(missed)}" if missed > 0 else "the log was cleared, has expired or was set back"
     if checkpoint.resume is not None:
-        cause = "the back end was set back, and has lost events"
+        cause = "the backend was set back, and has lost events"
     return (
         f"consumer {label!r} has stopped at a gap after event {position.number}: {cause}. "
         f"`manage.py dref consumers --accept-gap {label}` lets it go on with event {gap.number + 1}"

@@ -45,7 +45,7 @@ class BackupCommand(TransferCommand):
 
 
 class RestoreCommand(TransferCommand):
-    help = "Writes the refs of a backup into a back end of any kind, while the site runs."
+    help = "Writes the refs of a backup into a backend of any kind, while the site runs."
     refused = "Nothing was changed."
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -70,7 +70,7 @@ class RestoreCommand(TransferCommand):
             file = BackupReader(opened)
             if not options["using"] and file.header.alias not in conf.aliases():
                 raise TransferRefused(
-                    f"This project has no back end {file.header.alias!r}. Name the target with --using."
+                    f"This project has no backend {file.header.alias!r}. Name the target with --using."
                 )
             target = backends.get_backend(options["using"] or file.header.alias)
             work = restore.Restore(file, target, self.progress, self.warn)
@@ -90,7 +90,7 @@ class RestoreCommand(TransferCommand):
         except DRefError as error:
             self.warn(f"If the store is still reported as lost, run `manage.py dref accept`. {error}")
         if target.is_process_local:
-            self.warn("The target is the memory back end: the refs end with this process.")
+            self.warn("The target is the memory backend: the refs end with this process.")
 
 
 def _file(text: str) -> Path:

@@ -159,5 +159,5 @@ def _described(attachment: Attachment) -> str:
 def raft_backend(alias: str) -> RaftBackend:
     backend = backends.get_backend(alias)
     if not isinstance(backend, RaftBackend):
-        raise CommandError(f"The back end {alias!r} is {type(backend).__name__}; this command is only for raft.")
+        raise CommandError(f"The backend {alias!r} is {type(backend).__name__}; this command is only for raft.")
     return backend

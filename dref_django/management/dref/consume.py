@@ -48,7 +48,7 @@ class ConsumeCommand(BaseCommand):
         workers = ConsumerWorkers(chosen, drain=options["drain"], stop_within=options["grace"])
         in_use = [backends.get_backend(each.log.using) for each in chosen]
         if any(each.is_process_local for each in in_use) and not conf.is_test_run():
-            self.stderr.write("Warning: on the memory back end, this process sees no events of other processes.")
+            self.stderr.write("Warning: on the memory backend, this process sees no events of other processes.")
         show_log(options["verbosity"])
         run_until_ended([workers])
         busy = workers.busy.copy()

@@ -1,4 +1,4 @@
-"""`manage.py dref status` reports the state of the back ends, `doctor` diagnoses, `accept` ends a report of loss."""
+"""`manage.py dref status` reports the state of the backends, `doctor` diagnoses, `accept` ends a report of loss."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ WORDS: Final = {checks.INFO: "note", checks.WARNING: "warning", checks.ERROR: "e
 
 
 class StatusCommand(BaseCommand):
-    help = "Shows whether each back end is READY or DOWN, with details of its server; exit code 69 when one is down."
+    help = "Shows whether each backend is READY or DOWN, with details of its server; exit code 69 when one is down."
 
     def add_arguments(self, parser: CommandParser) -> None:
         add_json(parser)
@@ -59,7 +59,7 @@ class StatusCommand(BaseCommand):
 
 
 def _states() -> list[tuple[health.Health, dict[str, Any]]]:
-    """The health and the facts of each back end."""
+    """The health and the facts of each backend."""
     try:
         aliases = conf.aliases()
     except ImproperlyConfigured:
@@ -157,9 +157,7 @@ def _findings() -> Iterator[checks.CheckMessage]:
 def _missing_store(alias: str, why: str) -> Iterator[checks.CheckMessage]:
     if comparison.has_had_a_store(backends.get_backend(alias)):
         hint = "Point DATA_DIR at the former folder, or restore a backup. Otherwise the site starts without its values."
-        yield checks.Warning(
-            f"The back end {alias!r} had a store before, but {why}.", hint=hint, id=comparison.CHECK_ID
-        )
+        yield checks.Warning(f"The backend {alias!r} had a store before, but {why}.", hint=hint, id=comparison.CHECK_ID)
 
 
 def _probed(alias: str, shown: list[checks.CheckMessage]) -> Iterator[checks.CheckMessage]:
@@ -199,6 +197,6 @@ class AcceptCommand(BaseCommand):
             return
         ownership.settle(alias)
         extra = {"dref_event": "store_accepted", "dref_alias": alias, "dref_actor": user_name()}
-        logger.warning("dref: a loss was accepted for back end %r by %s", alias, user_name(), extra=extra)
+        logger.warning("dref: a loss was accepted for backend %r by %s", alias, user_name(), extra=extra)
         how = "as it is" if loss.found == loss.expected else f"in place of {label(loss.expected)}"
         self.stdout.write(f"Accepted the store {loss.label} {how}.")

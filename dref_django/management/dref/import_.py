@@ -79,7 +79,7 @@ class ImportCommand(BaseCommand):
 
 
 def _alias(name: str, using: str) -> str:
-    """The back end of the declared ref, unless `--using` names another one than the default."""
+    """The backend of the declared ref, unless `--using` names another one than the default."""
     candidates = [using, *conf.aliases()] if using == conf.DEFAULT_ALIAS else []
     return next((alias for alias in candidates if known_ref(name, alias) is not None), using)
 

@@ -48,7 +48,7 @@ class ScheduleCommand(BaseCommand):
             "--threads",
             type=int,
             default=THREADS,
-            help="functions that may run at the same time for each back end (default: %(default)s)",
+            help="functions that may run at the same time for each backend (default: %(default)s)",
         )
         parser.add_argument(
             "--grace",
@@ -160,13 +160,13 @@ def _declared_names(using: str | None) -> list[str]:
 
 
 def _undeclared(using: str | None) -> list[undeclared.UndeclaredSchedule]:
-    """On the back ends that have schedules, and the default one: another may be down, or belong to another site."""
+    """On the backends that have schedules, and the default one: another may be down, or belong to another site."""
     if using is not None:
         return undeclared.find(using)
     used = {conf.DEFAULT_ALIAS, *(schedule.using for schedule in schedules())}
     found = []
     for alias in sorted(used.intersection(conf.aliases())):
-        with suppress(Unavailable):  # `statuses` has raised it, if the back end has schedules
+        with suppress(Unavailable):  # `statuses` has raised it, if the backend has schedules
             found += undeclared.find(alias)
     return found
 

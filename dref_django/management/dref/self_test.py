@@ -20,7 +20,7 @@ from dref_django.exceptions import DRefError, Unavailable
 from dref_django.streams.stream import Stream
 
 GROUP: Final = "dref.doctor"
-# docs: the back end is memory, and `WEB_CONCURRENCY` names several processes (a note, if unknown)
+# docs: the backend is memory, and `WEB_CONCURRENCY` names several processes (a note, if unknown)
 MEMORY_IN_MANY: Final = "dref.W070"
 CLOCK_SKEW: Final = "dref.W071"  # docs: the server's clock and this host's differ by more than a second
 # docs: a change was written but never heard: a pooler in transaction mode, or a missing right

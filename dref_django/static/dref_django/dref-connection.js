@@ -87,7 +87,7 @@ export function open(page) {
   const isRef = (key) => !isLog(key);
   const onWire = (key) => key.slice(LOG.length);
 
-  /** A server that knows no tickets would read its own back end. One that knows no logs says nothing in a stream. */
+  /** A server that knows no tickets would read its own backend. One that knows no logs says nothing in a stream. */
   function revisionFor(key) {
     if (COLUMN.test(key) || FILTERED.test(key)) return 5;
     return key.startsWith(PART) ? 4 : isLog(key) ? 3 : key.includes(ALIAS) ? 2 : 1;
@@ -96,7 +96,7 @@ export function open(page) {
   /** From where these logs are to be sent. */
   const places = (keys) => Object.fromEntries(keys.map((key) => [onWire(key), logs.request(cursors.get(key))]));
 
-  /** A name of another back end is asked for by its ticket alone. */
+  /** A name of another backend is asked for by its ticket alone. */
   function request(batch) {
     const signed = batch.filter((name) => tickets.has(name)).map((name) => [name, tickets.get(name)]);
     const plain = split(batch.filter((name) => !name.includes(ALIAS)));
@@ -323,7 +323,7 @@ export function open(page) {
         return takeEvents(LOG + message.log, message);
       case "ping":
         send({ type: "pong", ping: message.ping });
-        if (message.stale) unanswered = null; // without its back end the server has no answers
+        if (message.stale) unanswered = null; // without its backend the server has no answers
         return setStatus(unanswered ? status.state : "connected", Boolean(message.stale));
       case "error":
         if (message.rooms) lostRooms(message);

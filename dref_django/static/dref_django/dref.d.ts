@@ -33,13 +33,13 @@ export interface FollowOptions {
   last?: number;
   /** Keep the position for this tab, and go on from it after a reload. A text tells several places in one log apart. */
   remember?: boolean | string;
-  /** What `{% dref_ticket log %}` has written: for a log of another back end, or one that the server does not declare. */
+  /** What `{% dref_ticket log %}` has written: for a log of another backend, or one that the server does not declare. */
   ticket?: string;
 }
 
 export interface Status {
   state: "idle" | "connecting" | "connected" | "reconnecting";
-  /** Values may be old: the server has lost its back end, or has refused something, or a followed log is behind. */
+  /** Values may be old: the server has lost its backend, or has refused something, or a followed log is behind. */
   stale: boolean;
   /** From when on values are current, or from when on they may be old: milliseconds as of `Date.now()`. */
   since: number;
@@ -89,7 +89,7 @@ export function follow<T extends View = View>(
  * Why a call below was refused or could not be answered: `code` is the protocol's word for it, "forbidden", "conflict",
  * "overflow", ... or, from dref.js itself,
  * - "outcome-unknown": the connection broke after it was sent, so the change may have been made or not; it is never sent
- *   again (the protocol has this code, too, for when the back end's connection broke);
+ *   again (the protocol has this code, too, for when the backend's connection broke);
  * - "unavailable": there was no connection within 10 seconds, or only one over Server-Sent Events; it was not sent, and
  *   is not sent later.
  */

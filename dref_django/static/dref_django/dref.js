@@ -18,7 +18,7 @@ const LOG = ALIAS + ALIAS;
 
 const settings = { drefUrl: "/dref/ws/", ...document.querySelector("script[data-dref-url]")?.dataset };
 
-// A name in these is a key: for a ref of another back end, its name, ALIAS and the alias. Each call of `follow` has
+// A name in these is a key: for a ref of another backend, its name, ALIAS and the alias. Each call of `follow` has
 // a key of its own: LOG and a number.
 const items = new Map(); // by name what we hold: { name, text, value, epoch, version, deleted }
 const watchers = new Map(); // by name or "prefix*" the set of callbacks

@@ -1,4 +1,4 @@
-"""The contract of a back end as a test suite, for this project's own back ends and for anybody else's.
+"""The contract of a backend as a test suite, for this project's own backends and for anybody else's.
 
     import pytest
     from dref_django.testing.conformance import BackendConformance
@@ -13,9 +13,9 @@
         pass
 
 `backend` starts on an empty key prefix; one object may serve the whole module, since every test uses names of its own.
-A second fixture, `peer`, may return another back end object on the same data, as another process would have; by default
+A second fixture, `peer`, may return another backend object on the same data, as another process would have; by default
 it is `backend`. Every test of a command runs twice, through `execute` and through `aexecute`. Ordering is tested only
-if the back end declares it (`ordered_notices`, `fifo_waiters`), and so are Append and Take (`supports`). This package
+if the backend declares it (`ordered_notices`, `fifo_waiters`), and so are Append and Take (`supports`). This package
 needs pytest.
 """
 

@@ -1,4 +1,4 @@
-"""Tests `Append`, the command behind logs. Skipped for a back end that does not say that it `supports` it."""
+"""Tests `Append`, the command behind logs. Skipped for a backend that does not say that it `supports` it."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class AppendContract(Contract):
     @pytest.fixture
     def with_append(self, backend: Backend) -> None:
         if not backend.supports(Append):
-            pytest.skip("the back end lacks Append, so it has no logs")
+            pytest.skip("the backend lacks Append, so it has no logs")
 
     @needs_append
     def test_append_numbers_the_record_and_puts_it_first(self, client: Client, name: str) -> None:

@@ -27,7 +27,7 @@ _numbers = itertools.count(1)
 
 
 class Client:
-    """Calls a back end, in the caller's thread or on an event loop of its own."""
+    """Calls a backend, in the caller's thread or on an event loop of its own."""
 
     def __init__(self, backend: Backend, runner: asyncio.Runner | None) -> None:
         self.backend = backend
@@ -69,7 +69,7 @@ class Client:
 
 @contextmanager
 def listening(backend: Backend) -> Iterator[Listener]:
-    """Yields a listener on a connected feed of the back end."""
+    """Yields a listener on a connected feed of the backend."""
     listener = Listener(backend)
     try:
         listener.wait_until_up()
@@ -83,12 +83,12 @@ class Contract:
 
     @pytest.fixture
     def peer(self, backend: Backend) -> Backend:
-        """Another back end object on the same data, as in another process. By default `backend` itself."""
+        """Another backend object on the same data, as in another process. By default `backend` itself."""
         return backend
 
     @pytest.fixture(params=["sync", "async"])
     def client(self, request: pytest.FixtureRequest, backend: Backend) -> Iterator[Client]:
-        """The back end, once through `execute` and once through `aexecute`."""
+        """The backend, once through `execute` and once through `aexecute`."""
         if request.param == "sync":
             yield Client(backend, None)
         else:
@@ -107,5 +107,5 @@ class Contract:
 
     @pytest.fixture
     def names(self, name: str) -> list[str]:
-        """Three names of one group: they may be changed in one batch on every back end."""
+        """Three names of one group: they may be changed in one batch on every backend."""
         return [f"{name}{GROUP_SEPARATOR}{letter}" for letter in "abc"]

@@ -52,7 +52,7 @@ class Listener:
     # --- for tests ----------------------------------------------------------------------------------------------
 
     def subscribe(self, *names: str, prefixes: Collection[str] = ()) -> None:
-        """Returns when the back end has confirmed the subscription."""
+        """Returns when the backend has confirmed the subscription."""
         event_loop.submit(self._feed.subscribe(names, prefixes)).result(PATIENCE)
 
     def unsubscribe(self, *names: str, prefixes: Collection[str] = ()) -> None:
@@ -64,7 +64,7 @@ class Listener:
     def wait_for_version(self, name: str, version: int, *, base: int | None = None) -> list[Notice]:
         """Waits for `version`, and returns the name's notices up to it (only those after `base`, if given).
 
-        If the back end does not order notices, it waits for the whole chain from `base` to `version`, and sorts it.
+        If the backend does not order notices, it waits for the whole chain from `base` to `version`, and sorts it.
         """
 
         def complete() -> bool:

@@ -1,4 +1,4 @@
-"""Tests `Take`, the command behind limits. Skipped for a back end that does not say that it `supports` it."""
+"""Tests `Take`, the command behind limits. Skipped for a backend that does not say that it `supports` it."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class TakeContract(Contract):
     @pytest.fixture
     def with_take(self, backend: Backend) -> None:
         if not backend.supports(Take):
-            pytest.skip("the back end lacks Take, so it has no limits")
+            pytest.skip("the backend lacks Take, so it has no limits")
 
     @needs_take
     def test_take_counts_up_to_the_limit(self, client: Client, name: str) -> None:

@@ -1,4 +1,4 @@
-"""Two back ends on one truth, as two processes have it, shared by a module."""
+"""Two backends on one truth, as two processes have it, shared by a module."""
 
 import secrets
 from collections.abc import Callable, Iterator

@@ -1,4 +1,4 @@
-"""A project's own back end that was written before Append and Take, and one that wraps ours."""
+"""A project's own backend that was written before Append and Take, and one that wraps ours."""
 
 import pytest
 
@@ -58,7 +58,7 @@ class TestEarlier(BackendConformance):
 
     def test_suite_skips_the_later_commands(self, request):
         for fixture in ("with_append", "with_take"):
-            with pytest.raises(pytest.skip.Exception, match="the back end lacks"):
+            with pytest.raises(pytest.skip.Exception, match="the backend lacks"):
                 request.getfixturevalue(fixture)
 
     def test_later_commands_are_refused_with_the_cure(self, client):

@@ -1,4 +1,4 @@
-"""Every back end of this project keeps the contract."""
+"""Every backend of this project keeps the contract."""
 
 import pytest
 

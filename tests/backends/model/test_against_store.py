@@ -1,4 +1,4 @@
-"""Every back end against the store: with `now` given, replies and notices are the store's, number for number.
+"""Every backend against the store: with `now` given, replies and notices are the store's, number for number.
 
 Hypothesis draws commands, batches and steps of time, and shrinks what fails to the shortest story. The stories are the
 same at every run; `DREF_MODEL_EXAMPLES=2000` tells as many, other ones each time.
@@ -63,7 +63,7 @@ MORE = int(os.environ.get("DREF_MODEL_EXAMPLES", "0"))
 
 
 class Lab:
-    """A back end, all that it tells, and marks that keep the names of one story apart from those of the next."""
+    """A backend, all that it tells, and marks that keep the names of one story apart from those of the next."""
 
     def __init__(self, backend: Backend) -> None:
         self.backend = backend
@@ -126,7 +126,7 @@ class Story(RuleBasedStateMachine):
     @precondition(lambda self: self.lab.backend.supports(Take))
     @rule(seed=st.integers(0, 2**32))
     def take(self, seed: int) -> None:
-        """Apart from the story: a back end need not list these entries, nor remember the versions of expired ones."""
+        """Apart from the story: a backend need not list these entries, nor remember the versions of expired ones."""
         dice, store, now, name = Random(seed), Store(), self.now, f"limit.{next(self.lab.marks)}"
         for _ in range(STORM // 3):
             now += rolled_step_between_takes(dice)
@@ -178,12 +178,12 @@ class Story(RuleBasedStateMachine):
 
 
 def promised(replies: list[Reply]) -> list[Reply]:
-    """What is lost has no token to rely on: a back end may or may not remember that of a lease removed long ago."""
+    """What is lost has no token to rely on: a backend may or may not remember that of a lease removed long ago."""
     return [reply._replace(token=0) if reply.status is Status.LOST else reply for reply in replies]
 
 
 def meanings(notices: Sequence[Notice]) -> Iterator[tuple[int, int, int | None, Data | None]]:
-    """What each notice says: how the value travels is the back end's choice."""
+    """What each notice says: how the value travels is the backend's choice."""
     value: Data | None = None
     for notice in notices:
         match notice.patch:

@@ -1,4 +1,4 @@
-"""A PostgreSQL back end with a key prefix of its own, closed at the end."""
+"""A PostgreSQL backend with a key prefix of its own, closed at the end."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Database:
             return cursor.fetchall() if cursor.description is not None else []
 
     def sessions(self) -> int:
-        """How many connections to this database are the back ends' of this test."""
+        """How many connections to this database are the backends' of this test."""
         return len(self._pids() - self._others)
 
     def pass_over_others(self) -> None:
@@ -61,13 +61,13 @@ def database(postgres_tables: str) -> Database:
 
 @pytest.fixture
 def made() -> list[PostgresBackend]:
-    """The back ends of this test."""
+    """The backends of this test."""
     return []
 
 
 @pytest.fixture
 def make_backend(database: Database, made: list[PostgresBackend]) -> Iterator[MakeBackend]:
-    """Makes back ends on that database; keywords are options, but for those of Params."""
+    """Makes backends on that database; keywords are options, but for those of Params."""
     shared_prefix = f"test-{secrets.token_hex(6)}"
 
     def make(
@@ -91,7 +91,7 @@ def backend(make_backend: MakeBackend) -> PostgresBackend:
 
 @pytest.fixture
 def through(database: Database, made: list[PostgresBackend], monkeypatch: pytest.MonkeyPatch) -> Iterator[TcpProxy]:
-    """Back ends of this test go through this proxy."""
+    """Backends of this test go through this proxy."""
     with TcpProxy(database.host, database.port) as proxy:
         monkeypatch.setitem(connections.settings[database.alias], "PORT", str(proxy.port))
         yield proxy

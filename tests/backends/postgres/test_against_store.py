@@ -139,7 +139,7 @@ def legal(batch: Sequence[Command]) -> bool:
 
 
 def listen_in(backend: PostgresBackend, monkeypatch: pytest.MonkeyPatch) -> list[Event]:
-    """The events that the back end announces, afterwards or in the statement of a rare write."""
+    """The events that the backend announces, afterwards or in the statement of a rare write."""
     events: list[Event] = []
 
     def overheard(write, *arguments):

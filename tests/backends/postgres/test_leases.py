@@ -37,7 +37,7 @@ def owner(backend: PostgresBackend, number: int = 1) -> str:
 
 
 class Losses:
-    """What the back end says when its leases have ended by themselves."""
+    """What the backend says when its leases have ended by themselves."""
 
     def __init__(self, backend: PostgresBackend) -> None:
         self.reasons: list[str] = []

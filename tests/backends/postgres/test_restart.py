@@ -31,7 +31,7 @@ def server():
 
 @pytest.fixture
 def sides(server, monkeypatch, request):
-    """The back end of refs without `using=`, and another."""
+    """The backend of refs without `using=`, and another."""
     monkeypatch.setattr(liveness, "PING_TIMEOUT", PATIENCE)
     monkeypatch.setitem(connections.settings, "own", {**connections.settings["pg"], **postgres_alias(server.url)})
     params = Params(key_prefix=request.node.name[:60], timeout=PATIENCE, options={"DATABASE_ALIAS": "own"})

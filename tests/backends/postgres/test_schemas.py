@@ -14,7 +14,7 @@ from tests.support.patience import PATIENCE
 
 @pytest.fixture
 def staging(database, make_backend, monkeypatch):
-    """A back end with the same key prefix in another schema."""
+    """A backend with the same key prefix in another schema."""
     database.sql(f"CREATE SCHEMA staging; SET search_path = staging; {CREATE}")
     alias = {**connections.settings[database.alias], "OPTIONS": {"options": "-c search_path=staging"}}
     monkeypatch.setitem(connections.settings, "staging", alias)

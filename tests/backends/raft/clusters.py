@@ -150,7 +150,7 @@ class Cluster:
 
     @property
     def client(self) -> RaftBackend:
-        """A back end of this process that is no node."""
+        """A backend of this process that is no node."""
         if self._client is None:
             options = self.options(0, ROLE="client")
             self._client = RaftBackend(Params("client", self.prefix, timeout=TIMEOUT, options=options))

@@ -20,7 +20,7 @@ from .rehearsal.timeline import EPOCH, RATE, virtual_time
 SECOND = 1_000_000
 HOUR, DAY = 3600, 86400
 TIMEOUT = 5.0
-"""The back end's default."""
+"""The backend's default."""
 
 
 class Hosts:

@@ -30,7 +30,7 @@ Start = Callable[..., RaftBackend]
 
 @pytest.fixture
 def start(tmp_path: Path) -> Iterator[Start]:
-    """Each back end reaches the one folder by another link, so it has its own attachment, as a process has."""
+    """Each backend reaches the one folder by another link, so it has its own attachment, as a process has."""
     (tmp_path / "data").mkdir()
     numbers = count()
     with ExitStack() as stack:

@@ -1,4 +1,4 @@
-"""A Redis back end with a key prefix of its own, closed at the end."""
+"""A Redis backend with a key prefix of its own, closed at the end."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ MakeBackend: TypeAlias = Callable[..., RedisBackend]
 
 @pytest.fixture
 def make_backend(redis_server: HasUrl) -> Iterator[MakeBackend]:
-    """Makes back ends on the shared server; keywords are options, but for those of Params."""
+    """Makes backends on the shared server; keywords are options, but for those of Params."""
     made: list[RedisBackend] = []
     shared_prefix = f"test-{secrets.token_hex(6)}"
 

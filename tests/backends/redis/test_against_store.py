@@ -52,7 +52,7 @@ STEPS = 400
 
 
 class Events:
-    """Listens to everything a back end publishes."""
+    """Listens to everything a backend publishes."""
 
     def __init__(self, backend: RedisBackend, url: str) -> None:
         connect: Any = redis.Redis.from_url

@@ -42,7 +42,7 @@ def _idle_connections_stay(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Named:
-    """A back end whose connections carry a name of their own, so that the server can count them."""
+    """A backend whose connections carry a name of their own, so that the server can count them."""
 
     def __init__(self, make_backend: MakeBackend, server: HasUrl, **options: Any) -> None:
         self.client_name = f"test-{secrets.token_hex(6)}"

@@ -1,4 +1,4 @@
-"""Where the cache connects, the back end connects: settings as hosted services give them, on a local server."""
+"""Where the cache connects, the backend connects: settings as hosted services give them, on a local server."""
 
 import asyncio
 import shutil

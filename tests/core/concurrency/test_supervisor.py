@@ -98,7 +98,7 @@ def test_listener_that_fails_listens_again_and_health_says_so(monkeypatch):
         request = RequestFactory().get("/")
         assert health.HealthView.as_view()(request).status_code == 200
         assert health.HealthView.as_view(degraded_status=500)(request).status_code == 500
-    wait_until(lambda: not failures("default"), "the failure to end with its back end", PATIENCE)
+    wait_until(lambda: not failures("default"), "the failure to end with its backend", PATIENCE)
 
 
 def test_work_that_the_exit_interrupts_ends_without_an_error(monkeypatch, caplog):

@@ -1,4 +1,4 @@
-"""The register of what happens at a fork, at exit and when a back end is discarded."""
+"""The register of what happens at a fork, at exit and when a backend is discarded."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rows and their refs through the life of a row, in both databases and on every back end."""
+"""Rows and their refs through the life of a row, in both databases and on every backend."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A ref that only the process which rendered the page knows, or that lives in another back end."""
+"""A ref that only the process which rendered the page knows, or that lives in another backend."""
 
 import enum
 import gc

@@ -302,7 +302,7 @@ async def test_ticket_brings_the_back_end_and_the_type(settings, caplog):
             await client.say("follow", logs={NAME: {}, "test.other": {"ticket": ticket}})
             refused = [await client.expect("error", code="invalid-ticket") for _ in range(2)]
             assert {error["logs"][0] for error in refused} == {NAME, "test.other"}
-            assert "on the back end 'fast'" in caplog.text
+            assert "on the backend 'fast'" in caplog.text
         del log
         gc.collect()
         async with Client() as client:

@@ -231,7 +231,7 @@ class Tap:
 
 
 async def test_last_page_that_lets_go_of_a_room_ends_nothing_else() -> None:
-    """`end` says that the back end is out of use, and would cut off every page of the process for good."""
+    """`end` says that the backend is out of use, and would cut off every page of the process for good."""
     tap = Tap()
     tap.members.open(tap)
     async with asyncio.timeout(TIMEOUT):

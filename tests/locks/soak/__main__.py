@@ -1,6 +1,6 @@
 """Runs rounds of faults that no one has run yet.
 
-python -m tests.locks.soak --seconds 600                 on each back end in turn
+python -m tests.locks.soak --seconds 600                 on each backend in turn
 python -m tests.locks.soak --kind redis --seed 17        the same faults again, on one of them
 """
 
@@ -33,7 +33,7 @@ PROGRAM = "from tests.locks.soak.worker import main\nmain()"
 
 
 class Soak:
-    """The workers on one back end, and what they have written down."""
+    """The workers on one backend, and what they have written down."""
 
     def __init__(self, site: Site, directory: Path, seed: int) -> None:
         self.seen: Tally[str] = Tally()
@@ -108,7 +108,7 @@ def soak(kind: str, seconds: float, seed: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--kind", choices=SITES, action="append", help="the back end (default: each)")
+    parser.add_argument("--kind", choices=SITES, action="append", help="the backend (default: each)")
     parser.add_argument("--seed", type=int, default=secrets.randbelow(2**31), help="of the faults (default: random)")
     parser.add_argument("--seconds", type=float, default=600.0, help="in all (default: %(default)g)")
     options = parser.parse_args()

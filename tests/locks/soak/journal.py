@@ -24,7 +24,7 @@ class Journal:
 
 
 class Record:
-    """What was written down about the locks and counters of one back end."""
+    """What was written down about the locks and counters of one backend."""
 
     def __init__(self, journal: Path) -> None:
         self.journal = journal

@@ -46,7 +46,7 @@ class Site:
         return {}
 
     def options(self, place: int) -> dict[str, Any]:
-        """OPTIONS of the back end of one worker."""
+        """OPTIONS of the backend of one worker."""
         return {}
 
     def backend(self, place: int) -> Backend:

@@ -135,7 +135,7 @@ class Round:
 
 
 def insist(do: Callable[[], R]) -> R:
-    """Tries again for as long as the back end is still recovering."""
+    """Tries again for as long as the backend is still recovering."""
     deadline = time.monotonic() + RECOVERY
     while True:
         try:

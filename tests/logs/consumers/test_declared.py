@@ -106,7 +106,7 @@ class TestChecks:
         with installed(make("redis", request)):
             orders.append(1)
             found = dref("consume", "--drain")
-        assert (found.code, "needs the postgres back end" in found.err, bill.tried) == (2, True, [])
+        assert (found.code, "needs the postgres backend" in found.err, bill.tried) == (2, True, [])
 
 
 class TestInTests:

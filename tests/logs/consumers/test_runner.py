@@ -34,7 +34,7 @@ def waiting(log, name="billing"):
 
 
 def die_in_handler(log, token):
-    """Leaves in the back end what a process leaves that is killed in its handler."""
+    """Leaves in the backend what a process leaves that is killed in its handler."""
     backend, copies = backends.get_backend(), []
 
     def call(event):
@@ -286,7 +286,7 @@ class TestBackEndThatWasSetBack:
             [1, 2, 3, 4],
         )
         assert reported(caplog, "stopped")[0] == f"dref: {state(orders).stopped}"
-        assert "the back end was set back" in state(orders).stopped
+        assert "the backend was set back" in state(orders).stopped
         assert (state(orders).stopped.endswith("go on with event 3"), state(orders).lag) == (True, 3)
         assert operations.accept_gap(orders, "billing")
         assert (run(runner, token=4), bill.handled) == (StepOutcome.IDLE, [1, 2, 3, 4, 5, 6, 7])
@@ -313,7 +313,7 @@ class TestBackEndThatWasSetBack:
         assert dref("backup", str(tmp_path / "file")).code == 0
         filled(orders, [3, 4])
         run(runner)
-        clock.advance(60)  # a restore waits until the back end's clock has passed that of the file
+        clock.advance(60)  # a restore waits until the backend's clock has passed that of the file
         assert dref("restore", str(tmp_path / "file"), "--replace").code == 0
         orders.append(5)
         assert (run(runner), bill.handled) == (StepOutcome.IDLE, [1, 2, 3, 4, 5])

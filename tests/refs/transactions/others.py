@@ -1,4 +1,4 @@
-"""Who is outside of a transaction, and what goes to the back end."""
+"""Who is outside of a transaction, and what goes to the backend."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def elsewhere(function: Callable[..., R], *args: Any) -> R:
 
 
 class Calls:
-    """What goes to a back end."""
+    """What goes to a backend."""
 
     def __init__(self, backend: Backend, monkeypatch: pytest.MonkeyPatch) -> None:
         self.sent: list[list[Any]] = []

@@ -1,4 +1,4 @@
-"""`with transaction()`: several refs in one atomic step, on every back end."""
+"""`with transaction()`: several refs in one atomic step, on every backend."""
 
 from __future__ import annotations
 

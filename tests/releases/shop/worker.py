@@ -86,7 +86,7 @@ class Orders:
         return leader_status(get_backend("default"))["refused"]
 
     def join(self):
-        """Waits for the back end, and says from now on which orders it sees."""
+        """Waits for the backend, and says from now on which orders it sees."""
         self.hits.get()
         self.latest.on_change(lambda change: say(f"saw order {change.value.number}"))
         dref_django.start()

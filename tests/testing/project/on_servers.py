@@ -1,4 +1,4 @@
-"""Settings of a project whose tests use a server: the postgres back end, or the one that DREF_TEST_BACKEND names."""
+"""Settings of a project whose tests use a server: the postgres backend, or the one that DREF_TEST_BACKEND names."""
 
 import os
 

@@ -40,7 +40,7 @@ RETRY: Final = 0.05
 
 
 def lacks_node(options: RaftOptions) -> bool:
-    """Whether the first use of the back end would create a node here, and perhaps found a cluster."""
+    """Whether the first use of the backend would create a node here, and perhaps found a cluster."""
     if options.role is ConfiguredRole.CLIENT:
         return False
     try:
@@ -55,7 +55,7 @@ def no_node(options: RaftOptions) -> str:
 
 @contextmanager
 def visiting(backend: RaftBackend) -> Iterator[RaftBackend]:
-    """The back end for a tool: `backend`, or a client of the other hosts if this one has no node yet.
+    """The backend for a tool: `backend`, or a client of the other hosts if this one has no node yet.
 
     Raises `Unavailable` if there are no other hosts either.
     """

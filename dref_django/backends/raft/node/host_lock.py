@@ -17,7 +17,7 @@ from typing import ClassVar, Final, Self
 
 from dref_django.backends.raft.disk.directory import give_to_owner, make_directory
 
-with suppress(ImportError):  # on Windows `manage.py dref` imports this module, and the back end refuses to start
+with suppress(ImportError):  # on Windows `manage.py dref` imports this module, and the backend refuses to start
     import fcntl
 
 LOCK_FILE: Final = "node.lock"

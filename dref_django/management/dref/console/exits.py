@@ -10,7 +10,7 @@ NO: Final = 1
 USAGE: Final = 2
 """The arguments make no sense, or the value does not fit the ref."""
 UNAVAILABLE: Final = 69
-"""The back end cannot be reached. Nothing was changed."""
+"""The backend cannot be reached. Nothing was changed."""
 OUTCOME_UNKNOWN: Final = 70
 """The change may or may not have been applied: check before you repeat it."""
 BUSY: Final = 75

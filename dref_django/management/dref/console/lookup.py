@@ -62,14 +62,14 @@ def why_unknown(
 ) -> str:
     """Says that there is no such name, and what may be meant.
 
-    `declared(alias)` returns the names that this process declares on a back end. `using=None` means all back ends.
+    `declared(alias)` returns the names that this process declares on a backend. `using=None` means all backends.
     """
     subject, known = f"The {kind} {label(name)!r}", set(stored)
     for alias in conf.aliases():
         if using in (None, alias):
             known.update(declared(alias))
         elif name in declared(alias):
-            return f"{subject} is on another back end: add --using {alias}."
+            return f"{subject} is on another backend: add --using {alias}."
     if similar := _similar(label(name), sorted(map(label, known))):
         return f"{subject} {verdict}. Do you mean {' or '.join(map(repr, similar))}?"
     return f"{subject} {verdict}."

@@ -37,7 +37,7 @@ MOST_GRACE: Final = 0.3
 """The largest fraction of a lease between SIGTERM and SIGKILL. With more, a late renewal would end the command."""
 SHORTEST: Final = 1.0
 RETRY: Final = 1.0
-"""Seconds between two attempts of a candidate to reach the back end."""
+"""Seconds between two attempts of a candidate to reach the backend."""
 
 
 class RunCommand(BaseCommand):

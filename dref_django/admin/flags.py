@@ -76,7 +76,7 @@ class Switch:
 
 
 def _switchable(using: str) -> list[Flag]:
-    """Leaves out rules that remain under a name which is no flag's any more."""
+    """Leaves out rules that remain under a name which is not a flag's any more."""
     return [flag for flag in flags_of(using) if known_ref(flag.name, using) is None or _is_declared(flag)]
 
 

@@ -108,7 +108,7 @@ class Restore:
     def _wait_for_clock(self, wait: float, ignore_clock: bool) -> None:
         if not (behind := clocks.wait_until_past(self._target, self._file.footer.highest, wait, self._warn)):
             return
-        problem = f"The target's clock is {behind:,.1f} s behind the backup. For so long {clocks.CONSEQUENCE}."
+        problem = f"The target's clock is {behind:,.1f} s behind the backup. Until it catches up, {clocks.CONSEQUENCE}."
         if not ignore_clock:
             raise TransferRefused(f"{problem} Set the clock right, or add --wait {behind + 2:.0f}, or --ignore-clock.")
         self._warn(problem)
@@ -247,4 +247,4 @@ class Restore:
 
     def _execute(self, batch: Iterable[Check | Write | Delete]) -> None:
         if any(reply.status is not Status.APPLIED for reply in self._target.execute(list(batch))):
-            raise Conflict("Another restore has started meanwhile, or the store has lost its data.")
+            raise Conflict("Another restore has started in the meantime, or the store has lost its data.")

@@ -55,7 +55,7 @@ def key_text(key: Any) -> str:
         return ""
     if not hasattr(key, "pk"):
         raise InvalidValue(
-            "the key of a limit is a text, an integer, a UUID, an IP address, a user, a row or a tuple of these, "
+            "the key of a limit is a string, an integer, a UUID, an IP address, a user, a row or a tuple of these, "
             f"not a {type(key).__name__}"
         )
     if key.pk is None:

@@ -212,7 +212,7 @@ class Limit(Named):
     def _too_late(self, backend: Backend, verdict: Verdict, patience: float) -> LimitTimeout:
         why = f"it refuses for {verdict.retry_after:.3f} s"
         if verdict.unavailable:
-            why = outages_of(backend).trouble() or "the backend was away"
+            why = outages_of(backend).trouble() or "the backend was unreachable"
         error = LimitTimeout(f"{self!r} does not allow the call within {patience:g} s: {why}")
         error.retry_after = verdict.retry_after
         return error
@@ -233,13 +233,13 @@ class Limit(Named):
         return found
 
     def _damaged(self) -> WrongKind:
-        return WrongKind(f"{self!r}: what is stored for this key are not the counts of a limit. reset() removes it.")
+        return WrongKind(f"{self!r}: the stored value for this key is not that of a limit. reset() removes it.")
 
 
 def resetting(backend: Backend, limit: str, key: Key) -> Flow[bool]:
     """The recipe of `reset`, which needs no rates."""
     if backend.supports_join and backend.is_joined():  # the row would stay locked, and every `take` of the key wait
-        raise DRefError(f"The limit {limit!r} is no part of a transaction. Call reset() after join_transaction().")
+        raise DRefError(f"The limit {limit!r} is not part of a transaction. Call reset() after join_transaction().")
     name = entry_name(limit, key)
     reply: Reply = yield Delete(name, op=new_idempotency_key())
     refusals_of(backend).forget(name)

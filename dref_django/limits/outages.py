@@ -73,7 +73,7 @@ class Outages:
                 self._stop_asking(name, str(error))
         if is_due:
             logger.error(
-                "dref: the limit %r cannot count, and %s every call meanwhile (%d of all limits so far): %s",
+                "dref: the limit %r cannot count, and %s every call for now (%d of all limits so far): %s",
                 limit,
                 _DONE[choice],
                 self.uncounted,

@@ -70,7 +70,7 @@ def _of_text(text: str) -> tuple[Window, ...]:
 def _of_part(part: str, text: str) -> Window:
     match = _RATE.fullmatch(part)
     if match is None or not (match["times"] or match["unit"]):
-        raise ValueError(f"{text!r} is no rate. {_EXAMPLES}")
+        raise ValueError(f"{text!r} is not a rate. {_EXAMPLES}")
     count, unit = int(match["count"]), match["unit"].lower()
     if match["unit"] == "M":
         raise ValueError(f'{text!r}: "M" may mean minute or month. Write "{count}/minute" or "{count}/30d"')
@@ -79,7 +79,7 @@ def _of_part(part: str, text: str) -> Window:
     units = match["unit"] + (match["more"] or "")
     period = microseconds_of((match["times"] or "1") + (units or "s"))
     if period is None:
-        raise ValueError(f"{text!r}: {units!r} is none of second, minute, hour, day and week. {_EXAMPLES}")
+        raise ValueError(f"{text!r}: {units!r} is not one of second, minute, hour, day or week. {_EXAMPLES}")
     return _checked(text, count, period)
 
 
@@ -89,7 +89,7 @@ def _of_pair(rate: object) -> Window:
             seconds = as_seconds(period)
             if isinstance(seconds, int | float) and abs(seconds) < MAX_PERIOD:
                 return _checked(rate, count, round(seconds * SECOND))
-    raise ValueError(f'a rate is a text such as "5/m", or a count and its seconds such as (5, 60), not {rate!r}')
+    raise ValueError(f'a rate is a string such as "5/m", or a count and its seconds such as (5, 60), not {rate!r}')
 
 
 def _checked(rate: object, count: int, period: int) -> Window:

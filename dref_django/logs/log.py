@@ -137,7 +137,7 @@ class Log(Named, Generic[T]):
     ) -> list[Event[T]]:
         """The events `after` a position, or the `last` so many, or else all; the oldest first, and up to `limit`.
 
-        Raises ValueError for a position of another log, and for text that is no position.
+        Raises ValueError for a position of another log, and for text that is not a position.
         """
         return self._run(self._read(after, last, limit))
 

@@ -68,7 +68,7 @@ def _attempts(binding: Binding) -> Iterator[None]:
     yield from [None] * FEWEST_ATTEMPTS
     while clock() < deadline:
         yield
-    raise Conflict(f"the log {binding.name!r}: other writers were first for {limit:g} s. Nothing was changed.")
+    raise Conflict(f"the log {binding.name!r}: other writers kept it busy for {limit:g} s. Nothing was changed.")
 
 
 def _settle(binding: Binding, key: bytes, time: int, error: OutcomeUnknown) -> Flow[int]:

@@ -284,7 +284,7 @@ def scrape(request: HttpRequest) -> HttpResponse:
 def scrape_with_token(token: str) -> Callable[[HttpRequest], HttpResponse]:
     """Returns a view like `scrape` that answers 401 without the header `Authorization: Bearer <token>`."""
     if not token or not token.strip():
-        raise ImproperlyConfigured("scrape_with_token() needs a token: a text that is not empty.")
+        raise ImproperlyConfigured("scrape_with_token() needs a token: a non-empty string.")
 
     @endpoint
     def view(request: HttpRequest) -> HttpResponse:

@@ -308,7 +308,7 @@ class BufferedCounter(_Integer[None]):
         bound = self._bind()
         if bound.in_transaction():
             raise DRefError(
-                f"{self.name!r} is written after its flush_interval, apart from any transaction. Use on_commit(), or a "
+                f"{self.name!r} is written after its flush_interval, outside any transaction. Use on_commit(), or a "
                 "counter without flush_interval."
             )
         default = self._default

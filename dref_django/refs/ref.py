@@ -380,7 +380,7 @@ class DRef(BaseRef[T]):
             is_joined = unit_of_work.current.get() is None and self._bind().in_transaction()
             if is_joined and wrote.status is not Status.APPLIED:
                 raise Conflict(
-                    f"{self.name!r} was changed by another writer meanwhile; within join_transaction() nothing is "
+                    f"{self.name!r} was changed by another writer; within join_transaction() nothing is "
                     "retried. Roll the transaction back and run it again."
                 )
             return result, wrote

@@ -223,7 +223,7 @@ def _of_decision(types: tuple[type, ...], name: str, default: Any, decision: Dec
 
 def _of_value(types: tuple[type, ...], name: str, default: Any, value: Any) -> FlagResolutionDetails[Any]:
     if value is None:
-        return _failed(default, ErrorCode.FLAG_NOT_FOUND, f"{name!r} is no declared flag, and has no value")
+        return _failed(default, ErrorCode.FLAG_NOT_FOUND, f"{name!r} is not a declared flag, and has no value")
     if isinstance(value, bool):  # a flag that this process has not declared
         return _of_decision(types, name, default, FOR_ALL if value else FOR_NOBODY)
     if type(value) not in types:

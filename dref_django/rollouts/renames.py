@@ -65,5 +65,7 @@ def _rename(old: str, names: set[str]) -> bool:
                     is_named = True
                     flag.rollout.update(renamed)
         except Exception:
-            logger.exception("dref: the group %r was renamed, but rollouts in %r may still name it so", old, alias)
+            logger.exception(
+                "dref: the group %r was renamed, but rollouts in %r may still use the old name", old, alias
+            )
     return is_named

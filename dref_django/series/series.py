@@ -95,7 +95,7 @@ class Series(Named):
         if type(value) is not int or not -LARGEST < value < LARGEST:
             value = checked_number(self.name, value)
         if unit_of_work.current.get() is not None or (backend.supports_join and backend.is_joined()):
-            raise DRefError(f"{self!r} is written apart from any transaction. Use on_commit().add().")
+            raise DRefError(f"{self!r} is written outside any transaction. Use on_commit().add().")
         second = now_of(backend) if at is None else self._second_of(at, backend)
         pending_series.add(backend, self.name, self.resolutions, self._interval, second, (1, value, value, value))
 
@@ -162,7 +162,7 @@ class Series(Named):
     def _apart(self, what: str) -> Backend:
         backend = backends.get_backend(self.using)
         if backend.supports_join and backend.is_joined():
-            raise DRefError(f"{self!r} is written apart from any transaction. Call {what}() after join_transaction().")
+            raise DRefError(f"{self!r} is written outside any transaction. Call {what}() after join_transaction().")
         return backend
 
     def _read(self, query: reading.Query) -> Flow[reading.Reading]:

@@ -33,12 +33,16 @@ def dref_chart(ref: DRef[Any] | Series | str, *more: Any, **options: Any) -> Saf
     first = series_or_same(ref, using)
     if not isinstance(first, Series):
         if any(isinstance(each, Series) for each in more):
-            raise template.TemplateSyntaxError(f"dref_chart draws one ref or several series, but {ref!r} is no series.")
+            raise template.TemplateSyntaxError(
+                f"dref_chart draws one ref or several series, but {ref!r} is not a series."
+            )
         return _ref_chart(first, *more, **options)
     series = [first, *(series_or_same(each, using) for each in more)]
     options.pop("using", None)
     if others := [each for each in series if not isinstance(each, Series)]:
-        raise template.TemplateSyntaxError(f"dref_chart draws one ref or several series: {others[0]!r} is no series.")
+        raise template.TemplateSyntaxError(
+            f"dref_chart draws one ref or several series: {others[0]!r} is not a series."
+        )
     return series_chart(series, options.pop("window", "24h"), options.pop("label", ""), options)
 
 
@@ -50,6 +54,6 @@ def _ref_chart(
     if not _WINDOW.fullmatch(str(window)):
         warn_once(f'the chart of {ref!r} shows a minute: window={window!r} is not like "90s", "5m" or "1d"')
     if unused := [option for option in _OF_SERIES if option in options]:
-        warn_once(f"the chart of {ref!r} ignores {unused[0]}=, since that is no declared series")
+        warn_once(f"the chart of {ref!r} ignores {unused[0]}=, since that is not a declared series")
     own = {"window": window, **({"label": label} if label else {})}
     return shown("dref-chart", ref, field, own, options)

@@ -56,7 +56,7 @@ def _value(given: Any, field: str, options: dict[str, Any], context: Context | N
     found = series_or_same(subject, options.get("using", conf.DEFAULT_ALIAS))
     if not isinstance(found, Series):
         if "window" in options:
-            warn_once(f"dref ignores window=, since {subject!r} is no declared series")
+            warn_once(f"dref ignores window=, since {subject!r} is not a declared series")
         if steps:
             return shown_filtered(given, field, options, context)
         return shown("dref-value", found, field, {}, options, context)

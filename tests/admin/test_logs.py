@@ -160,7 +160,7 @@ def test_a_gap_is_accepted_and_a_wrong_position_refused(superuser, orders, faili
     orders.clear()
     orders.append(3)
     assert "Go on after the gap" in superuser.get(CONSUMER).text
-    assert "is no position" in press(superuser, "seek", position="7\x00", sure="yes")
+    assert "is not a position" in press(superuser, "seek", position="7\x00", sure="yes")
     press(superuser, "accept_gap")
     consume(orders)
     assert (failing[0].handled, LogEntry.objects.count()) == ([3], 1)

@@ -201,7 +201,7 @@ def test_terminal_is_asked_about_an_unknown_name(command, monkeypatch):
     with pytest.raises(CommandError, match="Nothing was changed"):
         call_command("dref", command, "declared.seats", "3", stderr=Terminal())
     call_command("dref", command, "declared.seats", "4", stderr=(asked := Terminal()))
-    assert "Do you mean 'app.declared.seats'? Create it?" in asked.getvalue()
+    assert "Did you mean 'app.declared.seats'? Create it?" in asked.getvalue()
     assert dref("get", "declared.seats").out == "4\n"
 
 

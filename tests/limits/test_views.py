@@ -243,7 +243,7 @@ class TestDefaultNames:
 @pytest.mark.parametrize(
     ("declare", "said"),
     [
-        (lambda: limit(plain), "a rate is a text"),
+        (lambda: limit(plain), "a rate is a string"),
         (limit, "1 to 8 rates"),
         (lambda: limit("5/m", by="IP address"), "by must be one of"),
         (lambda: limit("5/m", methods="PSOT"), "HTTP methods"),

@@ -112,7 +112,7 @@ class TestInMemory:
     @pytest.mark.parametrize("given", ["", "7", "None", "1-zz-00", "-1-0000000000000000-00000000", 7, b"1", "9" * 9000])
     def test_what_is_no_position_is_refused(self, given):
         for method in Log("orders").read, Log("orders").follow:
-            with pytest.raises(ValueError, match=r"is no position\. Pass event\.position"):
+            with pytest.raises(ValueError, match=r"is not a position\. Pass event\.position"):
                 method(after=given)
 
     def test_a_position_of_another_log_is_refused(self):

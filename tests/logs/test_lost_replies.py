@@ -66,6 +66,6 @@ def test_a_lost_reply_to_a_renewal_does_not_put_the_event_in_doubt(backend):
 def test_a_writer_that_never_gets_its_turn_gives_up_and_stores_nothing(backend):
     log = filled(Log("orders"), ["first"])
     backend.before = lambda commands: isinstance(commands[0], Write) and log.append("rival")
-    with pytest.raises(Conflict, match="other writers were first"):
+    with pytest.raises(Conflict, match="other writers kept it busy"):
         log.append("x" * 9000)
     assert set(seen(log.read())) == {"first", "rival"}

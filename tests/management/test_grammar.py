@@ -87,13 +87,13 @@ def test_schedules_are_those_of_all_back_ends_by_default():
 )
 def test_mistyped_name_gets_a_suggestion(command, code, typed):
     outcome = dref(*(word.replace("NAME", typed) for word in command.split()))
-    assert (outcome.code, "Do you mean 'canteen.coupons'" in outcome.err) == (code, True), outcome.err
+    assert (outcome.code, "Did you mean 'canteen.coupons'" in outcome.err) == (code, True), outcome.err
 
 
 @pytest.mark.parametrize("command", ["consume", "consumers --skip"])
 def test_mistyped_consumer_gets_a_suggestion(command):
     outcome = dref(*command.split(), "canteen.coupons:biling")
-    assert (outcome.code, "Do you mean 'canteen.coupons:billing'" in outcome.err) == (exits.USAGE, True)
+    assert (outcome.code, "Did you mean 'canteen.coupons:billing'" in outcome.err) == (exits.USAGE, True)
 
 
 @pytest.mark.parametrize("command", ["get", "log", "series", "limits", "schedules --using default --pause"])

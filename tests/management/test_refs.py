@@ -111,7 +111,7 @@ class TestSet:
         outcome = dref("set", "declared.banner", "true")
         assert outcome.code == 0
         assert anything("declared.banner").get() is True
-        assert "Do you mean 'app.declared.banner'?" in outcome.err
+        assert "Did you mean 'app.declared.banner'?" in outcome.err
         assert dref("add", "declared.seats").out == "1\n"
 
     def test_what_is_no_json_is_code_2(self) -> None:

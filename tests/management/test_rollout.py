@@ -62,7 +62,7 @@ def test_value_of_a_ref_that_is_no_flag_is_kept(is_declared):
     declared = DRef("limit", default=3) if is_declared else None
     assert dref("set", "limit", "42", "--new").code == 0
     outcome = dref("rollout", "limit", "--percent", "5")
-    assert (outcome.code, "is no flag" in outcome.err, dref("get", "limit").out) == (2, True, "42\n")
+    assert (outcome.code, "is not a flag" in outcome.err, dref("get", "limit").out) == (2, True, "42\n")
     assert declared is None or declared.get() == 42
 
 

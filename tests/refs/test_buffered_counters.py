@@ -129,7 +129,7 @@ class TestFlushing:
     def test_no_part_of_a_transaction_but_of_a_commit(self) -> None:
         hits = Counter("hits", flush_interval=NEVER)
         with transaction():
-            with pytest.raises(DRefError, match="apart from any transaction"):
+            with pytest.raises(DRefError, match="outside any transaction"):
                 hits.increment()
 
     def test_back_end_that_leaves_use_is_written_first(self, any_backend: Backend) -> None:

@@ -47,7 +47,7 @@ def test_list_pause_resume_and_run() -> None:
     assert dref("schedules", "--resume", "billing").code == 0
     assert dref("schedules", "--run", "billing").code == 0
     unknown = dref("schedules", "--run", "biling")
-    assert (unknown.code, "Do you mean 'billing'?" in unknown.err) == (2, True)
+    assert (unknown.code, "Did you mean 'billing'?" in unknown.err) == (2, True)
 
 
 @pytest.fixture

@@ -234,7 +234,7 @@ def test_a_joined_transaction_adds_only_at_its_commit():
     with isolate({"BACKEND": "postgres", "OPTIONS": {"DATABASE_ALIAS": "pg"}}):
         with database.atomic("pg"), join_transaction():
             for refused in (revenue.add, revenue.flush, revenue.delete):
-                with pytest.raises(DRefError, match="apart from any transaction"):
+                with pytest.raises(DRefError, match="outside any transaction"):
                     refused()
             revenue.on_commit("pg").add(2)
             assert revenue.total("1h") == 0

@@ -68,9 +68,9 @@ class TestSeries:
             ('revenue kind="pie"', "kind must be"),
             ('revenue of="median"', "of must be"),
             ('revenue window="90d" step="1h"', "2,000 points"),
-            ("revenue visits", "is no series"),
-            ("visits revenue", "is no series"),
-            ("revenue misspelt", "is no series"),
+            ("revenue visits", "is not a series"),
+            ("visits revenue", "is not a series"),
+            ("revenue misspelt", "is not a series"),
         ],
     )
     def test_a_mistake_is_an_error(self, arguments, message):

@@ -155,7 +155,7 @@ def accept(backend: Backend, shown: str | None = None) -> Loss | None:
     if loss is None:
         return None
     if shown not in (None, loss.label):
-        raise Conflict("The store has changed again meanwhile. Nothing was accepted.")
+        raise Conflict("The store has changed again in the meantime. Nothing was accepted.")
     if loss.cause is not Cause.EXCHANGED or find_damage(backend, remembered_tally(loss.found)):
         damage.accept(backend)
     if loss.cause is Cause.EXCHANGED:

@@ -215,7 +215,7 @@ class _Reader:
             except ValueError as error:
                 raise self._wrong(name, f"holds {item!r}: {error}; put commas between several") from None
             if set(host) & set("\"'[]{}/"):
-                raise self._wrong(name, f"holds {item!r}, which is no host; write host1:8082,host2:8082")
+                raise self._wrong(name, f"holds {item!r}, which is not a host; write host1:8082,host2:8082")
             return join_address(host, port)
         raise self._wrong(name, f"must contain only host or host:port, not {item!r}")
 

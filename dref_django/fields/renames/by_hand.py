@@ -48,7 +48,7 @@ def moves(old: str, new: str, group: str | None = None) -> list[tuple[str, Move]
     found = list(dict.fromkeys([*_of_fields(old, new, group), *_of_refs(old, new, group)]))
     if not found:
         raise InvalidName(
-            f"{new!r} is no ref field (shop.Article.views) or declared ref, nor a model or class with one"
+            f"{new!r} is neither a ref field (shop.Article.views), a declared ref, nor a model or class with one"
         )
     used = {
         (field.ref_using, names.namespace(field.owner, alias) + field.pattern.under(field.pattern.label))
@@ -93,7 +93,7 @@ def _of_fields(old: str, new: str, group: str | None) -> Iterator[tuple[str, Mov
             template = names.grouped_pattern(pattern, its_group)
             former = Label(*former.split(".")).fill(template)
         elif stored_label(new) != str(field.pattern.label):
-            raise InvalidName(f"{old!r} is the pattern of one field, but {new!r} is no field")
+            raise InvalidName(f"{old!r} is the pattern of one field, but {new!r} is not a field")
         else:
             former = names.grouped_pattern(former, group or None)
         for alias in aliases:

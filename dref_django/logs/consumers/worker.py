@@ -183,7 +183,7 @@ class ConsumerWorker:
         try:
             self._runner.leave()
         except DRefError as error:
-            text = f"could not store how far it has come, so its last event may be handled again: {error}"
+            text = f"could not store its position, so its last event may be handled again: {error}"
             reports.report(logging.WARNING, "interrupted", self.consumer.label, text)
         finally:
             self._supervisor.recovered()

@@ -26,7 +26,7 @@ from .console.transfer import TransferCommand
 
 class BackupCommand(TransferCommand):
     help = "Saves all refs, fields, histories, rollouts, logs and states of schedules in a file, while the site runs."
-    refused = "No backup was made; an earlier file is as it was."
+    refused = "No backup was made; an earlier file is unchanged."
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("file", type=_file, metavar="FILE", help="replaced only by a complete backup")

@@ -26,7 +26,7 @@ EXIT_WITHIN: Final = 10.0
 
 
 class ConsumeCommand(BaseCommand):
-    help = "Runs the consumers of logs, until it is ended. Run it on any number of hosts: each consumer works on one."
+    help = "Runs the consumers of logs, until it is stopped. Run it on any number of hosts: each consumer works on one."
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("names", nargs="*", metavar="NAME", help="billing, or orders:billing (default: all)")
@@ -35,7 +35,7 @@ class ConsumeCommand(BaseCommand):
             "--grace",
             type=duration_from(0),
             default=STOP_WITHIN,
-            help="seconds that running handlers have to end after SIGTERM (default: %(default)g)",
+            help="seconds to wait for running handlers after SIGTERM (default: %(default)g)",
         )
 
     def handle(self, *args: Any, **options: Any) -> None:

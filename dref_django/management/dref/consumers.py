@@ -31,7 +31,7 @@ NOTHING_TO_DO: Final = {
     "aside": "has set no event aside",
     "retry": "has no such event that waits",
     "discard": "has no such event that waits",
-    "forget": "was changed meanwhile",
+    "forget": "was changed in the meantime",
 }
 """By action: why the exit code is 1."""
 
@@ -42,11 +42,11 @@ class ConsumersCommand(BaseCommand):
     def add_arguments(self, parser: CommandParser) -> None:
         add_prefix(parser)
         do = parser.add_mutually_exclusive_group()
-        do.add_argument("--skip", metavar="NAME", help="set the event aside that fails; NAME is log:consumer")
+        do.add_argument("--skip", metavar="NAME", help="set the failing event aside; NAME is log:consumer")
         do.add_argument("--accept-gap", metavar="NAME", help="let it go on after the events that it has missed")
         do.add_argument("--seek", nargs=2, metavar=("NAME", "TO"), help="move it to oldest, newest or a position")
         do.add_argument("--aside", metavar="NAME", help="print the events that were set aside")
-        do.add_argument("--retry", metavar="NAME", help="try these once more")
+        do.add_argument("--retry", metavar="NAME", help="retry the events that were set aside")
         do.add_argument("--discard", metavar="NAME", help="give these up")
         do.add_argument("--forget", metavar="NAME", help="delete what is stored of one that is no longer declared")
         parser.add_argument("--event", metavar="POSITION", help="--skip, --retry and --discard: only this event")

@@ -37,7 +37,9 @@ class LimitsCommand(BaseCommand):
             key = catalog.typed_key(found[0], key)
         if options["reset"]:
             if key is None:
-                raise CommandError('--reset needs a limit and a key; "" is that of everybody.', returncode=exits.USAGE)
+                raise CommandError(
+                    '--reset needs a limit and a key; the key for everybody is "".', returncode=exits.USAGE
+                )
             if not drive(backend, resetting(backend, check_name(name), key)):  # also one that is made at run time
                 doubt = "" if found else f" {_doubt(name, using)}"
                 raise CommandError(f"The key {key!r} has no counts.{doubt}", returncode=exits.NO)

@@ -208,7 +208,9 @@ class WatchCommand(BaseCommand):
         if is_prefix(given):
             return given + "*"
         if found:
-            self.stderr.write(f"Waiting for a ref called {given!r}. For all that begin so, watch {given + '*'!r}.")
+            self.stderr.write(
+                f"Waiting for a ref called {given!r}. For all names with this prefix, watch {given + '*'!r}."
+            )
         return given
 
     def _line(self, change: Change[Any]) -> str:

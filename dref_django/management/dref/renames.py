@@ -24,9 +24,7 @@ from .console.terminal import show_count
 
 
 class RenameCommand(BaseCommand):
-    help = (
-        "Moves values to the new name of their field, model or class. Without names, lists values that nothing names."
-    )
+    help = "Moves values to the new name of their field, model or class. Without names, lists values that no code uses."
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("old", nargs="?", metavar="OLD", help="as shop.Article.views, shop.Article or shop")

@@ -97,7 +97,7 @@ def _refuse_other_ref(flag: Flag) -> None:
     """A rollout deletes the value that is stored under the flag's name."""
     found = catalog.find(flag.name, using=flag.using)
     if found is not None and found.type not in ("bool", "bool | None"):
-        message = f"{found.label!r} is no flag: its type is {found.type}. Nothing was changed."
+        message = f"{found.label!r} is not a flag: its type is {found.type}. Nothing was changed."
         raise CommandError(message, returncode=exits.USAGE)
 
 

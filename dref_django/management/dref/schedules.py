@@ -41,7 +41,9 @@ OF_RUN: Final = ("planned", "started", "ended", "outcome", "error", "host", "att
 
 
 class ScheduleCommand(BaseCommand):
-    help = "Starts schedules when they are due, until it is ended. Run it on every host: each occurrence starts on one."
+    help = (
+        "Starts schedules when they are due, until it is stopped. Run it on every host: each occurrence starts on one."
+    )
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument(
@@ -54,7 +56,7 @@ class ScheduleCommand(BaseCommand):
             "--grace",
             type=duration_from(0),
             default=STOP_WITHIN,
-            help="seconds that running functions have to end after SIGTERM (default: %(default)g)",
+            help="seconds to wait for running functions after SIGTERM (default: %(default)g)",
         )
 
     def handle(self, *args: Any, **options: Any) -> None:

@@ -386,7 +386,7 @@ class TestOperators:
         trimmed = log.append(0)
         billing(filled(log, [1, 2]))
         for wrong in (trimmed, Log("other").append(1), "end"):
-            with pytest.raises(ValueError, match=r"does not have|another log|no position"):
+            with pytest.raises(ValueError, match=r"does not have|another log|not a position"):
                 operations.seek(log, "billing", wrong)
 
     def test_retry_tries_each_event_once_and_discard_gives_it_up(self, orders):

@@ -138,7 +138,7 @@ class TestCommand:
         assert "declare them in the logs.py of an app" in dref("consume").err
         billing(orders)
         found = dref("consume", "biling")
-        assert (found.code, found.err) == (2, "The consumer 'biling' is not declared. Do you mean 'billing'?")
+        assert (found.code, found.err) == (2, "The consumer 'biling' is not declared. Did you mean 'billing'?")
 
     def test_stored_consumers_that_nobody_declares_are_reported(self, orders, caplog):
         consume(billing(orders, name="invoices"))

@@ -108,7 +108,7 @@ def test_rollout_splits_lists_but_not_the_name_of_a_group():
 def test_rollout_warns_of_an_address_and_of_a_misspelt_name():
     flag = Flag("checkout")
     assert "not e-mail addresses" in dref("rollout", flag.name, "--users", "ann@example.com").err
-    assert "Do you mean 'checkout'?" in dref("rollout", "chekout").err
+    assert "Did you mean 'checkout'?" in dref("rollout", "chekout").err
 
 
 def test_silent_command_says_that_it_is_working(monkeypatch):

@@ -261,7 +261,7 @@ def _leave_log(path: Path) -> None:
 def _create(path: Path, cluster: str, node_id: str) -> None:
     """Creates the file under another name and then links it, so that `path` is never an incomplete file."""
     if _wal(path).exists():
-        raise StorageError(f"{_wal(path)} is there and {path} itself is missing: bring it back. {LOST_DISK}")
+        raise StorageError(f"{_wal(path)} exists, but {path} itself is missing: restore it. {LOST_DISK}")
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     new = path.with_name(f"{path.name}.{secrets.token_hex(4)}.new")
     os.close(os.open(new, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))

@@ -153,7 +153,7 @@ class MemberHealth:
         if is_agreed and (ahead := self._driver.time_ahead()) > 2 * clock.TOLERANCE:
             text = (
                 f"The cluster's time is {_span(ahead)} ahead of its hosts' clocks, and never goes back: schedules "
-                "start early by as much. It is right again after all nodes were stopped together for that long."
+                "start early by as much. To correct it, stop all nodes together for that long."
             )
             found.append((self._node_id, "time", text))
         return found

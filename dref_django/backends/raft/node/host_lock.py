@@ -80,7 +80,7 @@ class HostLock:
         except PermissionError as error:
             raise PermissionError(
                 f"User {os.geteuid()} may not use {error.filename}. Give DATA_DIR to the user of the workers "
-                f"(`chown -R USER {directory}`); processes of root leave it to that user."
+                f"(`chown -R USER {directory}`); processes that run as root do not take it over."
             ) from error
         try:
             give_to_owner(directory)

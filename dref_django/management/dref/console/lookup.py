@@ -71,7 +71,7 @@ def why_unknown(
         elif name in declared(alias):
             return f"{subject} is on another backend: add --using {alias}."
     if similar := _similar(label(name), sorted(map(label, known))):
-        return f"{subject} {verdict}. Do you mean {' or '.join(map(repr, similar))}?"
+        return f"{subject} {verdict}. Did you mean {' or '.join(map(repr, similar))}?"
     return f"{subject} {verdict}."
 
 

@@ -28,7 +28,7 @@ END_TIMEOUT: Final = 5.0
 
 
 class Ended(NamedTuple):
-    """How the command ended. `lost`: the watchdog ended it, as its lease could not be proven any more."""
+    """How the command ended. `lost`: the watchdog ended it, because its lease could no longer be confirmed."""
 
     code: int
     lost: bool

@@ -45,13 +45,15 @@ class RunCommand(BaseCommand):
 
     def add_arguments(self, parser: CommandParser) -> None:
         what = parser.add_mutually_exclusive_group(required=True)
-        what.add_argument("--lock", metavar="NAME", help="hold this lock meanwhile; end with 75 when it is not free")
+        what.add_argument(
+            "--lock", metavar="NAME", help="hold this lock while it runs; exit with 75 when it is not free"
+        )
         what.add_argument("--leader", metavar="NAME", help="wait to be elected; after a lost lease wait again")
         parser.add_argument(
             "--ttl",
             type=duration_from(SHORTEST),
             default=TTL,
-            help="the lease in seconds (default: %(default)g): others wait so long when this host dies",
+            help="the lease in seconds (default: %(default)g): how long others wait when this host dies",
         )
         parser.add_argument(
             "--timeout",
@@ -63,7 +65,9 @@ class RunCommand(BaseCommand):
             type=duration_from(0),
             help=f"seconds between SIGTERM and SIGKILL (default: {GRACE:g}, and at most {MOST_GRACE:g} of the lease)",
         )
-        parser.add_argument("--at-least", type=duration_from(0), default=0.0, help="keep the lock for so many seconds")
+        parser.add_argument(
+            "--at-least", type=duration_from(0), default=0.0, help="keep the lock for this many seconds"
+        )
         add_using(parser)
         parser.add_argument("command", nargs=argparse.REMAINDER, help="-- COMMAND [ARGUMENT ...]")
 
@@ -71,7 +75,9 @@ class RunCommand(BaseCommand):
         require_posix("manage.py dref run", "`lock` or `Election` in the program itself")
         command = options["command"][1:] if options["command"][:1] == ["--"] else options["command"]
         if not command:
-            raise CommandError("There is no command: manage.py dref run --lock NAME -- COMMAND", returncode=exits.USAGE)
+            raise CommandError(
+                "No command was given. Usage: manage.py dref run --lock NAME -- COMMAND", returncode=exits.USAGE
+            )
         if options["at_least"] and options["lock"] is None:
             raise CommandError("--at-least works with --lock only.", returncode=exits.USAGE)
         ttl, timeout, using = options["ttl"], options["timeout"], options["using"]
@@ -121,7 +127,7 @@ class RunCommand(BaseCommand):
             self.stderr.write(f"{command}: {os.strerror(ended.error)}")
             return exits.NOT_FOUND if ended.error == errno.ENOENT else exits.NOT_EXECUTABLE
         if ended.lost:
-            self.stderr.write(f"{command} was ended, as its lease could not be proven any more.")
+            self.stderr.write(f"{command} was ended, because its lease could no longer be confirmed.")
             return exits.LOST
         return ended.code
 

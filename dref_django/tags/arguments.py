@@ -24,7 +24,7 @@ from dref_django.refs.internal import choices_of
 from dref_django.series.series import Series
 from dref_django.tracking import columns
 
-from .columns import Column, column_at, column_name, column_of_no_row, refusal
+from .columns import Column, column_at, column_name, column_of_no_row, model_of, refusal
 
 logger = logging.getLogger("dref_django")
 
@@ -91,7 +91,7 @@ class RefArgument:
         if self._owner is not None:
             with suppress(VariableDoesNotExist):
                 owner = self._owner.resolve(context)
-        if owner is None and (column := self._behind_empty_relation(context)) is not None:
+        if not isinstance(owner, Model | BaseRef) and (column := self._of_missing_row(context, owner)) is not None:
             return column
         if owner is None or isinstance(owner, BaseRef):
             return self._bare.resolve(context)
@@ -103,12 +103,17 @@ class RefArgument:
             self._check_name_in_row(owner, found)
         return found
 
-    def _behind_empty_relation(self, context: Context) -> Column | None:
-        """Without this, the text of a filter such as `default` would be taken for a name."""
-        if len(self._path) > 1:
-            *before, relation = self._path
+    def _of_missing_row(self, context: Context, owner: object) -> Column | None:
+        """For an empty relation, or a guest. The text of a filter such as `default` would be taken for a name."""
+        if (model := model_of(owner)) is not None:
+            return column_of_no_row(model, [], self._last)
+        if not isinstance(owner, str | None):  # a missing reverse one-to-one resolves to an empty text
+            return None
+        # Go back along the path to the last row that exists.
+        for end in range(len(self._path) - 1, 0, -1):
             with suppress(VariableDoesNotExist):
-                return column_of_no_row(Variable(".".join(before)).resolve(context), relation, self._last)
+                if (model := model_of(Variable(".".join(self._path[:end])).resolve(context))) is not None:
+                    return column_of_no_row(model, self._path[end:], self._last)
         return None
 
     def _check_name_in_row(self, row: Model, found: object) -> None:
@@ -131,9 +136,15 @@ class RefArgument:
         if not self._shows_text or not isinstance(found, str) or not found:
             return isinstance(found, _LIVE)
         name = _PLAIN_NAMES.get(next_filter[0])
+        is_whole_name = found is self._expression.var and known_ref(found) is not None
+        if is_whole_name and name is None and next_filter[0] in filters.DJANGOS.values():
+            raise TemplateSyntaxError(
+                f"dref: {self._expression.token}: {next_filter[0].__name__} does not work on a live value. "
+                "Use it in {{ }} inside a dref_block, with both given the ref itself."
+            )
         if found is not self._expression.var or name in ("add", None):  # only a literal is certainly a whole name
             return name in filters.NOT_FOR_TEXT
-        if name in (*filters.NOT_FOR_TEXT, "length", "pluralize", "wordcount", "yesno"):
+        if name in (*filters.NOT_FOR_TEXT, "divisibleby", "length", "pluralize", "wordcount", "yesno"):
             return True
         built = self._applied(found, [next_filter], context)
         if built == found or (known_ref(found) is not None and known_ref(built) is None):

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import partial, partialmethod
 from inspect import getattr_static
 from typing import Any, Final
 
+from django.contrib.auth import get_user_model
 from django.db import models, router
+from django.db.models.fields.related_descriptors import ForwardManyToOneDescriptor, ReverseOneToOneDescriptor
 from django.template import TemplateSyntaxError
 
 from dref_django.backends.recipes import is_in_loop
@@ -86,17 +89,31 @@ def column_at(row: models.Model, attribute: str) -> Column | None:
     return Column(row, live, name, is_label=name != attribute)
 
 
-def column_of_no_row(row: object, relation: str, attribute: str) -> Column | None:
-    """For `row.relation.attribute` where the relation is empty: an empty text, as in `{{ }}`. None if unlisted."""
-    if not isinstance(row, models.Model):
-        return None
-    for field in row._meta.get_fields():
-        if field.name == relation and isinstance(field.related_model, type):
-            column = column_at(field.related_model(), attribute)
-            if column is not None:
-                column.loaded = ""
-            return column
+def model_of(found: object) -> Any:
+    """The model of a row, or that of the user whom a guest stands for; None for anything else."""
+    if isinstance(found, models.Model):
+        return found.__class__
+    if getattr(found, "is_anonymous", None) is True:
+        return get_user_model()
     return None
+
+
+def column_of_no_row(model: Any, relations: Sequence[str], attribute: str) -> Column | None:
+    """For a path that leads to no row: an empty text, as in `{{ }}`. None if the column is not listed."""
+    for relation in relations:
+        accessor = getattr(model, relation, None)
+        if isinstance(accessor, ForwardManyToOneDescriptor):
+            model = accessor.field.related_model
+        elif isinstance(accessor, ReverseOneToOneDescriptor):
+            model = accessor.related.related_model
+        else:
+            return None
+    if not columns.listed_for(model):
+        return None
+    column = column_at(model(), attribute)
+    if column is not None:
+        column.loaded = ""
+    return column
 
 
 def refusal(row: models.Model, attribute: str) -> TemplateSyntaxError:

@@ -25,7 +25,7 @@ from django.utils.timezone import template_localtime  # type: ignore[attr-define
 from dref_django.exceptions import InvalidValue
 from dref_django.live.protocol.json_view import view_of
 
-_DJANGOS: Final = (
+DJANGOS: Final = (
     defaultfilters.register.filters | humanize.register.filters | l10n.register.filters | tz.register.filters
 )
 NOT_FOR_TEXT: Final = frozenset(
@@ -34,7 +34,7 @@ NOT_FOR_TEXT: Final = frozenset(
 _OTHERS: Final = """add addslashes capfirst center cut default default_if_none divisibleby first get_digit join last
 length ljust localize lower phone2numeric pluralize rjust slice slugify stringformat striptags title truncatechars
 truncatewords unlocalize upper wordcount wordwrap yesno"""
-PLAIN: Final[dict[str, Callable[..., Any]]] = {name: _DJANGOS[name] for name in (*NOT_FOR_TEXT, *_OTHERS.split())}
+PLAIN: Final[dict[str, Callable[..., Any]]] = {name: DJANGOS[name] for name in (*NOT_FOR_TEXT, *_OTHERS.split())}
 """The filters whose result is not HTML, and depends on neither the clock nor a database."""
 LABEL: Final = "label"
 """The step that `get_status_display` stands for. Its arguments are the pairs of value and label."""

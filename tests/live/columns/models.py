@@ -43,6 +43,11 @@ class Agent(Row):
     name = models.CharField(max_length=40, default="Ann")
 
 
+class Badge(Row):
+    name = models.CharField(max_length=40, default="Gold")
+    agent = models.OneToOneField(Agent, models.DO_NOTHING)
+
+
 class Ticket(Row):
     title = models.CharField(max_length=200, default="Printer")
     status = models.CharField(max_length=9, default="new", choices=[("new", "Waiting"), ("yes", gettext_lazy("Yes"))])

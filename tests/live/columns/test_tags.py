@@ -4,13 +4,14 @@ import json
 from decimal import Decimal
 
 import pytest
+from django.contrib.auth.models import AnonymousUser, User
 from django.core import checks
 from django.template import TemplateSyntaxError
 from django.utils import translation
 from django.utils.functional import SimpleLazyObject
 
 from dref_django import DRef, track
-from tests.live.columns.models import Agent, Incident, OpenTicket, Page, Ticket
+from tests.live.columns.models import Agent, Badge, Incident, OpenTicket, Page, Ticket
 from tests.live.columns.pages import render
 
 
@@ -141,3 +142,14 @@ def test_check_reports_wrong_names():
     assert "stock" in found[0].hint
     with pytest.raises(TypeError, match="list of column names"):
         track(Ticket, live="stock")
+
+
+@pytest.mark.parametrize("path", ["guest.first_name", "guest.badge.name", "agent.badge.name", "t.agent.badge.name"])
+def test_column_of_a_guest_or_of_a_missing_row_has_a_fixed_text(path, monkeypatch):
+    monkeypatch.setattr("dref_django.tags.columns.get_user_model", lambda: Agent if "badge" in path else User)
+    track(User, live=["first_name"])
+    track(Badge, live=["name"])
+    agent = saved(Agent)
+    Agent.badge.related.set_cached_value(agent, None)  # as select_related() leaves it
+    element = render(f"{{% dref {path}|default:'Nobody' %}}", guest=AnonymousUser(), agent=agent, t=saved(agent=None))
+    assert (element.text, "name" in element.attributes) == ("Nobody", False)

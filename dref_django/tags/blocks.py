@@ -13,7 +13,9 @@ from contextlib import nullcontext
 from typing import Any, Final, NamedTuple
 
 from django import template
+from django.conf import settings
 from django.db.models import Model
+from django.middleware.csrf import get_token
 from django.template import Context
 from django.template.base import FilterExpression, Parser, Token, token_kwargs
 from django.utils.html import format_html
@@ -149,6 +151,8 @@ def _watched(given: object) -> DRef[Any]:
 def _prepare(request: Any) -> None:
     """A tag does not see the response, so it speaks to Django's middleware through the request."""
     request._cache_update_cache = False  # a cached page would answer every refresh with the same rows
+    if settings.CSRF_USE_SESSIONS and hasattr(request, "session"):
+        get_token(request)  # a refresh may bring the page's first form, but cannot store the secret of its token
 
 
 def _rows_of_loops(context: Context) -> Iterator[object]:

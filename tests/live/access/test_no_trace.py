@@ -1,5 +1,7 @@
 """What a page requests by itself changes neither its visitor's session nor their messages."""
 
+import re
+
 import pytest
 from asgiref.sync import sync_to_async
 from channels.generic.websocket import AsyncWebsocketConsumer
@@ -8,6 +10,7 @@ from django.contrib import auth, messages
 from django.contrib.sessions.models import Session
 from django.core.handlers.asgi import ASGIHandler
 from django.http import HttpResponse, HttpResponseRedirect
+from django.template import engines
 from django.test import Client
 from django.urls import path
 
@@ -116,3 +119,17 @@ async def test_own_route_has_the_user_after_a_key_rotation(ann):
     assert await chat.receive_from(TIMEOUT) == f"ann {ann.user.pk}"
     await chat.disconnect(timeout=TIMEOUT)
     assert await stored() == before
+
+
+async def test_form_that_a_refresh_brings_can_be_posted_with_the_csrf_secret_in_the_session(settings):
+    def rows(request):
+        source = '{% load dref %}{% dref_block "test.rows" %}{% if any %}{% csrf_token %}{% endif %}{% enddref_block %}'
+        return HttpResponse(engines["django"].from_string(source).render({"any": "any" in request.GET}, request))
+
+    settings.CSRF_USE_SESSIONS = True
+    settings.ROOT_URLCONF = (path("", rows),)
+    guest = Client(enforce_csrf_checks=True)
+    await sync_to_async(guest.get)("/")
+    refresh = await sync_to_async(guest.get)("/?any", headers={"DRef-Refresh": "a"})
+    (token,) = re.findall('value="(.+?)"', refresh.text)
+    assert (await sync_to_async(guest.post)("/", {"csrfmiddlewaretoken": token})).status_code == 200

@@ -59,5 +59,6 @@ def test_users_of_tenants_are_live_on_their_own_pages_only(postgres_server) -> N
             server.execute("DROP DATABASE live_tenants WITH (FORCE)")
     assert found["holders"] == {name: [name] for name in ("north", "north by token", "south", "south by token")}
     assert found["permitted"] == ["north", "north by token"]
+    assert found["despite a 404"]
     assert found["sessions"] == 2
     assert found["shared schema"] == "public"

@@ -46,7 +46,7 @@ def is_needed() -> bool:
 
 
 def ask(scope: Mapping[str, Any]) -> Visit | None:
-    """None if the middleware answers by itself, as with a redirect or an error. Blocks."""
+    """If a middleware answers by itself, as with a redirect, returns only the tenant, or None. Blocks."""
     request = _Handshake(origin.request_of(scope).scope, BytesIO())
     no_trace.protect(request)
     with tenants.restored(), _rolled_back(request):
@@ -54,6 +54,8 @@ def ask(scope: Mapping[str, Any]) -> Visit | None:
         response = contextvars.Context().run(_serve, request)
     if request.visit is None:
         _report(response.status_code)
+        if (tenant := tenants.tenant_of(request)) is not None:  # the session's user is in this tenant's tables
+            return Visit(None, None, tenant)
     return request.visit
 
 

@@ -12,6 +12,7 @@ MIDDLEWARE = [
     "django.contrib.sessions.middleware.SessionMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",
     "tests.live.access.test_as_rendered.other_sign_ins",
+    "tests.ecosystem.tenants.visits.resolving",
 ]
 LOGGING = {"version": 1, "loggers": {"dref_django": {"level": "ERROR"}}}  # refusals are expected
 ALLOWED_HOSTS = [".example"]

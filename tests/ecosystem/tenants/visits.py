@@ -13,7 +13,7 @@ from django.core.management import call_command
 from django.db import connection
 from django.http import HttpResponse
 from django.template import engines
-from django.urls import path
+from django.urls import path, resolve
 from django_tenants.utils import schema_context, tenant_context
 
 from dref_django.asgi import get_asgi_application
@@ -25,6 +25,17 @@ def page(request):
     if "token" not in request.COOKIES and not request.user.is_authenticated:
         auth.login(request, User.objects.get())
     return HttpResponse(engines["django"].from_string('{% load dref %}{% dref "sales" %}').render({}, request))
+
+
+def resolving(get_response):
+    """As much middleware does. For the path of the websocket that is a 404."""
+
+    def middleware(request):
+        if "resolve" in request.COOKIES:
+            resolve(request.path_info)
+        return get_response(request)
+
+    return middleware
 
 
 urlpatterns = [path("", page)]
@@ -62,7 +73,9 @@ async def table():
         for owner, (_, right) in pages.items()
     }
     await sync_to_async(permit_north)()
+    (host, cookie), right = pages["south"]
     return {
+        "despite a 404": await may_watch(host, f"{cookie}; resolve=1", "sales", right),
         "holders": holders,
         "permitted": [name for name, (visitor, _) in pages.items() if await may_watch(*visitor, "payroll")],
         "shared schema": await sync_to_async(lambda: connection.schema_name)(),

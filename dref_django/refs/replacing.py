@@ -5,6 +5,7 @@ It is only a warning, since tests and programs may mean to replace the attribute
 
 from __future__ import annotations
 
+import sys
 import warnings
 import weakref
 from collections.abc import Callable
@@ -14,10 +15,7 @@ from typing import TYPE_CHECKING, Any
 class ClassAttribute:
     """A ref as the attribute of a class. It has no `__get__`, so reading the attribute costs nothing."""
 
-    _is_in_class = False
-
     def __set_name__(self, owner: type[Any], attribute: str) -> None:
-        self._is_in_class = True
         # Python tells nobody of an assignment to a class. But the replaced ref is freed, unless something else has it.
         finalizer = weakref.finalize(self, _check_class, weakref.ref(owner), attribute)
         finalizer.atexit = False
@@ -36,15 +34,15 @@ class ClassAttribute:
     def _attribute_of(self, instance: object) -> str:
         return next(name for owner in type(instance).__mro__ for name, found in vars(owner).items() if found is self)
 
-    def _only_in_class(self, method: Callable[..., None]) -> Callable[..., None]:
-        """Hides the method until the ref is in a class: an `Enum` makes no member of what has a `__set__`."""
-        if not self._is_in_class:
-            raise AttributeError(f"{self!r} cannot be replaced through an instance. To change its value, call set().")
+    def _unless_for_enum(self, method: Callable[..., None]) -> Callable[..., None]:
+        """Hides the method from the module `enum`, which makes no member of what has a `__set__`."""
+        if sys._getframe(2).f_globals.get("__name__") == "enum":
+            raise AttributeError(method.__name__)
         return method
 
     if not TYPE_CHECKING:  # so that type checkers report the assignment
-        __set__ = property(lambda self: self._only_in_class(self._assign))
-        __delete__ = property(lambda self: self._only_in_class(self._unassign))
+        __set__ = property(lambda self: self._unless_for_enum(self._assign))
+        __delete__ = property(lambda self: self._unless_for_enum(self._unassign))
 
 
 def _check_class(reference: weakref.ref[type[Any]], attribute: str) -> None:

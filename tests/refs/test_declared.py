@@ -7,6 +7,7 @@ import sys
 import threading
 from enum import Enum
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -135,3 +136,14 @@ def test_value_that_no_longer_fits_its_type_says_what_to_do() -> None:
             read()
     plan.set(Plan.SILVER)
     assert plan.get() is Plan.SILVER
+
+
+def test_ref_that_was_put_on_a_class_later_can_be_replaced_on_an_instance():
+    class Service:
+        pass
+
+    Service.calls = Counter("service.calls")
+    service, other = Service(), Counter("service.other")
+    with mock.patch.object(service, "calls", other):
+        assert service.calls is other
+    assert service.calls is Service.calls

@@ -47,6 +47,10 @@ class Edited(NamedTuple):
 class Saved(Staged):
     """Its row has been saved, and the write waits for the commit."""
 
+    def __reduce__(self) -> Any:
+        """Is not pickled: the commit writes the value, and a cached copy of the row would write it again."""
+        return tuple, ()
+
 
 class Restored(Staged):
     """Deserialized into a new instance. A fixture writes it; a snapshot, which stands for an existing row, does not."""

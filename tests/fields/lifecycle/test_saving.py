@@ -317,6 +317,14 @@ class TestCopies:
         article.save()
         assert (article.views.get(), str(article.views)) == (0, "0")
 
+    def test_row_that_is_pickled_before_its_commit_does_not_write_its_value_again(self, articles):
+        with transaction.atomic(articles.db):
+            article = articles.create(title="a", views=50)
+            cached = pickle.dumps(article)
+        article.views.decrement(10)
+        pickle.loads(cached).save()  # noqa: S301
+        assert article.views.get() == 40
+
     def test_pickled_instance_keeps_only_what_was_assigned(self, articles: Articles) -> None:
         articles.create(title="a", views=5)
         article = articles.with_refs("views").get()

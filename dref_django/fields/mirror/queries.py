@@ -11,6 +11,7 @@ from django.db.models.expressions import Col
 from dref_django import backends
 from dref_django.backends import settings as conf
 from dref_django.exceptions import Unavailable
+from dref_django.fields.lifecycle import saving
 
 from .columns import Columns
 from .comparison import Comparison, MirrorSource
@@ -60,7 +61,9 @@ class _CurrentColumn(Col):
 
 
 def _bring_up_to_date(columns: Columns, connection: Any) -> None:
-    backend = backends.get_backend(columns.field.ref_using)
+    using = columns.field.ref_using
+    backend = backends.get_backend(using)
+    name_of = columns.field.pattern.namer(connection.alias)
     source = MirrorSource(columns, [connection.alias])
     comparison = Comparison(backend, source, connection.alias, reset_missing=True)
     # The site would not make these queries, so assertNumQueries() must not count them.
@@ -68,7 +71,9 @@ def _bring_up_to_date(columns: Columns, connection: Any) -> None:
     connection.queries_log = deque(maxlen=log.maxlen)
     try:
         for found in iter(comparison.next_page, None):
-            ColumnWriter(columns).update(connection.alias, found.targets)
+            # A new row's column has its assigned value, which reaches the ref only at the commit.
+            targets = [each for each in found.targets if saving.waiting(using, name_of(each.pk)) is None]
+            ColumnWriter(columns).update(connection.alias, targets)
     except Unavailable:  # a test of an outage: the site's queries would go on, too
         pass
     finally:

@@ -58,6 +58,11 @@ class TestInTheTestsOfAProject:
         Counter(rows[2].score.name).set(20)
         return rows
 
+    def test_new_row_is_found_inside_its_transaction(self, rows):
+        with transaction.atomic():
+            Article.objects.create(score=77)
+            assert Article.objects.filter(score=77).count() == 1
+
     def test_each_query_sees_current_columns(self, rows):
         assert [row.title for row in Article.objects.order_by("-score")] == ["b", "c", "a"]
         rows[0].score.increment(99)

@@ -62,3 +62,8 @@ def test_handle_that_is_not_kept_is_released_with_a_warning(caplog):
     lock("forgotten", ttl=FOR_EVER).acquire()
     with lock("forgotten", timeout=PATIENCE):
         assert any("forgotten" in record.getMessage() for record in caplog.records if record.levelname == "WARNING")
+
+
+def test_lease_lasts_twenty_seconds_by_default(scripted, clock):
+    with lock("a") as held:
+        assert held.remaining() == pytest.approx(18)

@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 from django.db.transaction import atomic
 
-from dref_django import Counter, DRef, transaction
+from dref_django import Counter, DRef, InvalidValue, transaction
 
 pytestmark = pytest.mark.usefixtures("dref_isolated")
 
@@ -55,6 +55,18 @@ def test_on_commit_compares_with_the_value_as_it_was_at_the_call():
         names.on_commit().compare_and_set(seen, ["bob"])
         seen.clear()
     assert names.get() == ["bob"]
+
+
+def test_stored_pickle_is_not_run_by_a_ref_that_has_not_chosen_that_codec(capsys):
+    class Code:
+        def __reduce__(self):
+            return print, ("it ran",)
+
+    DRef("n", default=None, type=object, codec="pickle").set(Code())
+    capsys.readouterr()
+    with pytest.raises(InvalidValue):
+        DRef("n", default="").get()
+    assert capsys.readouterr().out == ""
 
 
 def in_another_thread(function, *arguments):

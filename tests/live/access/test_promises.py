@@ -1,11 +1,17 @@
 """Promises of SECURITY.md about who may open a websocket and who holds a right."""
 
+from contextvars import copy_context
+from types import SimpleNamespace
+
 import pytest
 from django.contrib.auth.models import User
+from django.contrib.sessions.backends.db import SessionStore
 
 from dref_django.asgi import get_asgi_application
+from dref_django.live.access import tenants
 from dref_django.live.access.signed_rights import HeldRights, holder_of, issue
 from dref_django.live.policy import AsRendered
+from dref_django.live.settings import configured
 from tests.live.client import Client, Refused
 
 
@@ -58,3 +64,27 @@ def test_right_is_accepted_with_a_fallback_of_the_secret_key_only(settings):
     assert not rights.valid(User(pk=1), ["test.views"])
     settings.SECRET_KEY_FALLBACKS = [former]
     assert rights.valid(User(pk=1), ["test.views"]) == {"test.views"}
+
+
+def test_policy_is_asked_again_within_a_minute_by_default():
+    assert configured().recheck <= 60
+
+
+def test_right_holds_no_session_key():
+    """It is a time and a signature, and so no longer for a longer key."""
+    rights = [issue("test.views", "default", holder_of(User(pk=1), SessionStore("k" * size))) for size in (32, 320)]
+    assert len(rights[0]) == len(rights[1])
+    assert "k" * 32 not in rights[0]
+
+
+def test_right_of_a_tokens_user_holds_in_their_tenant_only():
+    acme, other = SimpleNamespace(schema_name="acme"), SimpleNamespace(schema_name="other")
+    right = issue("test.views", "default", holder_of(User(pk=1), None, acme))
+
+    def valid_in(tenant):
+        tenants.current.set(tenant)
+        rights = HeldRights(AsRendered(), "default", None)
+        rights.add({"test.views": right})
+        return rights.valid(User(pk=1), ["test.views"])
+
+    assert [copy_context().run(valid_in, tenant) for tenant in (acme, other)] == [{"test.views"}, set()]

@@ -124,8 +124,10 @@ def _read_login(session: Any, user: Any, scope: Mapping[str, Any] | None) -> tup
     key = session_key(session)
     own_tenant = tenants.current.get()
     given = _given_login(session, user)
+    if given and scope is not None and scope["type"] == "websocket":
+        scope = None  # the project's Channels middleware has answered already
     visit = None if scope is None else project_middleware.ask(scope)
-    if visit and visit.user is not None and (given is None or visit.user == user):
+    if visit and _has_user(visit, key) and (given is None or visit.user == user):
         return Login(session_key(visit.session), visit.user, visit.session, scope, visit.tenant), visit.user
     if given:
         return given._replace(tenant=own_tenant), _stored_user(user)
@@ -133,6 +135,16 @@ def _read_login(session: Any, user: Any, scope: Mapping[str, Any] | None) -> tup
     with tenants.entered(tenant):
         stored = _stored_session(key)
         return Login(key, None, stored, None, tenant), _verified_user(stored)
+
+
+def _has_user(visit: project_middleware.Visit, key: str) -> bool:
+    """A sign-out is not stored, so it does not count. `RemoteUserMiddleware` makes one if a proxy omits its header."""
+    if visit.user is None:
+        return False
+    if visit.session is None or SESSION_KEY in visit.session or getattr(visit.user, "is_authenticated", False):
+        return True
+    with tenants.entered(visit.tenant):
+        return not _session_user(key).is_authenticated
 
 
 def _given_login(session: Any, user: Any) -> Login | None:

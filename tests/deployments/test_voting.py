@@ -85,7 +85,10 @@ def test_server_votes_without_a_request(
 REQUEST = """
 from django.core.wsgi import get_wsgi_application
 from django.test import RequestFactory
-get_wsgi_application()(RequestFactory().get("/nothing/").environ, lambda *response: None)
+from dref_django.fields import stop_mirrors
+application = get_wsgi_application()
+stop_mirrors()  # the site has mirrored fields, whose flusher would use the backend
+application(RequestFactory().get("/nothing/").environ, lambda *response: None)
 """
 SAY_THREADS = """
 import atexit, threading

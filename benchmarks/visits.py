@@ -1,4 +1,4 @@
-"""Is the memory of a serving process level over 50,000 visits that each bring a new row, lock and socket?
+"""Does the memory of a serving process level off over 70,000 visits that each bring a new row, lock and socket?
 
 A visit creates a row with a counter field, increments that under a lock of its own, gets a page that shows it, watches
 it over a websocket, and leaves. The ASGI application is called in this process; the values are in Redis.
@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from benchmarks import desk, harness
 
-VISITS: Final = 50_000
+VISITS: Final = 70_000
 STEPS: Final = 10
 AT_ONCE: Final = 8
 HEADERS: Final = [(b"host", b"127.0.0.1"), (b"origin", b"http://127.0.0.1")]

@@ -1,0 +1,47 @@
+"""Callers that wait for a connection of the pool."""
+
+import asyncio
+import time
+
+import pytest
+
+from dref_django.backends.postgres import pool
+from dref_django.core.commands import Read
+from dref_django.exceptions import Unavailable
+from tests.support.patience import PATIENCE
+
+
+class CountingLoop(asyncio.SelectorEventLoop):
+    timers = 0
+
+    def call_at(self, *args, **options):
+        self.timers += 1
+        return super().call_at(*args, **options)
+
+
+def test_a_long_queue_wakes_up_about_once_per_waiter(make_backend, monkeypatch):
+    monkeypatch.setattr(pool, "RECHECK", 0.02)
+    backend, tasks, rounds = make_backend(POOL_SIZE=1), 500, 10
+
+    async def main():
+        loop, place = asyncio.get_running_loop(), await backend.pool.atake(time.monotonic() + PATIENCE)
+        reads = asyncio.gather(*(backend.aexecute([Read("n")], timeout=PATIENCE) for _ in range(tasks)))
+        began = time.monotonic()
+        for _ in range(rounds):
+            await asyncio.sleep(pool.RECHECK)
+        timers, periods = loop.timers, (time.monotonic() - began) / pool.RECHECK
+        backend.pool.give(place)
+        assert len(await reads) == tasks
+        assert timers < tasks + 10 * periods  # 1 + 1/2 + ... + 1/500 waiters wake up per period
+
+    with asyncio.Runner(loop_factory=CountingLoop) as runner:
+        runner.run(main())
+
+
+def test_a_busy_pool_does_not_blame_the_server(make_backend):
+    backend = make_backend(POOL_SIZE=1)
+    place = backend.pool.take(time.monotonic() + PATIENCE)
+    with pytest.raises(Unavailable, match=r"in use \(OPTIONS\['POOL_SIZE'\]\). Nothing was changed") as raised:
+        backend.execute([Read("n")], timeout=0.05)
+    assert "cannot be reached" not in str(raised.value)
+    backend.pool.give(place)

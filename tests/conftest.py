@@ -118,6 +118,16 @@ def postgres_server() -> Iterator[HasUrl]:
 @pytest.fixture(scope="session")
 def postgres_tables(postgres_server: HasUrl) -> Iterator[str]:
     """An alias of DATABASES for a database with our tables that Django's tests do not rename."""
+    yield from _database_with_tables(postgres_server)
+
+
+@pytest.fixture
+def own_postgres_tables(postgres_server: HasUrl) -> Iterator[str]:
+    """The same for one test, so that no connection of an earlier test counts."""
+    yield from _database_with_tables(postgres_server)
+
+
+def _database_with_tables(postgres_server: HasUrl) -> Iterator[str]:
     name = f"dref_tests_{secrets.token_hex(6)}"
     with psycopg.connect(postgres_server.url, autocommit=True) as connection:
         connection.execute(sql.SQL("CREATE DATABASE {}").format(sql.Identifier(name)))

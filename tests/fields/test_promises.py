@@ -83,7 +83,7 @@ def test_key_prefix_of_its_own_keeps_staging_from_the_values_of_production(reque
         assert Article.views.at(pk=7).get() == 5
 
 
-@pytest.mark.django_db(transaction=True, databases="__all__")
+@pytest.mark.django_db(transaction=True, databases=["default", "pg"])
 def test_database_at_another_address_is_degraded_until_it_is_adopted(request, monkeypatch):
     prefix = secrets.token_hex(8)
 

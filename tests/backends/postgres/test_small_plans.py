@@ -42,11 +42,15 @@ def role(database, made, monkeypatch):
 
 
 class TestLimits:
+    @pytest.fixture
+    def postgres_tables(self, own_postgres_tables):
+        return own_postgres_tables
+
     @pytest.mark.parametrize("whose", ["role", "database"])
     def test_limit_counts_as_max_connections_does(self, backend, database, role, whose):
         database.sql(f"ALTER {whose} {role if whose == 'role' else database.alias} CONNECTION LIMIT 20")
-        (message,) = [each for each in backend.check() if each.id == "dref.W032"]
-        assert f"CONNECTION LIMIT of the {whose} allows 20 connections" in message.msg
+        found = {each.id: each.msg for each in backend.check()}
+        assert f"CONNECTION LIMIT of the {whose} allows 20 connections" in found.get("dref.W032", ""), found
         with ExitStack() as site:
             for _ in range(9):
                 site.enter_context(psycopg.connect(database.url, user=role))

@@ -92,6 +92,8 @@ class ColumnWatch:
         self._derived = DerivedValue(name, fanout.backend)
         self._is_for_blocks = Part.named(name).whole.startswith(changed.PREFIX)
         self._shown: object = _UNREAD
+        self._value: object = _UNREAD
+        """Kept only for blocks."""
         self._block = {"version": 0, "cause": 0}
         self._read_after = 0
         """The counter's version before the last read began."""
@@ -133,10 +135,17 @@ class ColumnWatch:
         is_new = shown != self._shown
         self._shown = shown
         if self._is_for_blocks:
+            self._value = value
             return self._change_for_blocks(value, is_new, counted)
         if not is_new:
             return None
         return self._derived.deletion() if row is None else self._derived.loaded(value)
+
+    def reconsider(self) -> RawChange | None:
+        """Returns a change if the last one has turned out to be an echo. It needs no read."""
+        if self._value is _UNREAD:
+            return None
+        return self._change_for_blocks(self._value, False, self._read_after)
 
     def _change_for_blocks(self, value: object, is_new: bool, counted: int) -> RawChange | None:
         """As in `sources/changed.py`. A change is an echo as long as only refreshes have written to the table since."""
@@ -237,8 +246,14 @@ class Rows:
     # --- reading ------------------------------------------------------------------------------------------------
 
     def _note(self, version: int, cause: int) -> None:
+        is_about_echoes = cause <= self.cause
         self.counted = version
         self.cause = cause
+        # The note that a refresh has written a version comes after that version. Pages must hear of it before their
+        # next refresh, and on a slow database the next read comes later.
+        if is_about_echoes:
+            changes = [watch.reconsider() for watches in self.rows.values() for watch in watches]
+            self._fanout.push_round(filter(None, changes), [])
         self._due = min(self._due, time.monotonic())
         self._wake.set()
 
@@ -295,6 +310,13 @@ class _Hints(changed.ChangeSource):
     def __init__(self, rows: Rows, table: Table) -> None:
         super().__init__(changed.PREFIX + table.counter.name, backends.get_backend(table.counter.using))
         self._rows = rows
+
+    def push(self, raw: RawChange) -> None:
+        """Corrects a cause that turns out to be an echo without a pause, in which pages would refresh for it."""
+        super().push(raw)
+        if self._sent is not None and self._cause is not None and self._later.get(self._sent[1]):
+            self._sent = self._newest(self._cause)
+            self.tell(*self._sent)
 
     def tell(self, version: int, cause: int) -> None:
         self._rows.hint(version, cause)

@@ -85,8 +85,12 @@ class ChangeSource:
     def _send_newest(self) -> None:
         self._is_pausing = False
         if self._cause is not None and not self._is_closed:
-            causes = (version for version, is_echo in reversed(self._later.items()) if not is_echo)
-            self._send(next(reversed(self._later), self._cause), next(causes, self._cause))
+            self._send(*self._newest(self._cause))
+
+    def _newest(self, known: int) -> tuple[int, int]:
+        """The newest version, and the newest that is not known to be an echo. `known` precedes all of `_later`."""
+        causes = (version for version, is_echo in reversed(self._later.items()) if not is_echo)
+        return next(reversed(self._later), known), next(causes, known)
 
     def _send(self, version: int, cause: int) -> None:
         if self._sent != (version, cause):

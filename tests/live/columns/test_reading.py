@@ -4,6 +4,7 @@ import asyncio
 import json
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
+from types import SimpleNamespace
 
 import pytest
 from django.db import connections, transaction
@@ -13,6 +14,9 @@ from dref_django import backends, track
 from dref_django.core.hooks import current_request
 from dref_django.live.delivery import column_reader
 from dref_django.live.delivery.fanout import fanout_of
+from dref_django.live.sources.columns import Table
+from dref_django.refs import refresh_writes
+from dref_django.streams.change import RawChange
 from dref_django.testing import isolate
 from tests.live.client import Client
 from tests.live.columns.models import Export, Incident, Page, Seat, Ticket
@@ -233,6 +237,21 @@ async def test_block_hears_only_of_its_own_value():
         assert heard["digest"] == render(BLOCK, t=ticket).attributes["digest"] != block.attributes["digest"]
         assert heard["cause"] == heard["version"]
         assert "yes" not in json.dumps(heard)
+
+
+async def test_cause_that_turns_out_to_be_an_echo_is_corrected_during_the_pause(tickets_changed):
+    """Otherwise two pages that refresh in step take each other's writes for causes, for ever."""
+    told = []
+    hints = column_reader._Hints(
+        SimpleNamespace(hint=lambda *hint: told.append(hint)), Table(Ticket, "", "", tickets_changed)
+    )
+    name = tickets_changed.name
+    hints.push(RawChange(name, 5, 0, 1, False, True, ""))
+    hints._is_pausing = False
+    hints.push(RawChange(name, 6, 5, 2, False, False, ""))
+    hints.push(RawChange(refresh_writes.record_of(name), 7, 0, b"[6]", False, False, ""))
+    hints._is_closed = True
+    assert told == [(5, 5), (6, 6), (6, 5)]
 
 
 async def test_change_by_a_refresh_is_an_echo_until_somebody_else_writes(tickets_changed):

@@ -6,6 +6,7 @@ import threading
 from contextlib import contextmanager
 
 import pytest
+from celery import Celery
 from prometheus_client import CollectorRegistry
 
 from dref_django import schedule
@@ -188,3 +189,24 @@ def test_signals_and_log_lines_surround_each_run(clock, caplog, error):
     assert heard == [("billing", 1, {}), "ran", ("billing", 1, {"seconds": 2.0, "error": error})]
     assert [len(logged(caplog, event)) for event in ("started", "failed" if error else "finished")] == [1, 1]
     assert records.statuses()[0].has_failed is bool(error)
+
+
+def test_a_celery_signature_is_a_sender_though_it_cannot_be_hashed(clock):
+    heard = []
+    app = Celery(set_as_current=False)
+    app.conf.task_always_eager = True
+
+    @app.task
+    def refresh_prices(currency):
+        heard.append(currency)
+
+    def monitor(name, **_):
+        heard.append(name)
+
+    prices = schedule(every=YEAR, name="prices")(refresh_prices.s("EUR"))
+    for signal in (schedule_started, schedule_finished):
+        signal.connect(monitor, sender=prices)
+    with schedulers():
+        records.run_now("prices", "ann")
+        wait_until(lambda: len(heard) == 3, "the run", PATIENCE)
+    assert heard == ["prices", "EUR", "prices"]

@@ -87,6 +87,10 @@ class VirtualDisk:
         if not future.cancelled():
             settle()
 
+    def drop_unfinished(self) -> None:
+        """Before `crash`: nothing of what is under way is written."""
+        self._calls.clear()
+
     def crash(self) -> None:
         """Some of what was under way is written, in order, and nobody hears of it."""
         self._is_lost = True

@@ -26,13 +26,26 @@ READERS = "Magazine", "readers_before", "readers"
 NOTE = "Magazine", "note_before", "note"
 
 
-@pytest.fixture
-def rows(database: str) -> models.QuerySet[Magazine]:
+def create(database: str, count: int) -> models.QuerySet[Magazine]:
     found = Magazine.objects.using(database)
     found.bulk_create(
-        [Magazine(title=str(n), readers_before=n, note_before=f"note {n}" if n % 2 else None) for n in range(2100)]
+        [Magazine(title=str(n), readers_before=n, note_before=f"note {n}" if n % 2 else None) for n in range(count)]
     )
     return found.order_by("pk")
+
+
+@pytest.fixture
+def rows(database: str) -> models.QuerySet[Magazine]:
+    return create(database, 2100)
+
+
+@pytest.fixture(params=["few", pytest.param("many", marks=pytest.mark.trial)])
+def pages_of_rows(request, database, monkeypatch):
+    """Two full pages and part of a third: small ones, or those of the real size."""
+    if request.param == "many":
+        return create(database, 2100)
+    monkeypatch.setattr("dref_django.fields.mirror.columns.PAGE", 4)
+    return create(database, 10)
 
 
 def migrate(database: str, *operations: Any, backwards: bool = False) -> None:
@@ -49,10 +62,10 @@ def refs(rows: models.QuerySet[Magazine]) -> list[tuple[int, str | None]]:
     return [(row.readers.loaded, row.note.loaded) for row in loaded.with_refs()]
 
 
-@pytest.mark.trial
-def test_values_are_carried_over_with_what_both_releases_change_meanwhile(rows: models.QuerySet[Magazine]) -> None:
+def test_values_are_carried_over_with_what_both_releases_change_meanwhile(pages_of_rows) -> None:
+    rows = pages_of_rows
     migrate(rows.db, CopyToRefs(*READERS), CopyToRefs(*NOTE))
-    expected = [(n, f"note {n}" if n % 2 else None) for n in range(2100)]
+    expected = [(n, f"note {n}" if n % 2 else None) for n in range(rows.count())]
     assert refs(rows) == expected
 
     rows.filter(readers_before__lt=3).update(readers_before=F("readers_before") + 10)  # by the old release
@@ -74,15 +87,15 @@ def test_long_copy_shows_progress(rows, capsys):
     assert "2,100 rows of shop.Magazine ..." in capsys.readouterr().err
 
 
-@pytest.mark.trial
-def test_values_are_carried_back(rows: models.QuerySet[Magazine]) -> None:
+def test_values_are_carried_back(pages_of_rows) -> None:
+    rows = pages_of_rows
     migrate(rows.db, CopyToRefs(*READERS))
     migrate(rows.db, FinishCopyToRefs(*READERS))
     rows[5].readers.increment(1000)
     migrate(rows.db, FinishCopyToRefs(*READERS), backwards=True)
     rows[6].readers.increment(1000)
     migrate(rows.db, CopyToRefs(*READERS), backwards=True)
-    assert list(rows.values_list("readers_before", flat=True)) == [*range(5), 1005, 1006, *range(7, 2100)]
+    assert list(rows.values_list("readers_before", flat=True)) == [*range(5), 1005, 1006, *range(7, rows.count())]
     with connections[rows.db].cursor() as cursor:
         columns = connections[rows.db].introspection.get_table_description(cursor, "shop_magazine")
     assert "readers_before_copied" not in {column.name for column in columns}

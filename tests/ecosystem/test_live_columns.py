@@ -2,7 +2,6 @@
 
 import json
 
-import psycopg
 import pytest
 
 from tests.support.processes import run_python
@@ -12,7 +11,6 @@ import os
 os.environ["DJANGO_SETTINGS_MODULE"] = "tests.ecosystem.tenants.live_settings"
 import django
 from django.conf import settings
-settings.DATABASES["default"]["NAME"] = "live_columns"
 settings.ROOT_URLCONF = "tests.ecosystem.tenant_columns"
 django.setup()
 from tests.ecosystem.tenant_columns import main
@@ -58,14 +56,9 @@ print(Group.objects.get().name)
 """
 
 
-@pytest.mark.usefixtures("redis_server")
-def test_page_gets_only_the_row_of_its_own_tenant(postgres_server):
-    with psycopg.connect(postgres_server.url, autocommit=True) as server:
-        server.execute("CREATE DATABASE live_columns")
-        try:
-            found = json.loads(run_python(TENANTS).splitlines()[-1])
-        finally:
-            server.execute("DROP DATABASE live_columns WITH (FORCE)")
+@pytest.mark.usefixtures("redis_server", "tenants_database")
+def test_page_gets_only_the_row_of_its_own_tenant():
+    found = json.loads(run_python(TENANTS).splitlines()[-1])
     assert found["followed"] == {"north": ["north", "north again"], "south": ["south", "south again"]}
     assert found["permitted"] == {name: [f"dref.column:@{name}/auth.user.1.first_name"] for name in ("north", "south")}
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 
-import psycopg
 import pytest
 
 from tests.support.processes import run_python
@@ -49,14 +48,9 @@ main()
 """
 
 
-@pytest.mark.usefixtures("redis_server")
-def test_users_of_tenants_are_live_on_their_own_pages_only(postgres_server) -> None:
-    with psycopg.connect(postgres_server.url, autocommit=True) as server:
-        server.execute("CREATE DATABASE live_tenants")
-        try:
-            found = json.loads(run_python(VISITS).splitlines()[-1])
-        finally:
-            server.execute("DROP DATABASE live_tenants WITH (FORCE)")
+@pytest.mark.usefixtures("redis_server", "tenants_database")
+def test_users_of_tenants_are_live_on_their_own_pages_only() -> None:
+    found = json.loads(run_python(VISITS).splitlines()[-1])
     assert found["holders"] == {name: [name] for name in ("north", "north by token", "south", "south by token")}
     assert found["permitted"] == ["north", "north by token"]
     assert found["despite a 404"]

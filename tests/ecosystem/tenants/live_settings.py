@@ -1,9 +1,11 @@
 """Live pages under django-tenants: each schema has users of its own, and all share the sessions."""
 
+import os
+
 from tests.ecosystem.tenants.settings import *  # noqa: F403
 from tests.ecosystem.tenants.settings import DATABASES, SHARED_APPS
 
-DATABASES["default"]["NAME"] = "live_tenants"
+DATABASES["default"]["NAME"] = os.environ["TENANTS_DATABASE"]
 SHARED_APPS = [*SHARED_APPS, "django.contrib.auth", "django.contrib.sessions"]
 TENANT_APPS = ["django.contrib.contenttypes", "django.contrib.auth", "tests.ecosystem.tenants"]
 INSTALLED_APPS = [*SHARED_APPS, "tests.ecosystem.tenants"]

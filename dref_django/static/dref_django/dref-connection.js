@@ -248,6 +248,7 @@ export function open(page) {
     ...request([...watchers.keys()].filter(isRef).filter(isValid)),
     resume: positions([...items.keys()]),
     logs: places([...cursors.keys()]),
+    batch: true,
   });
 
   /** Gives up a silent connection. */

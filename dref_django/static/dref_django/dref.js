@@ -8,6 +8,7 @@
  *   dref-logs.js         the page's place in the logs that it follows
  *   dref-events.js, dref-rights.js ...   only on pages that need them
  * They import nothing of ours, since only the page knows the addresses of today's files. They are given `core`.
+ * A page that is open during a deploy may load a module of the next release, so those must work with an older `core`.
  * No top-level await: a script that imports this one would then run after DOMContentLoaded.
  */
 

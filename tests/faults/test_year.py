@@ -1,12 +1,15 @@
 """An operator's year. For each event: whether the next deploy fails, what a person must run, and what the site shows.
 
 The site has one article with 41 views, which are mirrored in a column. Each event returns the settings that it changes.
+Fail-overs promote a real replica; `test_failover.py` shows that processes follow one through Sentinel.
 """
 
 import json
 import secrets
 import shutil
+import tempfile
 from contextlib import ExitStack
+from pathlib import Path
 from typing import NamedTuple
 
 import psycopg
@@ -14,11 +17,12 @@ import pytest
 
 from example_project.servers.pgbouncer import PgBouncer
 from tests.backends.identity.site import command, crash, evict
-from tests.fields.site import Site, sqlite
+from tests.fields.site import Site, finish, sqlite
+from tests.releases.stores import unpack
 from tests.settings import postgres_alias
 from tests.support.patience import PATIENCE
-from tests.support.processes import wait_until
-from tests.support.servers import RedisServer
+from tests.support.processes import ROOT, wait_until
+from tests.support.servers import PostgresServer, RedisServer
 
 pytestmark = pytest.mark.trial
 
@@ -31,6 +35,25 @@ from tests.support.patience import PATIENCE
 guard.PATIENCE = PATIENCE
 """
 BEGIN = 'manage("migrate"), Article.objects.create(views=41), manage("dref mirror --once")'
+SERVE = """
+from dref_django.fields import start_mirrors
+start_mirrors()
+Article.objects.create(pk=2, views=900)
+assert Article.views.at(1).get() == 41 and check(timeout=PATIENCE).state == "READY"
+django.db.close_old_connections()  # as at the end of a request
+print("serving", flush=True)
+"""
+DEPLOY_AND_WORK = """
+import dref_django
+assert dref_django.__file__.startswith(%r)
+assert "FAILED" not in (said := manage("migrate") + manage("dref backup before.dref")), said
+for step, views in [(1, 42), (-1, 41)]:
+    assert Article.views.at(1).increment(step) == views
+    manage("dref mirror --once")
+    assert Article.objects.get().views_mirror == views
+Article.objects.create(pk=2, views=900).delete()
+assert (health := check(timeout=PATIENCE)).state == "READY", health
+"""
 DEPLOY_AND_LOOK = """
 def look():
     manage("dref mirror --once")
@@ -57,9 +80,16 @@ class Year(ExitStack):
         super().__init__()
         self.site, self.server, self.request = site, server, request
         self.live = site.folder / "live.db"
+        self.serving = None
+        """A process from before the event. If there is one, it shows the site afterwards."""
 
     def run(self, program, **settings):
         self.site.run(TOOLS + program, **settings)
+
+    def serve(self, **settings):
+        self.serving = self.enter_context(self.site.start(TOOLS + SERVE, **settings))
+        self.callback(self.serving.kill)
+        assert self.serving.stdout.readline() == "serving\n", self.serving.stderr.read()
 
     def store(self, url):
         return {
@@ -81,17 +111,26 @@ class Year(ExitStack):
         shutil.copy(self.live, self.site.folder / name)
         return {"DATABASES": {"default": sqlite(name)}}
 
-    def on_postgres(self):
+    def on_postgres(self, server=None, **settings):
         """Founds the site anew there, and returns the entry of DATABASES with which it has migrated."""
-        url, name = self.request.getfixturevalue("postgres_server").url, f"year_{secrets.token_hex(6)}"
+        url = (server or self.request.getfixturevalue("postgres_server")).url
+        name = f"year_{secrets.token_hex(6)}"
         connection = self.enter_context(psycopg.connect(url, autocommit=True))
         for suffix in ("", "_copy"):
             self.callback(connection.execute, f"DROP DATABASE IF EXISTS {name}{suffix} WITH (FORCE)")
         connection.execute(f"CREATE DATABASE {name}")
         self.sql, direct = connection.execute, postgres_alias(url) | {"NAME": name}
         command(self.server, "FLUSHALL")
-        self.run(BEGIN, DATABASES={"default": direct})
+        self.run(BEGIN, DATABASES={"default": direct}, **settings)
         return direct
+
+    def reset_db_while_serving(self, **settings):
+        direct = self.on_postgres(**settings)
+        settings["DATABASES"] = {"default": direct}
+        self.serve(**settings)
+        self.sql(f"DROP DATABASE {direct['NAME']} WITH (FORCE)")
+        self.sql(f"CREATE DATABASE {direct['NAME']}")
+        self.run('assert "FAILED" not in (said := manage("migrate")), said', **settings)
 
     def lose_row_2(self, **settings):
         """Its value stays in the store, as when the database goes back."""
@@ -127,6 +166,14 @@ def user_is_rotated(year):
     return year.store(year.server.url.replace("//", "//next:secret@"))
 
 
+def upgrade_back_and_up_again(year):
+    earlier = unpack("4bcfc3a2", "package", year.request.getfixturevalue("tmp_path"))  # 0.3.0
+    settings = {"DATABASES": {"default": year.on_postgres(tree=earlier)}}
+    for tree in (ROOT, earlier):
+        year.run(DEPLOY_AND_WORK % str(tree / "dref_django"), tree=tree, **settings)
+    return settings
+
+
 def noeviction_is_set_as_advised(year):
     command(year.server, "CONFIG", "SET", "maxmemory-policy", "volatile-lru")
     year.run("check(timeout=PATIENCE)")
@@ -142,6 +189,10 @@ def sqlite_file_is_deleted(year):
 
 def database_is_flushed(year):
     year.run('Article.objects.create(views=900), manage("flush --no-input")')
+
+
+def reset_db_under_a_running_server(year):
+    year.reset_db_while_serving()
 
 
 def release_folder_is_a_symlink(year):
@@ -167,6 +218,15 @@ def workers_use_a_pooler(year):
     pooler = year.enter_context(PgBouncer(int(direct["PORT"])))
     year.lose_row_2(DATABASES={"default": direct})
     return {"DATABASES": {"default": direct | {"PORT": pooler.port, "DISABLE_SERVER_SIDE_CURSORS": True}}}
+
+
+def workers_use_a_unix_socket(year):
+    folder = year.enter_context(tempfile.TemporaryDirectory(dir="/tmp"))  # a socket's path must be short
+    Path(folder).chmod(0o777)  # for root, the server runs as another user
+    server = year.enter_context(PostgresServer(fsync=False, options={"unix_socket_directories": folder}))
+    direct = year.on_postgres(server)
+    year.lose_row_2(DATABASES={"default": direct})
+    return {"DATABASES": {"default": direct | {"HOST": folder}}}
 
 
 def host_is_spelled_otherwise_and_a_model_renamed(year):
@@ -201,6 +261,10 @@ def volume_of_redis_is_deleted(year):
     crash(year.server)
 
 
+def reset_db_under_a_running_server_drops_the_store_too(year):
+    year.reset_db_while_serving(DREF_BACKENDS={"default": {"BACKEND": "postgres", "TIMEOUT": PATIENCE}})
+
+
 def refs_leave_a_server_that_evicts(year):
     command(year.server, "SET", "cache", "page")
     evict(year.server, "cache")
@@ -215,6 +279,12 @@ def refs_leave_a_server_that_evicts(year):
 def restore_at_a_new_address(year):
     year.lose_row_2()
     return year.database_at("restored.db")
+
+
+def project_folder_is_renamed(year):
+    year.site.folder = year.site.folder.rename(year.site.folder.with_name("renamed"))
+    year.callback(setattr, year.site, "folder", year.live.parent)
+    year.callback(year.site.folder.rename, year.live.parent)
 
 
 def restore_beside_the_old_database_on_postgres(year):
@@ -248,21 +318,26 @@ YEAR = {
     redis_crashes_with_an_append_only_file: NOBODY_ACTS,
     fail_over: NOBODY_ACTS,
     user_is_rotated: NOBODY_ACTS,
+    upgrade_back_and_up_again: NOBODY_ACTS,
     noeviction_is_set_as_advised: NOBODY_ACTS,
     sqlite_file_is_deleted: NOBODY_ACTS,
     database_is_flushed: NOBODY_ACTS,
+    reset_db_under_a_running_server: NOBODY_ACTS,
     release_folder_is_a_symlink: NOBODY_ACTS,
     restore_at_the_same_address: NOBODY_ACTS,
     empty_review_app: NOBODY_ACTS,
     ci_without_redis: NOBODY_ACTS,
     workers_use_a_pooler: NOBODY_ACTS,
+    workers_use_a_unix_socket: NOBODY_ACTS,
     host_is_spelled_otherwise_and_a_model_renamed: NOBODY_ACTS,
     redis_crashes_with_only_a_snapshot: LOSS,
     fail_over_to_a_replica_that_is_behind: LOSS,
     dump_of_production_with_its_own_store: LOSS,
     volume_of_redis_is_deleted: LOSS,
+    reset_db_under_a_running_server_drops_the_store_too: Expected(("accept",)),
     refs_leave_a_server_that_evicts: Expected(("accept",)),
     restore_at_a_new_address: ADOPT._replace(inherited=900),
+    project_folder_is_renamed: ADOPT,
     restore_beside_the_old_database_on_postgres: ADOPT,
     restore_with_adopt_before_the_start: NOBODY_ACTS,
     staging_was_deployed_first: ADOPT,
@@ -297,7 +372,8 @@ def year(founded, request):
 @pytest.mark.parametrize("event", YEAR, ids=lambda event: event.__name__)
 def test_no_deploy_fails_and_no_data_is_wrong_in_silence(year, event):
     expected, settings = YEAR[event], event(year) or {}
-    year.run('Article = globals().get("Article") or Post' + DEPLOY_AND_LOOK % (expected.commands,), **settings)
+    process = year.serving or year.site.start(TOOLS, **settings)
+    finish(process, 'Article = globals().get("Article") or Post' + DEPLOY_AND_LOOK % (expected.commands,))
     seen = json.loads((year.site.folder / "seen.json").read_text())
 
     assert "FAILED" not in seen["deploy"]

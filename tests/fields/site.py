@@ -19,7 +19,7 @@ class Migration(migrations.Migration):
     atomic, dependencies, operations = {}, {}, [{}]
 """
 PROGRAM = """
-import django, io, os
+import django, io, os, sys
 django.setup()
 from django.core.management import CommandError, call_command
 from dref_django import Counter
@@ -62,17 +62,29 @@ class Site:
         text = MIGRATION.format(atomic, [tuple(after.split("."))], operations)
         (self.folder / app / "migrations" / f"{name}.py").write_text(text)
 
+    def start(self, program, tree=ROOT, **settings):
+        """A process on the package in `tree`. After the program it waits for the rest, which `finish` gives it."""
+        configure = f"from django.conf import settings; settings.configure(**{self.settings | settings!r})"
+        return subprocess.Popen(
+            [sys.executable, "-B", "-c", configure + PROGRAM + dedent(program) + "\nexec(sys.stdin.read())"],
+            cwd=self.folder,
+            env={**os.environ, "PYTHONPATH": os.pathsep.join([str(tree), str(ROOT)])},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+        )
+
     def run(self, program, **settings):
         """The program asserts for itself. Returns what it has logged."""
-        configure = f"from django.conf import settings; settings.configure(**{self.settings | settings!r})"
-        done = subprocess.run(
-            [sys.executable, "-B", "-c", configure + PROGRAM + dedent(program)],
-            cwd=self.folder,
-            env={**os.environ, "PYTHONPATH": str(ROOT)},
-            capture_output=True,
-            text=True,
-            timeout=3 * PATIENCE,
-            check=False,
-        )
-        assert done.returncode == 0, done.stderr
-        return done.stderr
+        return finish(self.start(program, **settings))
+
+
+def finish(process, rest=""):
+    with process:
+        try:
+            _, logged = process.communicate(rest, timeout=3 * PATIENCE)
+        finally:
+            process.kill()
+    assert process.returncode == 0, logged
+    return logged

@@ -152,6 +152,41 @@ def test_what_is_left_after_a_loss_is_saved(outcome, healthy):
     assert (folder / "refs.dref.after-loss").exists() == (LOSSES[outcome[0]][1] == "store")
 
 
+@pytest.mark.trial
+def test_a_stock_that_changes_before_the_flusher_looks_leaves_its_former_column_in_the_log(tmp_path):
+    """Row 1 loses two sales and has another. Row 2 loses nothing and has a return. Each has 41, its column 40."""
+    with RedisServer(appendonly=False) as server:
+        site = Site(tmp_path, server.url)
+        site.models("class Item(models.Model):\n    stock = DRefCounterField(mirror=True)")
+        tools = f"""{PATIENT}
+import redis
+def mirrored():
+    manage("dref mirror --once")
+    return list(Item.objects.order_by("pk").values_list("stock", flat=True))
+"""
+        before = f"""
+manage("makemigrations shop"), manage("migrate")
+Item.objects.create(stock=42), Item.objects.create(stock=40), mirrored()
+redis.Redis.from_url({server.url!r}).save()
+Item.stock.at(1).decrement(2)
+assert mirrored() == [40, 40]
+"""
+        assert "is overwritten" not in site.run(tools + before)
+        crash(server)
+        after = """
+Item.stock.at(1).decrement(), Item.stock.at(2).increment()
+assert mirrored() == [41, 41]
+Item.objects.create().stock.set(7)
+for stock in (42, 43):
+    Item.stock.at(1).increment()
+    assert mirrored() == [stock, 41, 7]
+"""
+        lines = [line for line in site.run(tools + after).splitlines() if "is overwritten" in line]
+        assert "shop.Item.stock" in lines[0]
+        assert lines[0].endswith("row 1 had 40, now 41; row 2 had 40, now 41")
+        assert not any("now 43" in line or "row 3" in line for line in lines)  # columns from after the loss
+
+
 def test_restarts_and_deploys_raise_no_alarm(tmp_path):
     with RedisServer(appendonly=True) as server, Workers(tmp_path) as site:
         site.use("redis", {"URL": server.url})

@@ -17,7 +17,7 @@ from dref_django.core.commands import OP_ID_SIZE, RETENTION, Add, Delete, Read, 
 from dref_django.core.names import grouped
 from dref_django.exceptions import DRefError
 
-from .store_id import GROUP, has_id, identify, label
+from .store_id import GROUP, ID, has_id, identify, label
 
 if TYPE_CHECKING:
     from dref_django.backends.base import Backend
@@ -84,6 +84,12 @@ def note(backend: Backend, cause: Cause) -> Cause:
     with suppress(DRefError):  # a full server takes no note; the caller reports the damage all the same
         backend.execute([Write(DAMAGE, int(cause), op=_key())])
     return cause
+
+
+def noticed_at(backend: Backend) -> int:
+    """The version at which the store got its id or its damage was noted. All that it has lost is older."""
+    replies = backend.execute([Read(ID), Read(DAMAGE)])
+    return max((reply.version for reply in replies if reply.data is not None), default=0)
 
 
 def accept(backend: Backend) -> None:

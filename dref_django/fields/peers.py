@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable
-from functools import cache, partial, wraps
+from functools import cache, wraps
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from django.db import models
@@ -19,6 +19,7 @@ from dref_django.backends.recipes import Await, Flow, drive, is_in_loop
 from dref_django.core import event_loop
 from dref_django.core.commands import Data, Read, Reply
 from dref_django.core.concurrency.drivers import run
+from dref_django.core.hooks.methods import unwrapped
 from dref_django.core.process.lifecycle import same_process
 from dref_django.exceptions import DRefError, InvalidName, Unavailable
 from dref_django.refs import unit_of_work
@@ -196,12 +197,11 @@ def _joining(model: Any) -> Callable[..., Any]:
 
 
 def _forgetting(model: Any) -> Callable[..., Any]:
-    own = vars(model).get("refresh_from_db")
+    refresh = unwrapped(model, "refresh_from_db")
 
     @wraps(model.refresh_from_db)
     def refresh_from_db(self: Any, *args: Any, **kwargs: Any) -> Any:
-        refresh = super(model, self).refresh_from_db if own is None else partial(own, self)
-        result = refresh(*args, **kwargs)
+        result = refresh(self, *args, **kwargs)
         # Whichever fields were named: to forget a value costs one read at most.
         if peers := getattr(self._state, "ref_peers", None):
             for shared in list(peers.fields.values()):

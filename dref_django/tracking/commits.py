@@ -14,6 +14,7 @@ from typing import Any, Final
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from dref_django.core.hooks import transaction_end
+from dref_django.core.hooks.methods import unwrapped
 from dref_django.refs.counter import Counter
 
 from . import announcer
@@ -28,7 +29,7 @@ _saving: Final = _Saving()
 _wrapped: Final[weakref.WeakSet[type]] = weakref.WeakSet()
 
 
-def announce(counter: Counter, *, may_block: bool = True) -> None:
+def _announce_when_saved(counter: Counter, *, may_block: bool = True) -> None:
     """Raises the counter now, or at the end of the save that is under way."""
     if _saving.owed is not None and may_block:
         _saving.owed.append(counter)
@@ -41,7 +42,7 @@ def announce_after_saves(model: Any) -> None:
     if not _wrapped.isdisjoint(model.__mro__):
         return
     _wrapped.add(model)
-    own = vars(model).get("save_base")
+    save = unwrapped(model, "save_base")
 
     @wraps(model.save_base)
     def save_base(self: Any, *args: Any, **kwargs: Any) -> Any:
@@ -49,13 +50,11 @@ def announce_after_saves(model: Any) -> None:
         owed: list[Counter] = []
         try:
             _saving.owed = owed
-            if own is not None:
-                return own(self, *args, **kwargs)
-            return super(model, self).save_base(*args, **kwargs)
+            return save(self, *args, **kwargs)
         finally:
             _saving.owed = outer
             for counter in owed:
-                announce(counter)
+                _announce_when_saved(counter)
 
     model.save_base = save_base
 
@@ -72,7 +71,7 @@ class _Change:
 
     def ended(self, may_block: bool) -> None:
         if self.is_committed:
-            announce(self.counter, may_block=may_block)
+            _announce_when_saved(self.counter, may_block=may_block)
 
 
 @dataclass
@@ -80,12 +79,12 @@ class _Announcement:
     counter: Counter
 
     def __call__(self) -> None:
-        announce(self.counter)
+        _announce_when_saved(self.counter)
 
 
 def announce_at_commit(counter: Counter, connection: BaseDatabaseWrapper) -> None:
     if not connection.in_atomic_block and connection.get_autocommit():
-        announce(counter)
+        _announce_when_saved(counter)
     elif not connection.in_atomic_block or not connection.commit_on_exit:  # the project calls commit() itself
         transaction_end.after_manual_commit(connection, _Announcement(counter))
     elif connection not in transaction_end.open_transactions():  # in a TestCase, for `captureOnCommitCallbacks`

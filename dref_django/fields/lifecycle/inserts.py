@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from django.db import connections, models, transaction
 
+from dref_django.core.hooks.methods import unwrapped
 from dref_django.core.hooks.transaction_end import open_transactions
 from dref_django.fields import row_state
 from dref_django.fields.row_state import Staged
@@ -47,22 +48,12 @@ def _may_roll_back(alias: str) -> bool:
     return connections[alias] in open_transactions()
 
 
-def _replaced(model: Any, name: str) -> Callable[..., Any]:
-    """Returns the method that the model would have without our wrapper."""
-    own: Callable[..., Any] | None = vars(model).get(name)
-
-    def inherited(self: Any, *args: Any, **kwargs: Any) -> Any:
-        return getattr(super(model, self), name)(*args, **kwargs)
-
-    return own or inherited
-
-
 def _saving(model: Any) -> Callable[..., Any]:
     """Puts the statement and the row's assigned values into one transaction.
 
     It is not put around `save()`, because receivers of `post_save` rely on a committed row outside `atomic()`.
     """
-    save_table = _replaced(model, "_save_table")
+    save_table = unwrapped(model, "_save_table")
 
     def wrapper(
         self: Any,
@@ -111,7 +102,7 @@ def _as_saved(row: models.Model, using: str) -> Iterator[None]:
 
 
 def _inserting(model: Any) -> Callable[..., Any]:
-    do_insert = _replaced(model, "_do_insert")
+    do_insert = unwrapped(model, "_do_insert")
 
     def wrapper(
         self: Any, manager: Any, using: str, fields: Any, returning_fields: Any, raw: bool, *args: Any, **kwargs: Any

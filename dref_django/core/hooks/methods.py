@@ -1,0 +1,19 @@
+"""For a wrapper that replaces a method on one class, such as a project's model."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+
+def unwrapped(cls: Any, name: str) -> Callable[..., Any]:
+    """Returns the method that the class has before it gets the wrapper.
+
+    An inherited one is looked up at each call: it depends on the instance's class, and another package may patch it.
+    """
+    own: Callable[..., Any] | None = vars(cls).get(name)
+
+    def inherited(self: Any, *args: Any, **kwargs: Any) -> Any:
+        return getattr(super(cls, self), name)(*args, **kwargs)
+
+    return own or inherited

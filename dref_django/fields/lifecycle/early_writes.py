@@ -8,74 +8,66 @@ from __future__ import annotations
 
 import uuid
 import weakref
-from collections import OrderedDict
 from collections.abc import Iterable
-from enum import Enum, auto
+from enum import IntEnum, auto
 from typing import Any, Final
 
 from dref_django.backends.base import Backend
 from dref_django.core.commands import Add, Delete, Reply, Status, Write
 
-NAMES: Final = 50_000
-"""Names that are remembered per backend; the oldest are dropped first."""
+from .name_marks import NameMarks
+
 FRESH: Final = 3600.0
 """Seconds for which another process's value waits for its row, as long as `dref prune` spares it."""
 
 
-class Seen(Enum):
+class Seen(IntEnum):
     EARLY = auto()
     """`at()` has written the value, and no row is known."""
     ROW = auto()
     FLUSHED = auto()
 
 
-_seen: weakref.WeakKeyDictionary[Backend, OrderedDict[int, Seen]] = weakref.WeakKeyDictionary()
-"""By the hash of the name, which takes less memory."""
+_seen: weakref.WeakKeyDictionary[Backend, NameMarks] = weakref.WeakKeyDictionary()
 
 
-def _names(backend: Backend) -> OrderedDict[int, Seen]:
-    return _seen.get(backend) or _seen.setdefault(backend, OrderedDict())
-
-
-def _note(backend: Backend, name: str, seen: Seen) -> None:
-    names = _names(backend)
-    names[hash(name)] = seen
-    if len(names) > NAMES:
-        names.popitem(last=False)
+def _names(backend: Backend) -> NameMarks:
+    return _seen.get(backend) or _seen.setdefault(backend, NameMarks())
 
 
 def note_rows(backend: Backend, names: Iterable[str]) -> None:
+    marks = _names(backend)
     for name in names:
-        _note(backend, name, Seen.ROW)
+        marks.set(name, Seen.ROW)
 
 
 def note_write(backend: Backend, command: Write | Add | Delete, reply: Reply) -> None:
     """For a change through `at()`. A sum that includes an earlier value says nothing about whose that was."""
     is_whole = not isinstance(command, Add) or reply.data == command.initial + command.amount
-    if is_whole and reply.status is Status.APPLIED and _names(backend).get(hash(command.name)) is not Seen.ROW:
-        _note(backend, command.name, Seen.EARLY)
+    if is_whole and reply.status is Status.APPLIED and _names(backend).get(command.name) != Seen.ROW:
+        _names(backend).set(command.name, Seen.EARLY)
 
 
 def forget(backend: Backend, name: str) -> None:
-    _names(backend).pop(hash(name), None)
+    _names(backend).forget(name)
 
 
 def note_flush(**signal: object) -> None:
     """Receives `post_migrate`, which `flush` sends without a plan."""
     if "plan" not in signal:
         for names in list(_seen.values()):
-            names.update(dict.fromkeys(list(names), Seen.FLUSHED))
+            names.set_all(Seen.FLUSHED)
 
 
 def is_own(backend: Backend, name: str) -> bool:
     """Whether this process has written the value, and knows of no row for it."""
-    return _names(backend).get(hash(name)) is Seen.EARLY
+    return _names(backend).get(name) == Seen.EARLY
 
 
 def is_early(backend: Backend, name: str, pk: Any, version: int, *, is_fixture: bool) -> bool:
     """Whether the stored value was meant for the row that is being inserted. A version is the time of a change."""
-    if (seen := _names(backend).get(hash(name))) is not None:
-        return seen is Seen.EARLY
+    if (seen := _names(backend).get(name)) is not None:
+        return seen == Seen.EARLY
     now = backend.clock.timestamp()
     return not is_fixture and _is_random(pk) and now - version < FRESH * 1e6
 

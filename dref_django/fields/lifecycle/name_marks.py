@@ -1,0 +1,68 @@
+"""Remembers a mark for each of the latest names, in less than a megabyte.
+
+Every new row brings names, so each serving process fills this memory. As a dict it would take ten times as much.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import Final
+
+from dref_django.core.concurrency.mutex import new_mutex
+from dref_django.core.process import lifecycle
+
+KEY: Final = 8
+"""Bytes of a name's hash. A record is these, and one byte for the mark."""
+RECORD: Final = KEY + 1
+PER_BUCKET: Final = 300
+"""The hash's first byte chooses one of 256 buckets. However unevenly they fill, the latest 50,000 names fit."""
+
+_mutex = new_mutex(reentrant=True)
+
+
+class NameMarks:
+    """For any thread. A mark is a number up to 255. The names that were first marked longest ago are dropped."""
+
+    def __init__(self) -> None:
+        self._buckets: defaultdict[int, bytearray] = defaultdict(bytearray)
+
+    def get(self, name: str) -> int | None:
+        key, bucket = self._place(name)
+        with _mutex:
+            start = bucket.find(key)
+            return None if start < 0 else bucket[start + KEY]
+
+    def set(self, name: str, mark: int) -> None:
+        key, bucket = self._place(name)
+        with _mutex:
+            start = bucket.find(key)
+            if start < 0:
+                bucket += key + bytes([mark])
+                del bucket[: -PER_BUCKET * RECORD]
+            else:
+                bucket[start + KEY] = mark
+
+    def set_all(self, mark: int) -> None:
+        """Replaces the mark of each name that has one."""
+        with _mutex:
+            for bucket in list(self._buckets.values()):
+                bucket[KEY::RECORD] = [mark] * (len(bucket) // RECORD)
+
+    def forget(self, name: str) -> None:
+        key, bucket = self._place(name)
+        with _mutex:
+            start = bucket.find(key)
+            if start >= 0:
+                del bucket[start : start + RECORD]
+
+    def _place(self, name: str) -> tuple[bytes, bytearray]:
+        key = hash(name).to_bytes(KEY, "little", signed=True)
+        return key, self._buckets[key[0]]
+
+
+def _after_fork() -> None:
+    global _mutex
+    _mutex = new_mutex(reentrant=True)
+
+
+lifecycle.register(lifecycle.Stage.FIELDS, after_fork=_after_fork)

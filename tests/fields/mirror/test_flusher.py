@@ -334,6 +334,12 @@ class TestAhead:
         ahead.score.decrement()
         assert (once().err, columns()) == ("", [9, 20, 30])
 
+    def test_restore_logs_the_value_that_it_replaces(self, ahead, caplog):
+        once()
+        ahead.score.set(9)  # as after a sale
+        once("--missing=restore")
+        assert f"row {ahead.pk} had 9, now 10" in caplog.text
+
     def test_running_flusher_keeps_it_until_the_ref_has_reached_it(self, ahead, rows):
         with flushing():
             ahead.score.increment()

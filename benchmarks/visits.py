@@ -20,7 +20,7 @@ from typing import Any, Final
 from benchmarks import desk, harness
 
 VISITS: Final = 70_000
-STEPS: Final = 10
+STEPS: Final = 7
 AT_ONCE: Final = 8
 HEADERS: Final = [(b"host", b"127.0.0.1"), (b"origin", b"http://127.0.0.1")]
 
@@ -68,7 +68,7 @@ async def _measure(application: Any, visits: int) -> list[tuple[str, ...]]:
         await asyncio.gather(*(_visit_in_turn(application, numbers) for _ in range(AT_ONCE)))
         each = (time.process_time() - started) / (visits // STEPS)
         gc.collect()
-        memory = f"{resident() / 2**20:.1f}", f"{len(gc.get_objects()):,}"
+        memory = f"{resident() / 2**20:.1f}", f"{sys.getallocatedblocks():,}"
         rows.append((f"{step * (visits // STEPS):,}", *memory, f"{each * 1000:.1f}"))
         print(*rows[-1], file=sys.stderr)  # a whole run takes minutes
     return rows
@@ -82,7 +82,7 @@ def main(visits: int = VISITS) -> None:
         application = desk.application(directory, redis.url, (f"{__name__}.own_middleware",))
         rows = asyncio.run(_measure(application, visits))
         backends.reset()  # before Redis stops
-    harness.table(("visits", "MiB of memory", "Python objects", "ms of processor a visit"), rows)
+    harness.table(("visits", "MiB of memory", "blocks that Python has allocated", "ms of processor a visit"), rows)
 
 
 if __name__ == "__main__":

@@ -17,7 +17,8 @@ from redis.crc import key_slot
 from dref_django.core.names import GROUP_SEPARATOR
 
 ESCAPES = str.maketrans({"%": "%25", "{": "%7B", "}": "%7D"})
-KEYS_REMEMBERED = 10_000
+KEYS_REMEMBERED = 1000
+"""A key takes microseconds to make. Where each request has new names, larger caches only fragment the heap."""
 LAST_SEGMENT = re.compile(rb"[^.:\x1f]*\Z")
 
 

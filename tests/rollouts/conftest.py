@@ -1,8 +1,8 @@
 import pytest
 
 from dref_django import Flag
+from dref_django.core.concurrency import request_thread
 from dref_django.refs import base
-from dref_django.rollouts import facts
 from dref_django.testing import isolate
 from tests.support.patience import PATIENCE
 
@@ -15,5 +15,5 @@ def checkout():
 
 @pytest.fixture(autouse=True)
 def _patient_event_loop(monkeypatch):
-    monkeypatch.setattr(facts, "LONGEST_WAIT", PATIENCE)
+    monkeypatch.setattr(request_thread, "TIMEOUT", PATIENCE)
     monkeypatch.setattr(base, "LONGEST_BLOCK", PATIENCE)

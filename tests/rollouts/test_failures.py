@@ -13,8 +13,8 @@ from django.test import Client, RequestFactory
 from django.utils.functional import SimpleLazyObject
 
 from dref_django import DRef
+from dref_django.core.concurrency import request_thread
 from dref_django.refs.base import undeclared
-from dref_django.rollouts import facts
 from dref_django.rollouts.rollout import Reason
 from dref_django.rollouts.visitor import Visitor, visitor_of
 from tests.rollouts import test_one_answer as table
@@ -171,7 +171,7 @@ def test_a_key_that_a_client_has_chosen_names_no_user(checkout, ann):
 
 
 async def test_blocking_call_gives_up_when_the_thread_waits_for_the_loop(checkout, monkeypatch, caplog):
-    monkeypatch.setattr(facts, "LONGEST_WAIT", 0.01)
+    monkeypatch.setattr(request_thread, "TIMEOUT", 0.01)
     await checkout.aroll_out(staff=True)
     released = threading.Event()
     user = SimpleLazyObject(lambda: released.wait(PATIENCE) and AnonymousUser())

@@ -1,14 +1,18 @@
 """What people type is read as they mean it, or refused with the cause."""
 
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Literal
 
 import pytest
+from django.conf import global_settings
+from django.core.exceptions import ValidationError
 from django.core.management import call_command
 from django.core.validators import MaxValueValidator
 from django.utils import timezone, translation
+from django.utils.formats import get_format
 
 from dref_django import DRef, InvalidValue
 from dref_django.inputs.reader import read_json, read_text, refusals_of
@@ -141,6 +145,21 @@ def test_amount_with_one_meaning_is_taken_in_every_language(settings, language, 
         assert {str(read_text("x", Decimal, text)) for text in texts} == {"1299.00"}
         assert read_text("x", float, "-1.234.567,125") == -1234567.125
         assert {read_text("x", int, text) for text in ("1,200,000", "1.200.000", "1 200 000", "12,00,000")} == {1200000}
+
+
+@pytest.mark.parametrize("grouping", [False, True])
+@pytest.mark.parametrize("type_", [Decimal, float])
+def test_only_the_decimal_separator_of_a_language_makes_a_fraction_of_three_digits(settings, type_, grouping):
+    settings.USE_THOUSAND_SEPARATOR = grouping
+    for language, _ in global_settings.LANGUAGES:
+        with translation.override(language):
+            point = get_format("DECIMAL_SEPARATOR")
+            field = scalar_for(type_)
+            assert field.read(f"1{point}500") == 1.5, language
+            other = {".": ",", ",": "."}[point]
+            for text, thousands in [(f"25{other}000", 25000), (f"-1{other}500", -1500)]:
+                with suppress(ValidationError):
+                    assert field.read(text) == thousands, language
 
 
 @pytest.mark.parametrize(("language", "text"), [("en", "1,000"), ("de", "1.000"), ("fr", "1 000")])

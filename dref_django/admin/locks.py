@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import Any, Final
 
 from django.contrib import messages
@@ -9,6 +10,7 @@ from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
+from dref_django.core.names import RESERVED
 from dref_django.exceptions import InvalidName
 from dref_django.locks import inspection
 from dref_django.locks.inspection import LockInfo
@@ -45,6 +47,7 @@ def _listing(layout: Layout, request: HttpRequest, kind: str, page: str, templat
     rights.demand(rights.may_see_locks(request))
     prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
     found, following = inspection.lock_page(prefix, after, kind=kind, limit=PAGE, using=layout.using)
+    shown = [info for info in found if not inspection.is_hidden(info, prefix)]
     query: dict[str, Any] = {"q": prefix}
     if page == "locks" and kind != KINDS[0]:
         query["kind"] = kind
@@ -53,16 +56,19 @@ def _listing(layout: Layout, request: HttpRequest, kind: str, page: str, templat
         "prefix": prefix,
         "kind": kind,
         "kinds": [(each, text, layout.url("locks", kind=each)) for each, text in TITLES.items()],
-        "rows": [_row(layout, info) for info in found],
+        "rows": [_row(layout, info) for info in shown],
         "first": layout.url(page, **query) if after else "",
         "following": layout.url(page, **query, after=following) if following else "",
     }
+    if len(shown) < len(found):
+        context["internal"] = layout.url(page, **query | {"q": RESERVED})
     return layout.render(template, context)
 
 
 def _row(layout: Layout, info: LockInfo) -> dict[str, Any]:
     breaking = layout.url("break", kind=info.kind, name=info.name, token=info.token) if info.held else ""
-    return {"info": info, "label": label(info.name), "break": breaking}
+    held_for = timedelta(seconds=round(info.held_for))
+    return {"info": info, "label": label(info.name), "break": breaking, "held_for": held_for}
 
 
 def breaking(layout: Layout, request: HttpRequest) -> HttpResponse:
@@ -82,7 +88,7 @@ def breaking(layout: Layout, request: HttpRequest) -> HttpResponse:
         return HttpResponseRedirect(back)
     if request.method != "POST":
         title = _("Take %(what)s from its holder?") % {"what": what}
-        return layout.render("break.html", {"title": title, "info": info, "what": what, "back": back})
+        return layout.render("break.html", {"title": title, "what": what, "back": back, **_row(layout, info)})
     try:
         with recorded(request, what, f"Taken from {info.host} pid {info.pid} (token {token})"):
             if not inspection.break_lock(name, token=token, kind=kind, using=layout.using):

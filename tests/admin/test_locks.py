@@ -76,3 +76,21 @@ def test_break_hits_only_the_holder_that_was_seen(superuser: Client) -> None:
 @pytest.mark.parametrize("query", ["", "?kind=lock&name=a", "?kind=what&name=a&token=1", "?kind=lock&name=&token=1"])
 def test_break_of_nothing_is_404(superuser: Client, query: str) -> None:
     assert superuser.post(f"{ROOT}locks/break/{query}").status_code == 404
+
+
+def test_pages_name_the_code(superuser: Client) -> None:
+    with lock("billing", ttl=FOR_EVER) as held:
+        listing = text_of(superuser.get(f"{ROOT}locks/"))
+        question = text_of(superuser.get(break_url("billing", held.token)))
+    for page in (listing, question):
+        assert "test_pages_name_the_code" in page
+        assert f"{__file__}:" in page
+    assert "renewing" in listing
+    assert "expires" not in listing
+
+
+def test_internal_locks_are_behind_a_link(superuser: Client) -> None:
+    with lock("dref.fields.mirror"):
+        page = superuser.get(f"{ROOT}locks/")
+        assert "dref.fields.mirror" not in text_of(page)
+        assert "dref.fields.mirror" in text_of(superuser.get(page.context["internal"]))

@@ -9,6 +9,7 @@ import pytest
 
 from dref_django import Election, LockLost, lock
 from tests.management.conftest import dref
+from tests.support.patience import FOR_EVER
 
 pytestmark = pytest.mark.usefixtures("any_backend")
 
@@ -51,3 +52,19 @@ def test_leader() -> None:
         assert dref("leader", "boss").out.startswith("me (host ")
         (record,) = dref("leader", "boss", "--json").records
     assert record["leader"]["identity"] == "me"
+
+
+def test_locks_names_the_code() -> None:
+    with lock("billing", ttl=FOR_EVER):
+        (record,) = dref("locks", "--json").records
+        table = dref("locks").out
+    assert (record["function"], record["file"], record["renewing"]) == ("test_locks_names_the_code", __file__, True)
+    assert f"test_locks_names_the_code  management/test_locks.py:{record['line']}" in table
+    assert "renewing" in table
+
+
+def test_internal_locks_are_listed_only_on_request() -> None:
+    with lock("dref.fields.mirror"):
+        assert dref("locks").out == ""
+        assert "dref.fields.mirror" in dref("locks", "dref.").out
+        assert "dref.fields.mirror" in dref("locks", "--all").out

@@ -1,0 +1,81 @@
+"""Describes the process and the code that take a lock. The backend stores this with the lease, as JSON."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import json
+import socket
+import sys
+import threading
+from collections.abc import Callable
+from types import FrameType
+from typing import Any, Final, TypeAlias
+
+from dref_django.core.process.lifecycle import current_pid
+
+Location: TypeAlias = tuple[str, str, int | None]
+"""A function's qualified name, its file, and a line number."""
+
+UNKNOWN: Final[Location] = ("", "", None)
+
+_HOST: Final = socket.gethostname()
+_LOCKING_MODULES: Final = (
+    "dref_django.locks.",
+    "dref_django.backends.",
+    "dref_django.core.",
+    "dref_django.refs.",
+    "dref_django.streams.",
+    "asyncio.tasks",
+    "contextlib",
+)
+"""Their frames lie between a lock and the code that takes it."""
+_RUNNERS: Final = ("asyncio.", "asgiref.", "concurrent.", "threading")
+"""If one of these calls `acquire` directly, the code that asked for it is in another thread or task."""
+_GENERATOR: Final = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
+
+
+def this_holder() -> dict[str, Any]:
+    """Returns the metadata that identifies this thread as the holder of a lease."""
+    return {"host": _HOST, "pid": current_pid(), "thread": threading.current_thread().name}
+
+
+def holder_json(location: Location, ttl: float) -> str:
+    """Returns `this_holder` as JSON, with the code that takes the lease and the lease's length."""
+    return _encode(current_pid(), threading.current_thread().name, location, ttl)
+
+
+@functools.lru_cache(1024)
+def _encode(pid: int, thread: str, location: Location, ttl: float) -> str:
+    function, file, line = location
+    return json.dumps(
+        {"host": _HOST, "pid": pid, "thread": thread, "function": function, "file": file, "line": line, "ttl": ttl}
+    )
+
+
+def location_of_caller() -> Location:
+    """Returns the line that is taking a lock now."""
+    frame: FrameType | None = sys._getframe(2)
+    while frame is not None:
+        module = frame.f_globals.get("__name__") or ""
+        if not module.startswith(_LOCKING_MODULES):
+            if module.startswith(_RUNNERS):
+                break
+            code = frame.f_code
+            # A project's own @contextmanager around a lock is the same for every holder, so name its user.
+            if not (code.co_flags & _GENERATOR and _is_run_by_contextlib(frame)):
+                return code.co_qualname, code.co_filename, frame.f_lineno
+        frame = frame.f_back
+    return UNKNOWN
+
+
+def _is_run_by_contextlib(frame: FrameType) -> bool:
+    return frame.f_back is not None and frame.f_back.f_globals.get("__name__") == "contextlib"
+
+
+def location_of(function: Callable[..., Any]) -> Location | None:
+    """Returns where a function is defined, looking through its decorators. None if it is not written in Python."""
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    if code is None:
+        return None
+    return code.co_qualname, code.co_filename, code.co_firstlineno

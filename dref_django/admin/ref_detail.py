@@ -20,12 +20,12 @@ from dref_django.live.rendering import render
 from dref_django.refs import catalog
 from dref_django.refs.declared import known_ref
 from dref_django.refs.internal import decode_or_fail, has_default, help_text_of, label_of
-from dref_django.rollouts.flag import Flag, running_rollout
+from dref_django.rollouts.flag import Flag, flag_for, running_rollout
 
 from . import flags, rights
 from .audit import NothingDone
 from .editor import Sheet
-from .history import changes_of
+from .history import changes_of, last_changes
 from .inputs import MOST_ROWS, refuse_other_kind
 from .labels import setting_labels
 from .layout import Layout
@@ -120,6 +120,7 @@ def _show(layout: Layout, ref: catalog.StoredRef | None, name: str, **more: Any)
         "removal": layout.url("remove", object_id=name),
         "has_default": _has_default(layout, name),
         "changes": changes,
+        "last_change": last_changes([name], layout.using).get(name),
         "sparkline": sparkline([change["record"] for change in changes]),
         **more,
     }
@@ -183,19 +184,30 @@ def remove(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse
     rights.demand(is_allowed and not is_reserved(name))
     page = layout.url("change", object_id=name)
     after = page if resets else layout.url("changelist")
-    if ref is None or ref.version == ABSENT:
+    # An undeclared flag is deleted with its rules. Deleting only its value would resume the rollout.
+    flag = flag_for(name, layout.using)
+    has_rules = (
+        known_ref(name, layout.using) is None and catalog.find(flag.rollout.name, using=layout.using) is not None
+    )
+    if has_rules:
+        (ref,) = catalog.find_all([name], using=layout.using)
+    if ref is None or (ref.version == ABSENT and not has_rules):
         messages.info(request, _("Nothing was changed."))
         return HttpResponseRedirect(after)
     if request.method != "POST":
         question = _("Reset %(name)s to its default?") if resets else _("Delete %(name)s?")
         sheet = None if layout.is_inspector else _sheet(layout, name)
         pretty = _pretty(ref) if sheet is None else sheet.editors[0].words
+        if has_rules:
+            pretty = flags.Switch(layout, request, flag, {}).words
         context = {"ref": ref, "pretty": pretty, "resets": resets, "back": page}
         return layout.render("remove.html", {"title": question % {"name": title}, **context})
     seen = _seen_version(request)
     message = "Reset to its default" if resets else "Deleted"
     try:
         with layout.changing(name, _title(layout, name), message):
+            if has_rules and seen == ref.version:
+                flag.rollout.delete()
             if not catalog.remove(name, expect=seen, using=layout.using):
                 raise NothingDone
     except NothingDone:

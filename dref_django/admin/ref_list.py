@@ -13,6 +13,7 @@ from dref_django.exceptions import DRefError, NotFound
 from dref_django.inputs.languages import language_of_formats
 from dref_django.live.rendering import render
 from dref_django.live.rendering.parts import classes_at
+from dref_django.monitoring import undeclared
 from dref_django.refs import catalog
 from dref_django.refs.declared import known_ref
 from dref_django.refs.ref import ref_for
@@ -33,6 +34,8 @@ def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
     """Shows one page of refs, sorted by name. Reads only the values that it shows."""
     rights.demand(rights.may_see_refs(request))
     prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
+    if "undeclared" in request.GET:
+        return _undeclared(layout, prefix, after)
     found, following = catalog.page(prefix, after, PAGE, using=layout.using)
     found = catalog.with_values(found, largest=SHOWN)
     branches: list[str] = []
@@ -47,6 +50,7 @@ def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
         "others": [(catalog.label(name), layout.url("change", object_id=name)) for name in others[:FOUND]],
         "more_others": len(others) > FOUND,
         "prefix": prefix,
+        "filters": _filters(layout, prefix),
         "crumbs": _crumbs(layout, prefix),
         "branches": [(catalog.label(branch[len(prefix) :]), layout.url("changelist", q=branch)) for branch in branches],
         "more_branches": not complete,
@@ -55,6 +59,29 @@ def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
         "following": layout.url("changelist", q=prefix, after=following) if following else "",
     }
     return layout.render("refs.html", context)
+
+
+def _undeclared(layout: Layout, prefix: str, after: str) -> HttpResponse:
+    found, following = undeclared.page(prefix, after, PAGE, using=layout.using)
+    found = catalog.with_values(found, largest=SHOWN)
+    if not after:
+        found = undeclared.rolled_out_flags(prefix, using=layout.using) + found
+    context = {
+        "title": _("Refs"),
+        "prefix": prefix,
+        "only_undeclared": True,
+        "filters": _filters(layout, prefix),
+        "rows": [_row(layout, ref) for ref in found],
+    }
+    if after:
+        context["first"] = layout.url("changelist", q=prefix, undeclared=1)
+    if following:
+        context["following"] = layout.url("changelist", q=prefix, undeclared=1, after=following)
+    return layout.render("refs.html", context)
+
+
+def _filters(layout: Layout, prefix: str) -> dict[str, str]:
+    return {"all": layout.url("changelist", q=prefix), "undeclared": layout.url("changelist", q=prefix, undeclared=1)}
 
 
 def _row(layout: Layout, ref: catalog.StoredRef) -> dict[str, Any]:

@@ -13,10 +13,12 @@ from django.utils.translation import pgettext
 from dref_django.backends import settings as conf
 from dref_django.models import RefFlag, RefSettings
 from dref_django.refs.declared import declared_classes
+from dref_django.refs.history import LastChange
 from dref_django.rollouts.flag import Flag, running_rollout, state_in_words
 
 from . import rights
 from .editor import Editor, Sheet
+from .history import last_changes
 from .labels import refs_of, title_of
 from .layout import Layout
 from .users import with_names
@@ -48,15 +50,16 @@ def form(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
             rights.demand(rights.may_change(request, RefFlag))
         if sheet.save(request):
             return HttpResponseRedirect(layout.url("form", object_id=path))
+    changes = last_changes([editor.stored.name for editor in sheet.editors], layout.using)
     context = {
         "title": title_of(owner),
         "sheet": sheet,
-        "rows": [_row(layout, request, editor) for editor in sheet.editors],
+        "rows": [_row(layout, request, editor, changes.get(editor.stored.name)) for editor in sheet.editors],
     }
     return layout.render("settings.html", context, HTTPStatus.CONFLICT if sheet.is_contested else HTTPStatus.OK)
 
 
-def _row(layout: Layout, request: HttpRequest, editor: Editor) -> dict[str, Any]:
+def _row(layout: Layout, request: HttpRequest, editor: Editor, last_change: LastChange | None) -> dict[str, Any]:
     """A flag keeps the permissions of flags. One that is on for some has no checkbox, which would say "off"."""
     name = editor.stored.name
     entry = RefFlag if isinstance(editor.ref, Flag) else RefSettings
@@ -65,5 +68,8 @@ def _row(layout: Layout, request: HttpRequest, editor: Editor) -> dict[str, Any]
         is_locked = not rights.may_change(request, RefSettings) or not rights.may_change(request, RefFlag)
         if is_locked or (running_rollout(name, layout.using) and not editor.is_edited):
             state = state_in_words(editor.ref, _, with_names)
-    address = layout.url("change", object_id=name, entry=entry) if rights.may_see(request, entry) else ""
-    return {"editor": editor, "address": address, "state": state}
+    row: dict[str, Any] = {"editor": editor, "state": state, "address": "", "last_change": None}
+    if rights.may_see(request, entry):
+        row["address"] = layout.url("change", object_id=name, entry=entry)
+        row["last_change"] = last_change
+    return row

@@ -61,14 +61,21 @@ def declared_classes() -> dict[str, type[Any]]:
 
 
 def known_ref(name: str, using: str = conf.DEFAULT_ALIAS) -> BaseRef[Any] | None:
-    """The ref that this process declared under that stored name (group included), if any; the first of several."""
+    """The declared ref, or the ref of a model's row, that has this stored name (group included), if any."""
+    if (declared := declared_ref(name, using)) is not None:
+        return declared
+    return next((ref for find in _finders if (ref := find(name, using)) is not None), None)
+
+
+def declared_ref(name: str, using: str = conf.DEFAULT_ALIAS) -> BaseRef[Any] | None:
+    """The ref that this process declared under that stored name, if any; the first of several."""
     _name_attributes()
     if (first := _first.get((using, name))) is not None:
         return first
     for other in _living(_others) if (using, name) in _marks else ():
         if (other.using, other.name) == (using, name):
             return _first.setdefault((using, name), other)
-    return next((ref for find in _finders if (ref := find(name, using)) is not None), None)
+    return None
 
 
 def register_finder(find: Finder) -> None:

@@ -1,4 +1,4 @@
-"""`manage.py dref list`, `get`, `set`, `add` and `watch`: shows refs, and changes them."""
+"""`manage.py dref list`, `get`, `set`, `add`, `delete` and `watch`: shows refs, and changes them."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from dref_django.core.commands import ABSENT, check_name
 from dref_django.exceptions import CounterOverflow, DRefError, InvalidName, InvalidValue, NotFound, ValueTooLarge
+from dref_django.monitoring import undeclared
 from dref_django.refs import catalog
-from dref_django.refs.counter import BufferedCounter, counter_for
 from dref_django.refs.history import acting
 from dref_django.refs.ref import watch
-from dref_django.rollouts.flag import running_rollout
+from dref_django.rollouts.flag import flag_for, running_rollout
 from dref_django.streams.change import Change
 
 from .console import exits
@@ -54,7 +54,11 @@ class ListCommand(BaseCommand):
     def add_arguments(self, parser: CommandParser) -> None:
         add_prefix(parser)
         parser.add_argument("--values", action="store_true", help="also read the values")
-        parser.add_argument("--all", action="store_true", help="also dref_django's own records")
+        selection = parser.add_mutually_exclusive_group()
+        selection.add_argument(
+            "--undeclared", action="store_true", help="only stored refs that no code declares, without model fields"
+        )
+        selection.add_argument("--all", action="store_true", help="also dref_django's own records")
         parser.add_argument("--limit", type=int, help="list at most this many refs")
         add_using(parser)
         add_json(parser)
@@ -62,9 +66,11 @@ class ListCommand(BaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         heads = ["NAME", "CHANGED (UTC)", "SIZE", "TTL", *(["VALUE"] if options["values"] else [])]
         prefix = prefix_of(options["prefix"], self.stderr)
-        refs = islice(_refs(prefix, options), options["limit"])
+        find = _undeclared_refs if options["undeclared"] else _refs
+        refs = islice(find(prefix, options), options["limit"])
         page = list(islice(refs, PAGE))
-        note_if_none(page, prefix, self.stderr)
+        if not options["undeclared"]:
+            note_if_none(page, prefix, self.stderr)
         while page:
             if options["json"]:
                 for ref in page:
@@ -80,6 +86,19 @@ def _refs(prefix: str, options: dict[str, Any]) -> Iterator[catalog.StoredRef]:
     limit, after = min(PAGE, options["limit"] or PAGE), ""
     while True:
         found, after = catalog.page(prefix, after, limit, **chosen)
+        yield from found
+        if not after:
+            return
+
+
+def _undeclared_refs(prefix: str, options: dict[str, Any]) -> Iterator[catalog.StoredRef]:
+    using = options["using"]
+    yield from undeclared.rolled_out_flags(prefix, using=using)
+    after = ""
+    while True:
+        found, after = undeclared.page(prefix, after, PAGE, using=using)
+        if options["values"]:
+            found = catalog.with_values(found, largest=sys.maxsize)
         yield from found
         if not after:
             return
@@ -157,16 +176,51 @@ class AddCommand(BaseCommand):
         parser.add_argument("amount", type=int, nargs="?", default=1, help="default: %(default)s")
 
     def handle(self, *args: Any, **options: Any) -> None:
-        counter = counter_for(confirmed_name(options, self.stderr), options["using"])
+        name = confirmed_name(options, self.stderr)
         with acting(f"{user_name()} (shell)"):
-            total = counter.increment(options["amount"])
-        if isinstance(counter, BufferedCounter):
-            counter.flush()
-            total = counter.get()
+            total = catalog.add(name, options["amount"], using=options["using"])
         if options["json"]:
             write_json(self.stdout, {"name": options["name"], "group": options["group"], "value": total})
         else:
             self.stdout.write(str(total))
+
+
+class DeleteCommand(BaseCommand):
+    help = "Deletes one ref, with its rollout if it is a flag, and prints the value that it had."
+
+    def add_arguments(self, parser: CommandParser) -> None:
+        add_ref(parser)
+
+    def handle(self, *args: Any, **options: Any) -> None:
+        name = ref_name(options)
+        using = options["using"]
+        catalog.refuse_reserved(name)
+        (ref,) = catalog.find_all([name], using=using)
+        rules = flag_for(name, using).rollout
+        has_rules = catalog.find(rules.name, using=using) is not None
+        if ref.version == ABSENT and not has_rules:
+            if catalog.find(name, using=using) is None:
+                raise CommandError(why_unknown("ref", name, using, declared_refs), returncode=exits.USAGE)
+            raise CommandError(f"{ref.label!r} has no stored value. Nothing was deleted.", returncode=exits.NO)
+
+        record = ref_record(ref)
+        with acting(f"{user_name()} (shell)"):
+            # The rules go first: deleting the value of a flag that was switched off would resume its rollout.
+            if has_rules:
+                try:
+                    record["rollout"] = str(rules.get())
+                except InvalidValue as error:
+                    record["rollout"] = f"<{error}>"
+                rules.delete()
+                self.stderr.write(one_line(f"Deleted the rollout of {ref.label!r}: {record['rollout']}"))
+            if ref.version != ABSENT and not catalog.remove(name, expect=ref.version, using=using):
+                message = f"{ref.label!r} has just been changed, so its value was not deleted. Is it still in use?"
+                raise CommandError(message, returncode=exits.NO)
+
+        if options["json"]:
+            write_json(self.stdout, record)
+        elif ref.version != ABSENT:
+            self.stdout.write(shown_value(ref))
 
 
 class WatchCommand(BaseCommand):

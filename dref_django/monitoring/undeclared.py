@@ -1,0 +1,46 @@
+"""Finds stored refs that no code in this process declares, such as a flag whose feature has been removed."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from django.apps import apps
+
+from dref_django.core.commands import ABSENT
+from dref_django.fields.registry import declared_fields
+from dref_django.refs import catalog
+from dref_django.refs.declared import declared_ref
+from dref_django.rollouts.flag import flags_of
+
+SCAN_SIZE: Final = 500
+MAX_SCANS: Final = 20
+"""Bounds the work for one page, because most stored names may belong to model rows."""
+
+
+def page(prefix: str, after: str, limit: int, *, using: str) -> tuple[list[catalog.StoredRef], str]:
+    """Like `catalog.page`, without declared refs and the values of rows. An empty page need not be the last one."""
+    fields = [field for field in declared_fields(tuple(apps.get_models())) if field.ref_using == using]
+
+    def is_declared(name: str) -> bool:
+        if declared_ref(name, using) is not None:
+            return True
+        return any(field.pattern.may_name(name) and field.pattern.matches_in_any_namespace(name) for field in fields)
+
+    found: list[catalog.StoredRef] = []
+    for _ in range(MAX_SCANS):
+        refs, after = catalog.page(prefix, after, SCAN_SIZE, using=using)
+        found += [ref for ref in refs if not is_declared(ref.name)]
+        if not after or len(found) >= limit:
+            break
+    if len(found) > limit:
+        after = found[limit - 1].name
+    return found[:limit], after
+
+
+def rolled_out_flags(prefix: str, *, using: str) -> list[catalog.StoredRef]:
+    """Returns the undeclared flags that have rules but no stored value. `page` does not find those."""
+    names = [flag.name for flag in flags_of(using) if flag.name.startswith(prefix)]
+    names = [name for name in names if declared_ref(name, using) is None]
+    if not names:
+        return []
+    return [ref for ref in catalog.find_all(names, using=using) if ref.version == ABSENT]

@@ -16,6 +16,13 @@ from tests.support.servers import HasUrl
 ROOT = Path(__file__).parents[2]
 CASES = "tests/testing/project/cases.py"
 SETTINGS = "--settings=tests.testing.project.settings"
+# manage.py as on macOS and Windows, where the workers of `--parallel` are new interpreters.
+SPAWNING = """
+import multiprocessing
+from django.core.management import execute_from_command_line
+multiprocessing.set_start_method("spawn")
+execute_from_command_line()
+"""
 
 
 @pytest.mark.trial
@@ -38,6 +45,14 @@ def test_live_values_are_left_alone(runner: list[str], redis_server: HasUrl) -> 
         assert " 7 passed" in done.stdout or "Ran 5 tests" in done.stderr
         assert Counter("visits").get() == 777
         assert not Flag("maintenance").get()
+
+
+def test_spawned_workers_isolate_their_tests(redis_server, tmp_path, monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    command = [sys.executable, "-c", SPAWNING, "test", SETTINGS, "--parallel", "2", "tests.testing.project.cases"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "Ran 5 tests" in done.stderr
 
 
 @pytest.mark.trial

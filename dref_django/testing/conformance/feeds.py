@@ -31,7 +31,7 @@ from dref_django.core.names import GROUP_SEPARATOR
 from .contract import NOW, SECOND, Client, Contract, listening
 from .entries import VALUES
 from .listener import PATIENCE, Listener, replay
-from .scans import ODD
+from .scans import odd_endings
 
 
 class FeedContract(Contract):
@@ -110,18 +110,18 @@ class FeedContract(Contract):
         for place, (each, reply) in enumerate(zip(names, replies, strict=True)):
             assert listener.wait_for_version(each, reply.version) == [Notice(each, reply.version, 0, Patch.FULL, place)]
 
-    @pytest.mark.parametrize("ending", ODD.values(), ids=ODD)
     def test_odd_names_and_prefixes_are_heard_to_the_letter(
-        self, client: Client, listener: Listener, name: str, ending: str
+        self, client: Client, listener: Listener, name: str
     ) -> None:
-        exact, prefix = f"{name}.n{ending}", f"{name}.p{ending}"
-        listener.subscribe(exact, prefixes=[prefix])
-        for other in (f"{exact}x", f"{name}.n", f"{name}.p", f"{name}.p0{ending}", prefix[:-1] + "~", exact[:-1]):
-            if other != exact and not other.startswith(prefix):
-                client(Write(other, 0))
-        for each in (exact, prefix, f"{prefix}x", f"{prefix}{ending}"):
-            listener.wait_for_version(each, client(Write(each, 1)).version)
-        assert {notice.data for notice in listener.notices} == {1}
+        for stem, ending in odd_endings(name):
+            exact, prefix = f"{stem}.n{ending}", f"{stem}.p{ending}"
+            listener.subscribe(exact, prefixes=[prefix])
+            for other in (f"{exact}x", f"{stem}.n", f"{stem}.p", f"{stem}.p0{ending}", prefix[:-1] + "~", exact[:-1]):
+                if other != exact and not other.startswith(prefix):
+                    client(Write(other, 0))
+            for each in (exact, prefix, f"{prefix}x", f"{prefix}{ending}"):
+                listener.wait_for_version(each, client(Write(each, 1)).version)
+            assert {notice.data for notice in listener.notices} == {1}
 
     def test_empty_prefix_hears_everything(self, client: Client, listener: Listener, name: str) -> None:
         listener.subscribe(prefixes=[""])

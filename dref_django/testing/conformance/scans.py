@@ -42,23 +42,28 @@ ODD: Final = {
 }
 
 
+def odd_endings(name: str) -> list[tuple[str, str]]:
+    """Returns each odd ending with an unused name to append it to. A failure shows the ending's label in that name."""
+    return [(f"{name}.{label.replace(' ', '-')}", ending) for label, ending in ODD.items()]
+
+
 class ScanContract(Contract):
     # --- names --------------------------------------------------------------------------------------------------
 
-    @pytest.mark.parametrize("ending", ODD.values(), ids=ODD)
-    def test_odd_names_are_apart_from_their_likes(self, client: Client, name: str, ending: str) -> None:
-        odd = f"{name}.{ending}"
-        likes = [f"{name}.", f"{odd}x", f"{name}.x{ending}", odd.replace("{", "("), odd.swapcase()]
-        others = sorted({each for each in likes if each != odd})
-        for each in others:
-            client(Write(each, b"other"))
-        client(Write(odd, b"value"))
-        assert client(Acquire(odd, "node/1", SECOND)).status is Status.APPLIED
-        assert client.data(odd) == b"value"
-        assert {client.data(each) for each in others} == {b"other"}
-        client(Delete(odd))
-        assert {client.data(each) for each in others} == {b"other"}
-        assert [info.name for info in client.scan_leases(odd)] == [odd]
+    def test_odd_names_are_apart_from_their_likes(self, client: Client, name: str) -> None:
+        for stem, ending in odd_endings(name):
+            odd = f"{stem}.{ending}"
+            likes = [f"{stem}.", f"{odd}x", f"{stem}.x{ending}", odd.replace("{", "("), odd.swapcase()]
+            others = sorted({each for each in likes if each != odd})
+            for each in others:
+                client(Write(each, b"other"))
+            client(Write(odd, b"value"))
+            assert client(Acquire(odd, "node/1", SECOND)).status is Status.APPLIED
+            assert client.data(odd) == b"value"
+            assert {client.data(each) for each in others} == {b"other"}
+            client(Delete(odd))
+            assert {client.data(each) for each in others} == {b"other"}
+            assert [info.name for info in client.scan_leases(odd)] == [odd]
 
     @pytest.mark.parametrize("letter", ["x", "ß", "値", "🎉", "{"])
     def test_names_have_up_to_200_characters(self, client: Client, name: str, letter: str) -> None:
@@ -79,17 +84,17 @@ class ScanContract(Contract):
 
     # --- scans --------------------------------------------------------------------------------------------------
 
-    @pytest.mark.parametrize("ending", ODD.values(), ids=ODD)
-    def test_prefix_matches_itself_to_the_letter(self, client: Client, name: str, ending: str) -> None:
-        prefix = f"{name}.{ending}"
-        inside = [prefix, f"{prefix} ", f"{prefix}1", f"{prefix}{ending}", f"{prefix}\U0010ffff"]
-        outside = [f"{name}.", f"{name}.{ending[:-1]}~", f"{name}.0{ending}", name, f"{name}.{ending[1:]}0"]
-        for each in inside:
-            client(Write(each, 1))
-        for each in outside:
-            if not each.startswith(prefix):
+    def test_prefix_matches_itself_to_the_letter(self, client: Client, name: str) -> None:
+        for stem, ending in odd_endings(name):
+            prefix = f"{stem}.{ending}"
+            inside = [prefix, f"{prefix} ", f"{prefix}1", f"{prefix}{ending}", f"{prefix}\U0010ffff"]
+            outside = [f"{stem}.", f"{stem}.{ending[:-1]}~", f"{stem}.0{ending}", stem, f"{stem}.{ending[1:]}0"]
+            for each in inside:
                 client(Write(each, 1))
-        assert [row.name for row in client.scan(prefix)] == sorted(inside)
+            for each in outside:
+                if not each.startswith(prefix):
+                    client(Write(each, 1))
+            assert [row.name for row in client.scan(prefix)] == sorted(inside)
 
     @pytest.mark.parametrize("limit", [1, 2, 3, 7, 8, 100])
     def test_pages_of_any_size_show_every_entry_once_in_code_point_order(

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from django.forms.utils import flatatt
 from django.http import HttpRequest, HttpResponse
+from django.template import Context
 from django.utils import translation
 from django.utils.translation import gettext as _
 
@@ -19,6 +20,7 @@ from dref_django.refs.declared import known_ref
 from dref_django.refs.ref import ref_for
 from dref_django.rollouts.flag import ROLLOUTS, running_rollout
 from dref_django.tags.elements import carried
+from dref_django.tags.rights import showing
 
 from . import rights
 from .layout import Layout
@@ -45,6 +47,8 @@ def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
         branches, complete = catalog.branches(prefix, using=layout.using)
         if prefix:
             others = [name for name in catalog.containing(prefix, using=layout.using) if not name.startswith(prefix)]
+    with showing(Context({"request": request})):  # signs a watch token for each value
+        rows = [_row(layout, ref) for ref in found]
     context = {
         "title": _("Refs"),
         "others": [(catalog.label(name), layout.url("change", object_id=name)) for name in others[:FOUND]],
@@ -54,7 +58,7 @@ def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
         "crumbs": _crumbs(layout, prefix),
         "branches": [(catalog.label(branch[len(prefix) :]), layout.url("changelist", q=branch)) for branch in branches],
         "more_branches": not complete,
-        "rows": [_row(layout, ref) for ref in found],
+        "rows": rows,
         "first": layout.url("changelist", q=prefix) if after else "",
         "following": layout.url("changelist", q=prefix, after=following) if following else "",
     }
@@ -66,12 +70,14 @@ def _undeclared(layout: Layout, prefix: str, after: str) -> HttpResponse:
     found = catalog.with_values(found, largest=SHOWN)
     if not after:
         found = undeclared.rolled_out_flags(prefix, using=layout.using) + found
+    with showing(Context({"request": request})):  # signs a watch token for each value
+        rows = [_row(layout, ref) for ref in found]
     context = {
         "title": _("Refs"),
         "prefix": prefix,
         "only_undeclared": True,
         "filters": _filters(layout, prefix),
-        "rows": [_row(layout, ref) for ref in found],
+        "rows": rows,
     }
     if after:
         context["first"] = layout.url("changelist", q=prefix, undeclared=1)

@@ -12,7 +12,7 @@ from dref_django.admin import flags, settings
 from dref_django.models import Ref
 from dref_django.testing import isolate
 from tests.browser.staff import REFS, SUBMIT, Staff
-from tests.browser.test_admin_settings import live_server, look  # noqa: F401
+from tests.browser.test_admin_settings import look
 
 pytestmark = pytest.mark.trial
 TOO_WIDE = """[...document.querySelectorAll('#content-main *')]

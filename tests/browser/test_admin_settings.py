@@ -52,14 +52,6 @@ def look(staff, name, folder):
     staff.page.look(width=1200, height=900, scheme="light")
 
 
-@pytest.fixture(scope="session")
-def live_server(live_server):
-    """The browser's connections may outlive the server, and their threads then close the shared database."""
-    for connection in live_server.thread.connections_override.values():
-        connection.inc_thread_sharing()
-    return live_server
-
-
 @pytest.mark.parametrize(("language", "price", "day"), [("en", "49.90", "2030-12-24"), ("de", "49,90", "24.12.2030")])
 def test_owner_errs_corrects_and_takes_back(
     live_server, admin_client, chrome, settings, pictures, tmp_path, language, price, day

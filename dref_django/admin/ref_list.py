@@ -37,7 +37,7 @@ def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
     rights.demand(rights.may_see_refs(request))
     prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
     if "undeclared" in request.GET:
-        return _undeclared(layout, prefix, after)
+        return _undeclared(layout, request, prefix, after)
     found, following = catalog.page(prefix, after, PAGE, using=layout.using)
     found = catalog.with_values(found, largest=SHOWN)
     branches: list[str] = []
@@ -47,8 +47,6 @@ def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
         branches, complete = catalog.branches(prefix, using=layout.using)
         if prefix:
             others = [name for name in catalog.containing(prefix, using=layout.using) if not name.startswith(prefix)]
-    with showing(Context({"request": request})):  # signs a watch token for each value
-        rows = [_row(layout, ref) for ref in found]
     context = {
         "title": _("Refs"),
         "others": [(catalog.label(name), layout.url("change", object_id=name)) for name in others[:FOUND]],
@@ -58,26 +56,24 @@ def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
         "crumbs": _crumbs(layout, prefix),
         "branches": [(catalog.label(branch[len(prefix) :]), layout.url("changelist", q=branch)) for branch in branches],
         "more_branches": not complete,
-        "rows": rows,
+        "rows": _rows(layout, request, found),
         "first": layout.url("changelist", q=prefix) if after else "",
         "following": layout.url("changelist", q=prefix, after=following) if following else "",
     }
     return layout.render("refs.html", context)
 
 
-def _undeclared(layout: Layout, prefix: str, after: str) -> HttpResponse:
+def _undeclared(layout: Layout, request: HttpRequest, prefix: str, after: str) -> HttpResponse:
     found, following = undeclared.page(prefix, after, PAGE, using=layout.using)
     found = catalog.with_values(found, largest=SHOWN)
     if not after:
         found = undeclared.rolled_out_flags(prefix, using=layout.using) + found
-    with showing(Context({"request": request})):  # signs a watch token for each value
-        rows = [_row(layout, ref) for ref in found]
     context = {
         "title": _("Refs"),
         "prefix": prefix,
         "only_undeclared": True,
         "filters": _filters(layout, prefix),
-        "rows": rows,
+        "rows": _rows(layout, request, found),
     }
     if after:
         context["first"] = layout.url("changelist", q=prefix, undeclared=1)
@@ -88,6 +84,11 @@ def _undeclared(layout: Layout, prefix: str, after: str) -> HttpResponse:
 
 def _filters(layout: Layout, prefix: str) -> dict[str, str]:
     return {"all": layout.url("changelist", q=prefix), "undeclared": layout.url("changelist", q=prefix, undeclared=1)}
+
+
+def _rows(layout: Layout, request: HttpRequest, found: list[catalog.StoredRef]) -> list[dict[str, Any]]:
+    with showing(Context({"request": request})):  # signs a watch token for each value
+        return [_row(layout, ref) for ref in found]
 
 
 def _row(layout: Layout, ref: catalog.StoredRef) -> dict[str, Any]:

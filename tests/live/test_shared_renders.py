@@ -4,6 +4,9 @@ import asyncio
 import html
 import json
 import re
+from contextvars import ContextVar
+from datetime import UTC, datetime
+from ipaddress import ip_address
 
 import pytest
 from asgiref.testing import ApplicationCommunicator
@@ -13,6 +16,7 @@ from django.http import HttpResponse, StreamingHttpResponse
 from django.middleware.csrf import get_token
 from django.template import engines
 from django.urls import path
+from django.utils import timezone
 
 from dref_django.asgi import get_asgi_application
 from dref_django.live import shared_renders
@@ -32,6 +36,17 @@ def page(request):
     return HttpResponse(engines["django"].from_string(source).render({"everything": everything}, request))
 
 
+visitor = ContextVar("visitor", default="nobody")
+ZONES = {"tokyo": "Asia/Tokyo", "fixed": timezone.get_fixed_timezone(-90), "utc": UTC, None: "Europe/Berlin"}
+
+
+def clock(request):
+    source = "{% load dref %}{% dref_block 'changed' shared=True %}at {{ start|date:'H:i' }}{% enddref_block %}"
+    with timezone.override(ZONES[request.COOKIES.get("zone")]):
+        start = datetime(2026, 3, 1, 12, tzinfo=UTC)
+        return HttpResponse(engines["django"].from_string(source).render({"start": start}, request))
+
+
 async def endless():
     while True:
         yield b"x" * 2**20
@@ -39,6 +54,7 @@ async def endless():
 
 urlpatterns = [path("page/", page), path("größe/", page), path("private/", login_required(page))]
 urlpatterns += [path("endless/", lambda request: StreamingHttpResponse(endless()))]
+urlpatterns += [path("clock/", clock), path("visitor/", lambda request: HttpResponse(visitor.get()))]
 
 
 @pytest.fixture
@@ -48,7 +64,7 @@ def get(settings):
     renders.clear()
     application = get_asgi_application()
 
-    async def get(address, token="", query=b"", signature=None, **headers):
+    async def get(address, token="", query=b"", signature=None, application=application, **headers):
         if token:
             headers |= {"dref_refresh": token, "dref_shared": signature or shared_renders.sign(address)}
         pairs = [
@@ -95,6 +111,33 @@ async def test_block_is_the_same_in_the_visitors_own_page_and_in_a_refresh(get, 
     *_, refreshed = await get(address, "v1", signature=state["shared"]["signature"])
     for text in (own, refreshed):
         assert "</template>AnonymousUser AnonymousUser  {} <template" in text
+
+
+async def test_view_does_not_see_the_context_variables_of_the_first_visitor(get):
+    application = get_asgi_application()
+
+    async def outer_middleware(scope, receive, send):
+        visitor.set("ann")
+        await application(scope, receive, send)
+
+    assert (await get("/visitor/", application=outer_middleware))[2] == "ann"
+    assert (await get("/visitor/", "v1", application=outer_middleware))[2] == "nobody"
+
+
+async def test_request_does_not_come_from_a_private_address(get):
+    await get("/page/", "v1")
+    assert not ip_address(renders[0].META["REMOTE_ADDR"]).is_private
+
+
+async def test_times_stay_in_the_zone_of_the_page(get):
+    for zone, expected in {"tokyo": "at 21:00", "fixed": "at 10:30", "utc": "at 12:00"}.items():
+        *_, text = await get("/clock/", cookie=f"zone={zone}")
+        for version in ("v1", "v2"):
+            assert expected in text
+            signature = json.loads(html.unescape(re.findall('data-dref-block="(.*?)"', text)[0]))["shared"]["signature"]
+            *_, text = await get("/clock/", version, signature=signature)
+        assert expected in text
+    assert (await get("/clock/", "v1", signature=shared_renders.sign("/clock/") + ":Asia/Tokyo"))[0] == 400
 
 
 async def test_view_that_needs_a_user_fails_aloud(get, caplog):

@@ -59,6 +59,9 @@ class Ticket(Row):
     extra = models.JSONField(null=True)
     note = models.CharField(max_length=40, null=True)  # noqa: DJ001
     double = models.GeneratedField(expression=F("stock") * 2, output_field=models.IntegerField(), db_persist=True)
+    level = models.GeneratedField(
+        expression=F("stock") * 1, output_field=models.IntegerField(), db_persist=True, choices=[(0, "Sold out")]
+    )
     price = MoneyField(default=5)
     agent = models.ForeignKey(Agent, models.CASCADE, null=True)
 

@@ -13,6 +13,7 @@ from django.db.models import F
 from dref_django import backends, track
 from dref_django.core.hooks import current_request
 from dref_django.live.delivery import column_reader
+from dref_django.live.delivery.column_queries import Queries
 from dref_django.live.delivery.fanout import fanout_of
 from dref_django.live.sources.columns import Table
 from dref_django.refs import refresh_writes
@@ -149,6 +150,30 @@ async def test_page_that_joins_never_gets_the_older_value_of_the_others():
             await second.say("resync", names=[stock.key])
             assert await second.value(stock.key) == 7
         assert await first.value(stock.key) == 7
+
+
+async def test_page_that_joins_during_a_read_waits_for_the_next_one(monkeypatch):
+    has_read = asyncio.Event()
+    may_return = asyncio.Event()
+    read = Queries.read
+
+    async def held_read(*args):
+        rows = await read(*args)
+        has_read.set()
+        await may_return.wait()
+        may_return.clear()
+        return rows
+
+    monkeypatch.setattr(Queries, "read", held_read)
+    _, stock = await stock_of_a_ticket()
+    async with asyncio.timeout(PATIENCE), watching(stock) as first:
+        await has_read.wait()
+        await run(set_stock_unseen, 7)
+        async with watching(stock) as second:  # its HTML may show 7, while the running read has found 50
+            may_return.set()
+            assert await first.value(stock.key) == 50
+            may_return.set()
+            assert await second.value(stock.key) == 7
 
 
 async def test_writes_of_other_programs_arrive(monkeypatch):

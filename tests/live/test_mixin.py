@@ -148,6 +148,22 @@ async def test_bridge_sends_each_change_once_into_the_group_however_many_process
         await asyncio.wait(bridges)
 
 
+async def test_two_bridges_into_one_group_both_send(settings: Any) -> None:
+    settings.CHANNEL_LAYERS = {"default": {"BACKEND": "channels.layers.InMemoryChannelLayer"}}
+    layer = get_channel_layer()
+    channel = await layer.new_channel()
+    await layer.group_add("shop", channel)
+    names = {"test.price", "test.stock"}
+    bridges = [asyncio.create_task(GroupBridge(name, group="shop").run()) for name in names]
+    try:
+        async with asyncio.timeout(TIMEOUT):
+            assert {(await layer.receive(channel))["name"] for _ in names} == names
+    finally:
+        for bridge in bridges:
+            bridge.cancel()
+        await asyncio.wait(bridges)
+
+
 async def test_bridge_tries_again_what_the_layer_did_not_take(
     settings: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

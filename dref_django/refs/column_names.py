@@ -1,0 +1,31 @@
+"""Recognizes the names of live columns, so that nobody watches one as a ref that never gets a value."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from dref_django.exceptions import InvalidName
+
+from .declared import known_ref
+
+PREFIX: Final = "dref.column:"
+NAME: Final = re.compile(
+    r"(?:(?P<alias>[\w%~-]*)(?:@(?P<schema>[\w%~-]+))?/)?(?P<label>\w+\.\w+)\.(?P<pk>.*)\.(?P<column>\w+)", re.DOTALL
+)
+"""What follows the prefix, such as "shop.ticket.7.status"."""
+
+listed: Final[set[tuple[str, str]]] = set()
+"""The model's label and the field's name of each live column. `track()` adds them."""
+
+
+def lacks_prefix(name: str, using: str) -> bool:
+    """Whether this is a live column's name without `PREFIX`. A ref may have such a name too, so check for a value."""
+    found = NAME.fullmatch(name)
+    if found is None or (found["label"], found["column"]) not in listed:
+        return False
+    return known_ref(name, using) is None
+
+
+def missing_prefix_error(name: str) -> InvalidName:
+    return InvalidName(f"There is no ref {name!r}. The name of that live column is {PREFIX + name!r}.")

@@ -1,17 +1,17 @@
-"""Starts the registered callbacks with the first request. Every project loads this module, so it imports none."""
+"""Starts the registered callbacks with the first request. Every project loads this module, so it imports little."""
 
 from __future__ import annotations
 
 import sys
 
-from django.core.signals import request_started
+from dref_django.core.hooks.first_request import at_each_request
 
 
 def install() -> None:
-    request_started.connect(_start_registered, dispatch_uid="dref_django.start_registered")
+    at_each_request(_start_registered)
 
 
-def _start_registered(**_: object) -> None:
+def _start_registered() -> None:
     callbacks = sys.modules.get("dref_django.streams.callbacks")  # not loaded without a ref or a callback
     if callbacks is not None:
         callbacks.start_registered()

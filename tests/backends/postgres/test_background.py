@@ -47,6 +47,9 @@ def test_connections_of_a_burst_are_closed_when_nobody_uses_them(
     backend = make_backend(POOL_SIZE=8)
     with ThreadPoolExecutor(16) as threads:
         list(threads.map(lambda number: backend.execute([Add(f"n{number}", 1, op=OP)]), range(100)))
+    wait_until(lambda: database.sessions() <= 1, "all but one connection to be closed", PATIENCE)
+    monkeypatch.setattr(pool, "KEEP", 0.2)
+    backend.execute([Read("n1")])
     wait_until(lambda: database.sessions() == 0, "the connections to be closed", PATIENCE)
     assert backend.execute([Read("n1")])[0].data == 1
 

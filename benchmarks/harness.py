@@ -52,10 +52,14 @@ def start(module: str, *arguments: str) -> subprocess.Popen[str]:
     )
 
 
-def set_up(*apps: str) -> Servers:
-    """Starts Redis (without persistence) and PostgreSQL, configures Django with a backend alias for each, migrates."""
+def set_up(*apps: str, round_trip: float = 0) -> Servers:
+    """Starts Redis (without persistence) and PostgreSQL, configures Django with a backend alias for each, migrates.
+
+    With `round_trip` (seconds), all connections go through a proxy that adds this delay.
+    """
     from django.core.management import call_command
 
+    from benchmarks.network import delayed
     from tests.support.servers import PostgresServer, RedisServer
 
     redis, postgres = RedisServer(appendonly=False), PostgresServer()
@@ -63,6 +67,8 @@ def set_up(*apps: str) -> Servers:
         server.start()
         atexit.register(server.stop)
     servers = Servers(redis.url, postgres.url, (redis.pid, postgres.pid))
+    if round_trip:
+        servers = delayed(servers, round_trip)
     configure(servers, *apps)
     call_command("migrate", verbosity=0)
     return servers

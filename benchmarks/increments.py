@@ -18,49 +18,13 @@ UPSERT = (
 
 def main() -> None:
     servers = harness.set_up()
-    import psycopg
-    import redis
-    from django.core.cache import caches
-    from django.db import connections
-
     from dref_django import Counter
 
-    client, cache = redis.Redis.from_url(servers.redis), caches["redis"]
-    cache.set("plain", 0, timeout=None)
-    bounded = Counter("bounded", using="redis")
-    script = client.register_script(INCR_AND_PUBLISH)
-    harness.call_costs(
-        "Redis, one writer",
-        servers,
-        {
-            "redis-py INCR": lambda: client.incr("plain"),
-            "redis-py INCR with PUBLISH, in a script": lambda: script(["plain"]),
-            "dref_django Counter.increment": Counter("bench", using="redis").increment,
-            "the same with ceiling= and ttl=": partial(bounded.increment, ceiling=10**9, ttl=3600),
-            "django-redis cache.incr": lambda: cache.incr("plain"),
-        },
-        count=300,
-    )
-
-    def upsert(name: str) -> Callable[[], object]:
-        connection = psycopg.connect(servers.postgres, autocommit=True)
-        return lambda: connection.execute(UPSERT, (name,), prepare=True).fetchone()
-
-    def upsert_with_django() -> object:
-        with connections["default"].cursor() as cursor:
-            cursor.execute(UPSERT, ("plain",))
-            return cursor.fetchone()
-
-    with psycopg.connect(servers.postgres, autocommit=True) as connection:
-        connection.execute("CREATE TABLE bench_counter (name text PRIMARY KEY, value bigint NOT NULL)")
-    writers: dict[str, Callable[[], object]] = {
-        "hand-written upsert with pg_notify, Django's cursor": upsert_with_django,
-        "the same, prepared, on a psycopg connection of its own": upsert("plain"),
-        "dref_django Counter.increment": Counter("bench", using="postgres").increment,
-    }
+    harness.call_costs("Redis, one writer", servers, on_redis(servers), count=300)
+    writers = on_postgres(servers)
     harness.call_costs("PostgreSQL, one writer", servers, writers, count=100)
     harness.call_costs("PostgreSQL, one increment every 15 ms", servers, writers, count=15, pause=0.015)
-    upserts = [upsert(f"plain-{number}") for number in range(WRITERS)]
+    upserts = [upsert(servers, f"plain-{number}") for number in range(WRITERS)]
     counters = [Counter(f"bench-{number}", using="postgres").increment for number in range(WRITERS)]
     harness.compare(
         f"PostgreSQL, {WRITERS} writers on {WRITERS} names",
@@ -70,3 +34,52 @@ def main() -> None:
         },
         rounds=15,
     )
+
+
+def on_redis(servers: harness.Servers) -> dict[str, Callable[[], object]]:
+    import redis
+    from django.core.cache import caches
+    from django.core.cache.backends.redis import RedisCache
+
+    from dref_django import Counter
+
+    client, cache = redis.Redis.from_url(servers.redis), caches["redis"]
+    builtin_cache = RedisCache(servers.redis, {})
+    cache.set("plain", 0, timeout=None)
+    bounded = Counter("bounded", using="redis")
+    script = client.register_script(INCR_AND_PUBLISH)
+    return {
+        "redis-py INCR": lambda: client.incr("plain"),
+        "redis-py INCR with PUBLISH, in a script": lambda: script(["plain"]),
+        "dref_django Counter.increment": Counter("bench", using="redis").increment,
+        "the same with ceiling= and ttl=": partial(bounded.increment, ceiling=10**9, ttl=3600),
+        "django-redis cache.incr": lambda: cache.incr("plain"),
+        "Django's cache.incr": lambda: builtin_cache.incr("plain"),
+    }
+
+
+def on_postgres(servers: harness.Servers) -> dict[str, Callable[[], object]]:
+    import psycopg
+    from django.db import connections
+
+    from dref_django import Counter
+
+    def upsert_with_django() -> object:
+        with connections["default"].cursor() as cursor:
+            cursor.execute(UPSERT, ("plain",))
+            return cursor.fetchone()
+
+    with psycopg.connect(servers.postgres, autocommit=True) as connection:
+        connection.execute("CREATE TABLE bench_counter (name text PRIMARY KEY, value bigint NOT NULL)")
+    return {
+        "hand-written upsert with pg_notify, Django's cursor": upsert_with_django,
+        "the same, prepared, on a psycopg connection of its own": upsert(servers, "plain"),
+        "dref_django Counter.increment": Counter("bench", using="postgres").increment,
+    }
+
+
+def upsert(servers: harness.Servers, name: str) -> Callable[[], object]:
+    import psycopg
+
+    connection = psycopg.connect(servers.postgres, autocommit=True)
+    return lambda: connection.execute(UPSERT, (name,), prepare=True).fetchone()

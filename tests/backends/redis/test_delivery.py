@@ -268,7 +268,7 @@ def test_change_is_not_called_unapplied_because_the_server_refuses_to_wait_for_r
     try:
         url = redis_server.url.replace("redis://", f"redis://{user}:pw@")
         backend = make_backend(URL=url, WAIT_REPLICAS=1)
-        with pytest.raises(OutcomeUnknown, match=r"done on the primary.*wait"):
+        with pytest.raises(OutcomeUnknown, match=r"applied on the primary.*wait"):
             backend.execute([Add("n", 1, op=OP)])
         assert total(backend) == 1
     finally:

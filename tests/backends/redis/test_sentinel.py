@@ -164,7 +164,7 @@ def test_calls_wait_from_the_choice_of_a_replica_until_the_fail_over_ends(sentin
     acknowledged = [backend.execute([Add("n", 1)])]
     wait_until(watching.has_listener, "the subscription", PATIENCE)
     wait_until(watching.begins_fail_over, "the fail-over", PATIENCE)
-    with two_attempts(), pytest.raises(Unavailable, match="a fail-over is under way"):
+    with two_attempts(), pytest.raises(Unavailable, match="a failover is in progress"):
         wait_until(lambda: acknowledged.append(backend.execute([Add("n", 1)])), "the announcement", PATIENCE)
     watching.ask("SENTINEL", "SET", "shop", "failover-timeout", 1)  # it gives up
     assert backend.execute([Add("n", 1)])[0].data == len(acknowledged) + 1
@@ -213,5 +213,5 @@ def test_sentinel_that_refuses_the_subscription_is_named(sentinel, make_backend,
     credentials = {"username": "app", "password": "pw"}
     backend = make_backend(CACHE_ALIAS="default", SENTINELS=[("127.0.0.1", watching.port)], SENTINEL_KWARGS=credentials)
     assert backend.execute([Add("n", 1)])[0].data == 1
-    wait_until(lambda: "refuses to announce fail-overs" in caplog.text, "the warning", PATIENCE)
+    wait_until(lambda: "cannot subscribe to the Sentinel" in caplog.text, "the warning", PATIENCE)
     backend.close()

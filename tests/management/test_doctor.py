@@ -103,3 +103,15 @@ class TestDoctor:
         with installed(make("redis", request)) as backend:
             monkeypatch.setattr(backend, "feed", Deaf)
             assert "dref.E072" in ids()
+
+
+def test_doctor_names_the_transports_and_the_policy(settings):
+    said = dref("doctor").out
+    assert 'include("dref_django.urls")' in said
+    assert "only staff" in said
+    settings.ROOT_URLCONF = "dref_django.urls"
+    said = dref("doctor").out
+    assert "the websocket at /dref/ws/, if an ASGI server serves it; otherwise polling of /poll/ every 2 s" in said
+    assert "what their views have rendered" in said
+    settings.DREF_POLICY = "dref_django.live.policy.Policy"
+    assert "DREF_POLICY is dref_django.live.policy.Policy." in dref("doctor").out

@@ -1,13 +1,15 @@
 """The guide's live column works in a new project, and the reference lists the filters that work."""
 
+import json
 import re
 import subprocess
 import sys
+from urllib.request import Request, urlopen
 
 import pytest
 
 from dref_django.live.rendering import filters
-from tests.project.test_tutorial import TIMEOUT, Uvicorn, reader, watching  # noqa: F401
+from tests.project.test_tutorial import TIMEOUT, reader, watching  # noqa: F401
 from tests.support.examples import ROOT
 
 
@@ -18,22 +20,40 @@ def test_reference_lists_the_plain_filters():
 
 @pytest.mark.trial
 @pytest.mark.parametrize("reader", ["live.md"], indirect=True)
-def test_new_project_has_a_moving_column(reader, monkeypatch):  # noqa: F811
+def test_new_project_polls_under_runserver_and_then_gets_a_websocket(reader):  # noqa: F811
     def in_the_shell(*lines):
         command = [sys.executable, "manage.py", "shell", "-v", "0", "-c", "\n".join(lines)]
         subprocess.run(command, cwd=reader.directory, env=reader.environment, check=True, timeout=TIMEOUT)
 
-    reader.follow_section()
-    reader.servers[0].stop()
-    reader.follow_section()
     imports, create, sell = re.findall(r"^>>> (.*)", (ROOT / "docs/guide/live.md").read_text(), re.MULTILINE)
+    reader.follow_section()  # step 1
+    (server,) = reader.servers
     in_the_shell(create)
+    page = server.page()
+    in_the_shell(imports, sell)
+    assert polled(server, page) == "49"
+
+    server.stop()
+    for _ in ("a backend", "middleware", "step 2", "step 3"):
+        reader.follow_section()
     server = reader.servers[1]
-    with monkeypatch.context() as patch:
-        patch.setattr(Uvicorn, "url", f"{server.url}products/")
-        page = server.page()
-    monkeypatch.setattr(server, "page", lambda: page)
+    assert "DRefElement" in get(server.url + "static/dref_django/dref.js")
+    page = get(server.url + "about/")
+    get(server.url + "about/")
+    assert polled(server, page) == "2"
     with watching(server) as next_value:
-        assert next_value("dref.column:shop.product.1.stock") == 50
-        in_the_shell(imports, sell)
         assert next_value("dref.column:shop.product.1.stock") == 49
+        in_the_shell(imports, sell)
+        assert next_value("dref.column:shop.product.1.stock") == 48
+
+
+def get(url, **headers):
+    with urlopen(Request(url, headers=headers), timeout=TIMEOUT) as response:  # noqa: S310
+        return response.read().decode()
+
+
+def polled(server, page):
+    rights = dict(re.findall(r'name="([^"]*)" data-right="([^"]*)"', page))
+    headers = {"DRef-Refresh": "poll", "DRef-Poll": json.dumps({"names": list(rights), "rights": rights})}
+    (message,) = json.loads(get(server.url + "dref/poll/", **headers))["messages"]
+    return message["text"]

@@ -36,7 +36,7 @@ window.fetch = (...given) => (polls++, realFetch(...given).then((response) => in
 document.addEventListener("dref:refresh", () => refreshes++);
 const later = setTimeout;
 window.setTimeout = (call, ms, ...more) => {
-  if (String(call).includes("poll()")) pauses.push(ms);
+  if (String(call).includes("poll()") || call.name === "refresh") pauses.push(ms);
   return later(call, ms, ...more);
 };
 window.afterTimers = (ms) => new Promise((done) => later(done, ms));
@@ -227,6 +227,13 @@ def test_page_backs_off_recovers_and_obeys_retry_after(page, site):
     page.evaluate("intercept = () => new Response('', { status: 429, headers: { 'Retry-After': '900' } })")
     page.wait_for("pauses.at(-1) > 800000")
     assert page.evaluate("dispatchEvent(new Event('online')); pauses.at(-1)") > 800_000
+
+
+def test_block_obeys_retry_after(page, site):
+    open_live(page, site.url + "cell")
+    page.evaluate("document.cookie = 'throttled=1'")
+    site.get("change/11")
+    page.wait_for(f"pauses.some((ms) => ms > 800000) && {STATE}.drefStatus === 'stale'")
 
 
 def test_what_needs_a_websocket_says_so(page, site):

@@ -68,6 +68,8 @@ def add_views():
     refs = {"changed": track(Group, live=["name"]), "visits": visits, "sale": sale, "sales": sales}
 
     def page(request, body):
+        if "throttled" in request.COOKIES:
+            return HttpResponse(status=429, headers={"Retry-After": "900"})
         context = {**refs, "group": Group.objects.get(), "count": partial(visits.increment)}
         html = engines["django"].from_string(PAGE + BODIES[body]).render(context, request)
         return HttpResponse(html, headers={"Content-Security-Policy": STRICT} if body == "everything" else {})

@@ -6,13 +6,14 @@ import threading
 
 from asgiref.sync import sync_to_async
 from channels.testing import HttpCommunicator
+from django import test
 from django.contrib import auth
 from django.contrib.auth.models import User
 from django.core.management import call_command
 from django.db import connection
 from django.http import HttpResponse
 from django.template import engines
-from django.urls import path
+from django.urls import include, path
 from django_tenants.utils import schema_context
 
 from dref_django import track
@@ -20,6 +21,7 @@ from dref_django.asgi import get_asgi_application
 from tests.ecosystem.customers.models import Client as Tenant
 from tests.live.client import TIMEOUT, Client
 from tests.live.columns.pages import Element
+from tests.live.polling.client import Poller
 
 TENANTS = ("north", "south")
 NAMES = [f"dref.column:{place}auth.user.1.first_name" for place in ("", "@public/", "@north/", "@south/")]
@@ -40,7 +42,7 @@ async def async_page(request):
     return rendered(request)
 
 
-urlpatterns = [path("north/", page), path("south/", async_page)]
+urlpatterns = [path("north/", page), path("south/", async_page), path("dref/", include("dref_django.urls"))]
 
 
 def rename(schema):
@@ -77,6 +79,15 @@ async def visits():
     }
 
 
+def polls():
+    """Returns what a page of the north gets by polling, and whether the south rejects its pass."""
+    browser = test.Client(HTTP_HOST="north.example")
+    token = Element(browser.get("/north/").text).attributes["data-right"]
+    poller = Poller(*NAMES, browser=browser, rights=dict.fromkeys(NAMES, token))
+    poller.poll()
+    return {"polled": poller.values, "pass is rejected": poller.request(HTTP_HOST="south.example").json()["renew"]}
+
+
 def main():
     track(User, live=["first_name"])
     call_command("migrate_schemas", "--shared", verbosity=0)
@@ -87,7 +98,7 @@ def main():
     for name in ("public", *TENANTS):
         with schema_context(name):
             User.objects.create(pk=1, username="ann", first_name=name, is_staff=True, is_superuser=True)
-    print(json.dumps(asyncio.run(visits())))
+    print(json.dumps(asyncio.run(visits()) | polls()))
     for thread in threading.enumerate():
         if thread.name == "dref-columns":
             thread.join()  # it closes its connection

@@ -61,6 +61,8 @@ def test_page_gets_only_the_row_of_its_own_tenant():
     found = json.loads(run_python(TENANTS).splitlines()[-1])
     assert found["followed"] == {"north": ["north", "north again"], "south": ["south", "south again"]}
     assert found["permitted"] == {name: [f"dref.column:@{name}/auth.user.1.first_name"] for name in ("north", "south")}
+    assert found["polled"] == {"dref.column:@north/auth.user.1.first_name": "north again"}
+    assert found["pass is rejected"]
 
 
 @pytest.mark.usefixtures("redis_server")

@@ -10,6 +10,7 @@ import pytest
 from dref_django import Counter, DRef, Flag, Log, Presence, Series, transaction
 from dref_django.core.hooks import current_request
 from dref_django.live.policy import AsyncPolicy, Policy
+from dref_django.live.sources import changed
 from tests.live.client import TIMEOUT, Client, OnlyTest
 from tests.live.columns.models import Ticket
 from tests.live.columns.pages import render, run
@@ -136,6 +137,15 @@ async def test_room_shows_its_members(watching, any_backend):
         await client.until("dref.presence:lobby", {"count": 0, "members": {}})
         await Presence("lobby").ajoin("ann")
         await client.until("dref.presence:lobby", {"count": 1, "members": {"ann": {}}})
+
+
+async def test_tracked_list_refreshes_by_the_clock_without_a_backend(watching, database, settings, monkeypatch):
+    del settings.DREF_BACKEND
+    monkeypatch.setattr(changed, "LIST_INTERVAL", 0.01)
+    key = "dref.changed:desk.ticket.changes"
+    async with watching(key) as client:
+        first = await value_where(client, key, bool)
+        await value_where(client, key, lambda heard: heard["cause"] > first["version"])
 
 
 WRITES = {

@@ -30,7 +30,7 @@ IS_OPEN = Flag("tearoom.open", default=True, label="The shop is open")
 
 
 @pytest.fixture
-def owner(live_server, client, chrome, monkeypatch):  # noqa: F811
+def owner(live_server, client, chrome, monkeypatch):
     # Other tests of this process declare classes and flags as well.
     monkeypatch.setattr(settings, "declared_classes", lambda: {f"{__name__}.Tearoom": Tearoom})
     monkeypatch.setattr(flags, "flags_of", lambda using: [CHECKOUT, GIFT_WRAP, IS_OPEN])

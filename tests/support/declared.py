@@ -8,6 +8,13 @@ from dref_django.refs import declared
 REGISTERS = (declared._first, declared._others)
 
 
+def modules_after(count):
+    """`sys.modules` is in the order of import. Comparing all its names would take longer than many a test."""
+    if len(sys.modules) == count:
+        return []
+    return list(sys.modules.values())[count:]
+
+
 @contextmanager
 def forgetting_new_refs():
     """A ref stays declared until it is garbage-collected, which may be many tests later.
@@ -16,11 +23,11 @@ def forgetting_new_refs():
     that the test has imported.
     """
     before = [ref for register in REGISTERS for ref in declared._living(register)]
-    modules = set(sys.modules)
+    known_modules = len(sys.modules)
     yield
     kept = set(map(id, before))
-    for name in sys.modules.keys() - modules:
-        for value in list(getattr(sys.modules.get(name), "__dict__", {}).values()):
+    for module in modules_after(known_modules):
+        for value in list(getattr(module, "__dict__", {}).values()):
             kept.add(id(value))
             if type(value) is type:
                 kept.update(map(id, vars(value).values()))

@@ -5,6 +5,7 @@ is there exactly if the body has come to its end.
 """
 
 import asyncio
+import inspect
 import threading
 from contextlib import suppress
 
@@ -205,7 +206,7 @@ class Run:
             finally:
                 self.over.set()
 
-        if not asyncio.iscoroutinefunction(way):
+        if not inspect.iscoroutinefunction(way):
             return await sync_to_async(blocking)()
         try:
             return await self._noting_its_end(way())

@@ -113,6 +113,7 @@ class TestPeer:
                 with closing(connected):
                     yield process, connected
 
+    @pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="macOS and the Pythons of conda-forge have no pidfds")
     async def test_killed_process_has_ended_and_another_has_not(
         self, visitor: tuple[subprocess.Popen[bytes], socket.socket], monkeypatch: pytest.MonkeyPatch
     ) -> None:

@@ -73,7 +73,7 @@ TEMPLATES = [
 
 DATABASES = {
     "default": {
-        "ENGINE": "django.db.backends.sqlite3",
+        "ENGINE": "tests.support.sqlite3",
         "NAME": os.environ.get("DREF_TEST_SQLITE", ":memory:"),
     },
     "pg": {

@@ -40,7 +40,7 @@ def test_wheel_works_in_a_fresh_environment(
         wanted.append("psycopg[binary]")  # as the README says, where a host has no libpq
     venv.create(tmp_path / "fresh")
     python = tmp_path / "fresh/bin/python"
-    install = [sys.executable, "-m", "pip", "--python", str(python), "install", "--quiet", *wanted]
+    install = [sys.executable, "-m", "uv", "pip", "install", "--python", str(python), "--quiet", *wanted]
     subprocess.run(install, cwd=tmp_path, check=True)
     check(python, tmp_path, extra, url)
 
@@ -49,7 +49,7 @@ def test_wheel_works_in_a_fresh_environment(
 def test_wheel_works_on_each_python(version: str, wheel: Path, tmp_path: Path) -> None:
     make_environment(tmp_path / "fresh", f"python={version}", "pip")
     python = tmp_path / "fresh/bin/python"
-    subprocess.run([str(python), "-m", "pip", "install", "--quiet", str(wheel)], check=True)
+    subprocess.run([str(python), "-m", "pip", "install", "--quiet", "--no-compile", str(wheel)], check=True)
     check(python, tmp_path)
 
 

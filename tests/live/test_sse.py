@@ -92,7 +92,8 @@ async def test_last_event_id_resumes_all_that_the_page_holds() -> None:
         await stream.expect("snapshot")
         await stream.expect("snapshot")
         held = stream.last_id
-    await second.aset(2)
+        await second.aset(2)
+        assert (await stream.hear())["name"] == "test.b"  # else it might reach the next stream as a later change
     async with listening("name=test.a&name=test.b", **{"Last-Event-ID": held}) as stream:
         await stream.expect("watching")
         told = [await stream.hear(), await stream.hear()]

@@ -44,9 +44,9 @@ def test_process_behaves_as_a_new_interpreter(program: str) -> None:
 
 
 def test_module_gets_its_arguments() -> None:
-    with Python(module("base64", "-t"), env=os.environ) as process:
+    with Python(module("calendar", "1999", "12"), env=os.environ) as process:
         out, _ = process.communicate(30)
-    assert "Aladdin:open sesame" in out
+    assert "December 1999" in out
 
 
 def test_running_process_has_no_exit_code_and_can_be_ended() -> None:

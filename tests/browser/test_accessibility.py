@@ -27,12 +27,12 @@ def demo(get_demo: GetDemo) -> Demo:
     return started
 
 
-def faults(page: Page, *, within: str = "html") -> list[Any]:
+def faults(page: Page, *, within: str = "html", without: tuple[str, ...] = ()) -> list[Any]:
     """What axe-core finds in the element of that selector, but for what it calls minor."""
     assert AXE.exists(), "axe-core comes with: make browser"
     page.evaluate(f"(() => {{ {AXE.read_text()} }})()")
     found = page.evaluate(
-        f"axe.run({json.dumps(within)}, "
+        f"axe.run({json.dumps({'include': [within], 'exclude': without})}, "
         "{ resultTypes: ['violations'] }).then(({ violations }) => violations.map("
         "({ id, impact, help, nodes }) => [impact, id, help, nodes.map((node) => node.html)]))"
     )

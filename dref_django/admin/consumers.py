@@ -33,25 +33,25 @@ class ConsumerAction(NamedTuple):
 ACTIONS: Final = {
     "skip": ConsumerAction(
         lambda log, name, position, user: operations.skip(log, name, position, actor=user),
-        gettext_noop("The event %(position)s was set aside."),
+        gettext_noop("The event %(position)s was dead-lettered."),
     ),
     "accept_gap": ConsumerAction(
         lambda log, name, position, user: operations.accept_gap(log, name, actor=user),
-        gettext_noop("The consumer goes on after the gap."),
+        gettext_noop("The consumer will continue after the gap."),
     ),
     "seek": ConsumerAction(
         lambda log, name, position, user: operations.seek(log, name, position, actor=user),
         gettext_noop("The consumer was moved to %(position)s."),
         question=gettext_noop("Move the consumer %(name)s to %(position)s?"),
-        consequence=gettext_noop("The events between are left out, or handled again."),
+        consequence=gettext_noop("Moving forward skips events. Moving back handles events again."),
     ),
     "retry": ConsumerAction(
         lambda log, name, position, user: operations.retry(log, name, [position], actor=user),
-        gettext_noop("The event %(position)s will be tried again."),
+        gettext_noop("The event %(position)s will be retried."),
     ),
     "retry_all": ConsumerAction(
         lambda log, name, position, user: operations.retry(log, name, actor=user),
-        gettext_noop("All events that were set aside will be tried again."),
+        gettext_noop("All dead-lettered events will be retried."),
     ),
     "discard": ConsumerAction(
         lambda log, name, position, user: operations.discard(log, name, [position], actor=user),
@@ -65,7 +65,7 @@ ACTIONS: Final = {
         gettext_noop("The consumer was forgotten."),
         rights.DELETE,
         gettext_noop("Forget the consumer %(name)s?"),
-        gettext_noop("If it is declared again, it starts as a new one."),
+        gettext_noop("If it is declared again, it starts as a new consumer."),
     ),
 }
 
@@ -118,7 +118,7 @@ def _act(layout: Layout, request: HttpRequest, state: ConsumerState) -> HttpResp
             if not action.act(state.log, state.name, position, request.user.get_username()):
                 raise NothingDone
     except NothingDone:
-        messages.warning(request, _("That is done already, or the consumer has moved on. Nothing was done."))
+        messages.warning(request, _("This has already been done, or the consumer has moved on. Nothing was done."))
     except (LookupError, ValueError) as error:
         messages.error(request, _("Nothing was done: %(reason)s") % {"reason": error})
     else:

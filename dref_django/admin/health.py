@@ -66,9 +66,9 @@ def _row(each: Health) -> dict[str, Any]:
 def _of_this_process(backend: Backend) -> dict[str, Any]:
     hub = get_hub(backend)
     if not hub.listens:
-        return {_("listener of this process"): _("not needed so far")}
-    listener = _("up to date") if hub.status is FeedStatus.READY else _("away, or catching up")
-    return {_("listener of this process"): listener, _("names it watches"): len(hub.entries)}
+        return {_("listener of this process"): _("not started yet")}
+    listener = _("up to date") if hub.status is FeedStatus.READY else _("disconnected or catching up")
+    return {_("listener of this process"): listener, _("watched names"): len(hub.entries)}
 
 
 def _members(backend: Backend) -> list[dict[str, Any]]:

@@ -59,4 +59,4 @@ def _reset(request: HttpRequest, limit: Limit, key: str) -> None:
                 raise NothingDone
         messages.success(request, _("The key was reset."))
     except NothingDone:
-        messages.warning(request, _("The key has no counts; nothing was done."))
+        messages.warning(request, _("The key has no recorded usage; nothing was done."))

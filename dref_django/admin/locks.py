@@ -83,7 +83,7 @@ def breaking(layout: Layout, request: HttpRequest) -> HttpResponse:
         raise Http404(str(error)) from error
     what = f"{kind} {label(name)}"
     if info is None or not info.held or info.token != token:
-        text = _("%(what)s is not held under token %(token)s any more; nothing was done.")
+        text = _("%(what)s is no longer held with token %(token)s; nothing was done.")
         messages.warning(request, text % {"what": what, "token": token})
         return HttpResponseRedirect(back)
     if request.method != "POST":
@@ -96,12 +96,12 @@ def breaking(layout: Layout, request: HttpRequest) -> HttpResponse:
         text = _("%(what)s was taken from %(host)s pid %(pid)s.")
         messages.success(request, text % {"what": what, "host": info.host, "pid": info.pid})
     except NothingDone:
-        messages.warning(request, _("%(what)s was released meanwhile; nothing was done.") % {"what": what})
+        messages.warning(request, _("%(what)s has already been released; nothing was done.") % {"what": what})
     return HttpResponseRedirect(back)
 
 
 def _named(request: HttpRequest) -> tuple[str, str, int]:
     kind, name, token = (request.GET.get(key, "") for key in ("kind", "name", "token"))
     if kind not in (*KINDS, ELECTION) or not name or not token.isdecimal():
-        raise Http404("which lock?")
+        raise Http404("the URL needs the kind, name and token of a lock")
     return kind, name, int(token)

@@ -91,7 +91,9 @@ def _clear(layout: Layout, request: HttpRequest, log: Log[Any]) -> HttpResponse:
     back = layout.url("log", name=log.name)
     if "sure" not in request.POST:
         question = _("Remove all events of the log %(name)s?") % {"name": log.name}
-        return asking(layout, request, question, _("Its readers get a gap, and its consumers stop there."), back)
+        return asking(
+            layout, request, question, _("Readers will see a gap, and consumers will stop at that gap."), back
+        )
     with recorded(request, f"log {log.name}", "It was cleared."):
         log.clear()
     messages.success(request, _("The log %(name)s was cleared.") % {"name": log.name})

@@ -31,7 +31,7 @@ ACTIONS: Final = {
         records.pause,
         "It was paused.",
         gettext_noop("The schedule %(name)s was paused."),
-        gettext_noop("The schedule %(name)s is paused already. Nothing was done."),
+        gettext_noop("The schedule %(name)s is already paused. Nothing was done."),
     ),
     "resume": ScheduleAction(
         records.resume,
@@ -43,13 +43,13 @@ ACTIONS: Final = {
         records.run_now,
         "It will run as soon as a scheduler is free.",
         gettext_noop("The schedule %(name)s will run as soon as a scheduler is free."),
-        gettext_noop("The schedule %(name)s is paused, or about to run already. Nothing was done."),
+        gettext_noop("The schedule %(name)s is paused or already about to run. Nothing was done."),
     ),
     "reset": ScheduleAction(
         records.reset_times,
-        "It was given its declared times.",
-        gettext_noop("The schedule %(name)s has its declared times again."),
-        gettext_noop("The schedule %(name)s has its declared times already. Nothing was done."),
+        "Reset to the declared times.",
+        gettext_noop("The schedule %(name)s was reset to its declared times."),
+        gettext_noop("The schedule %(name)s already uses its declared times. Nothing was done."),
     ),
 }
 
@@ -114,6 +114,6 @@ def _forget(layout: Layout, request: HttpRequest) -> HttpResponse:
                 raise NothingDone
         messages.success(request, _("The schedule %(name)s was forgotten.") % {"name": name})
     except NothingDone:
-        refused = _("The schedule %(name)s is declared, or forgotten already. Nothing was done.")
+        refused = _("The schedule %(name)s is still declared or already forgotten. Nothing was done.")
         messages.warning(request, refused % {"name": name})
     return HttpResponseRedirect(layout.url("schedules", q=request.GET.get("q", "")))

@@ -33,7 +33,7 @@ def test_elections_show_their_leader(superuser: Client) -> None:
         page = text_of(superuser.get(f"{ROOT}elections/"))
     assert "me" in page
     assert "zone" in page
-    assert "Nobody leads" in text_of(superuser.get(f"{ROOT}elections/"))
+    assert "No election has a leader" in text_of(superuser.get(f"{ROOT}elections/"))
 
 
 def test_break_asks_first_then_wakes_the_next_and_names_the_actor(client_of: ClientOf) -> None:

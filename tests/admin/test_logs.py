@@ -125,16 +125,16 @@ def test_what_does_not_exist_is_not_found(superuser):
 
 def test_an_event_is_set_aside_once_and_retried(superuser, orders, failing):
     handler, position = failing
-    assert "was set aside" in press(superuser, "skip", position=position)
+    assert "was dead-lettered" in press(superuser, "skip", position=position)
     assert "Nothing was done" in press(superuser, "skip", position=position)
     handler.bad.clear()
-    assert "will be tried again" in press(superuser, "retry", position=position)
+    assert "will be retried" in press(superuser, "retry", position=position)
     consume(orders)
     assert sorted(handler.handled) == [1, 2]
     entries = LogEntry.objects.order_by("pk").values_list("object_repr", "change_message")
     assert [*entries] == [
-        ("consumer orders:billing", f"The event {position} was set aside."),
-        ("consumer orders:billing", f"The event {position} will be tried again."),
+        ("consumer orders:billing", f"The event {position} was dead-lettered."),
+        ("consumer orders:billing", f"The event {position} will be retried."),
     ]
 
 
@@ -159,7 +159,7 @@ def test_what_loses_events_asks_first(superuser, orders, failing):
 def test_a_gap_is_accepted_and_a_wrong_position_refused(superuser, orders, failing):
     orders.clear()
     orders.append(3)
-    assert "Go on after the gap" in superuser.get(CONSUMER).text
+    assert "Continue after the gap" in superuser.get(CONSUMER).text
     assert "is not a position" in press(superuser, "seek", position="7\x00", sure="yes")
     press(superuser, "accept_gap")
     consume(orders)
@@ -180,7 +180,7 @@ def test_each_action_needs_its_permission(client_of, failing, rights, allowed):
     User.objects.get().user_permissions.set(Permission.objects.filter(codename__in=rights.split()))
     statuses = {client.get(url).status_code for url in (LIST, LOG, CONSUMER)}
     assert statuses == {200 if "look" in allowed else 403}
-    assert ("Set it aside" in client.get(CONSUMER).text) == ("skip" in allowed)
+    assert ("Dead-letter this event" in client.get(CONSUMER).text) == ("skip" in allowed)
     for action in ("skip", "accept_gap", "seek", "retry", "retry_all", "discard", "forget", "clear"):
         answer = client.post(LOG if action == "clear" else CONSUMER, {"action": action, "position": failing[1]})
         assert (action, answer.status_code != 403) == (action, action in allowed)

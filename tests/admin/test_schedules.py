@@ -49,14 +49,14 @@ def test_shows_when_how_and_where_each_ran(superuser: Client) -> None:
 
     schedule(every=YEAR, name="cleaning")(print)
     page = text_of(superuser.get(PAGE))
-    assert "No scheduler runs" in page
+    assert "No scheduler is running" in page
     assert "It has never run." in page
     with scheduler():
         assert "billing will run as soon as" in press(superuser, "billing", "run")
         wait_until(lambda: any(run.error for run in records.statuses()[0].state.runs), "the run", PATIENCE)
         page = superuser.get(PAGE).content.decode()
     assert "failed: ValueError: no such &lt;customer&gt;" in page
-    assert "asked for by superuser" in page
+    assert "requested by superuser" in page
     assert "Schedulers run on" in page
     assert "Every 365 days" in page
     assert "billing" not in text_of(superuser.get(PAGE, {"q": "clean"}))
@@ -66,8 +66,8 @@ def test_pauses_and_resumes_with_a_trace(client_of: ClientOf) -> None:
     schedule(every=YEAR, name="billing")(print)
     client = client_of("changer")
     assert "billing was paused." in press(client, "billing", "pause")
-    assert "is paused already" in press(client, "billing", "pause")
-    assert "is paused, or about to run" in press(client, "billing", "run")
+    assert "is already paused" in press(client, "billing", "pause")
+    assert "is paused or already about to run" in press(client, "billing", "run")
     assert "paused by changer" in text_of(client.get(PAGE))
     assert "billing was resumed." in press(client, "billing", "resume")
     entries = LogEntry.objects.order_by("pk")
@@ -140,17 +140,17 @@ class TestTimes:
         assert "Go back to the declared times" in text_of(client.get(FORM))
         assert "At 03:00 every day (Europe/Berlin)" in press(client, "billing", "reset")
         assert [each.change_message for each in LogEntry.objects.order_by("pk")] == [
-            "It was given the times: At 05:30 every day (UTC).",
-            "It was given its declared times.",
+            "Changed the times to: At 05:30 every day (UTC).",
+            "Reset to the declared times.",
         ]
 
     @pytest.mark.parametrize(
         ("change", "text"),
         [
-            ({"expression": "* * * * *"}, "Look at the next runs"),
+            ({"expression": "* * * * *"}, "Check the next runs"),
             ({"expression": "61 * * * *"}, "not a valid cron expression"),
             ({"timezone": "Europe/Berln"}, "not a known time zone"),
-            ({"seen": "2026-01-01"}, "changed the times meanwhile"),
+            ({"seen": "2026-01-01"}, "else has changed the times"),
         ],
     )
     def test_what_is_not_saved(self, superuser: Client, change: dict[str, str], text: str) -> None:

@@ -91,7 +91,7 @@ def test_presence_shows_who_has_the_dashboard_open_and_health_what_the_back_end_
         assert name in room[2].split(", ")
         staff.visit(f"{REFS}health/")
         assert staff.texts(".dref-state") == ["READY"]
-        assert {"a read takes", "listener of this process"} <= set(staff.texts(".dref-facts dt"))
+        assert {"read latency", "listener of this process"} <= set(staff.texts(".dref-facts dt"))
         if demo.backend == "raft":
             assert sorted(staff.texts("#content tbody td:nth-child(3)")) == ["leader", "voter", "voter"]
         assert not staff.complaints

@@ -34,7 +34,7 @@ def set_caches(settings: Any, **caches: dict[str, Any]) -> None:
 @pytest.mark.parametrize(
     ("options", "sentence"),
     [
-        ({"ULR": "redis://x"}, r"no option 'ULR'.*there are URL, CACHE_ALIAS"),
+        ({"ULR": "redis://x"}, r"no option 'ULR'.*The options are URL, CACHE_ALIAS"),
         ({"URL": "http://x"}, r"the Redis URL is invalid.*redis://host:6379/1"),
         ({"URL": "redis://x", "CACHE_ALIAS": "redis"}, "both URL and CACHE_ALIAS"),
         ({"CACHE_ALIAS": "none"}, "CACHES has no 'none'"),
@@ -47,7 +47,7 @@ def set_caches(settings: Any, **caches: dict[str, Any]) -> None:
         ({"URL": "redis://x", "CLUSTER": True, "DB": 2}, "only database 0"),
         ({"URL": "redis://x", "SENTINELS": "localhost"}, r"SENTINELS must be a list of \(host, port\)"),
         ({"URL": "redis://x", "CLIENT_KWARGS": {"retry": 3}}, "may not set 'retry'"),
-        ({"URL": "rediss://x?ssl_ca_cert=a"}, "no argument 'ssl_ca_cert'; there are ssl_ca_certs"),
+        ({"URL": "rediss://x?ssl_ca_cert=a"}, "no argument 'ssl_ca_cert'; they accept ssl_ca_certs"),
         ({"URL": ["redis://x", "redis://y"]}, "Add 'CLUSTER': True"),
         ({"URL": ["redis://x", "y"], "CLUSTER": True}, "the Redis URL is invalid"),
     ],

@@ -13,7 +13,7 @@ from django.db.transaction import atomic
 from django.template import Context, Template
 from django.test.utils import isolate_apps
 
-from dref_django import Counter, Flag, InvalidValue, Unavailable, join_transaction, transaction
+from dref_django import Counter, Flag, InvalidValue, Unavailable, join_transaction, lock, transaction
 from dref_django.backends import get_backend
 from dref_django.core.commands import Write
 from dref_django.fields import DRefCounterField, peers
@@ -75,6 +75,17 @@ class TestOnEachBackend:
 
         assert asyncio.run(view()) == ["0/10", "1/10", "2/10"]
         assert not get_hub(backend).entries
+
+    def test_strings_work_in_an_event_loop(self, articles, monkeypatch):
+        monkeypatch.setattr("dref_django.refs.base.LONGEST_BLOCK", PATIENCE)
+        listed = list(made(4, articles))[1]
+        alone = articles.get(title="002")
+        cached = pickle.loads(pickle.dumps(articles.with_refs().get(title="003")))  # noqa: S301
+
+        async def view():
+            return [f"{row.views} {row.stock:03}" for row in (listed, alone, cached)]
+
+        assert asyncio.run(view()) == ["1 010", "2 010", "3 010"]
 
 
 class TestTogether:
@@ -210,6 +221,57 @@ class TestFreshness:
         rows[0].refresh_from_db(fields=fields)
         assert rows[0].views.loaded == 5
 
+    def test_transaction_does_not_use_the_value_of_the_list(self, rows, store):
+        write_elsewhere(store, rows[0].stock, 5)
+        with transaction():
+            rows[0].stock.set(rows[0].stock.loaded - 1)
+        assert rows[0].stock.get() == 4
+
+    def test_loaded_is_current_in_a_locked_block(self, rows, store):
+        with lock("stock"):
+            for value in (5, 6):
+                write_elsewhere(store, rows[0].stock, value)
+                write_elsewhere(store, rows[1].stock, value)
+                assert (rows[0].stock.loaded, f"{rows[1].stock}") == (value, str(value))
+
+    def test_template_in_a_locked_block_still_reads_together(self, rows, store):
+        write_elsewhere(store, rows[0].stock, 5)
+        with lock("stock"), sent(store) as batches:
+            assert shown(rows) == ["0/5", "1/10", "2/10"]
+        assert len(batches) == 2
+
+    def test_value_from_before_acquire_is_not_used(self, rows, store):
+        guard = lock("stock")
+
+        async def view():
+            held = await guard.aacquire()
+            value = await rows[0].stock.aloaded()
+            await guard.arelease(held)
+            return value
+
+        write_elsewhere(store, rows[0].stock, 5)
+        held = guard.acquire()
+        assert rows[0].stock.loaded == 5
+        guard.release(held)
+        write_elsewhere(store, rows[0].stock, 4)
+        assert asyncio.run(view()) == 4
+
+    @pytest.mark.parametrize("rows_per_expiry", [1, 3])
+    def test_slow_loop_reads_each_value_a_few_times_at_most(self, store, rows_per_expiry):
+        rows = list(made(60))
+        with sent(store) as batches:
+            for number, row in enumerate(rows):
+                if number % rows_per_expiry == 0:
+                    store.clock.advance(FOR_EVER)
+                assert row.views.loaded == number
+        assert sum(map(len, batches)) <= 3 * len(rows)
+
+    def test_list_that_is_shown_again_later_still_reads_together(self, rows, store):
+        store.clock.advance(FOR_EVER)
+        with sent(store) as batches:
+            shown(rows)
+        assert [len(batch) for batch in batches] == [3, 3]
+
     def test_rows_that_live_long_read_again(self, rows, store):
         write_elsewhere(store, rows[0].views, 5)
         store.clock.advance(FOR_EVER)
@@ -260,6 +322,30 @@ class TestSorting:
     def test_comparison_with_a_number_is_still_refused(self, store):
         with pytest.raises(TypeError, match="is a ref, not a value"):
             _ = made(1).get().views < 3
+
+
+def test_in_an_outage_rows_show_the_last_values_that_a_list_has_read(request):
+    with RedisServer() as server, installed(make("redis", request, options={"URL": server.url})) as backend:
+        rows = made(3)
+        assert shown(rows.all()) == ["0/10", "1/10", "2/10"]
+        rows[1].stock.set(0)
+        server.stop()
+        get_hub(backend).give_up(rows[0].views.name, Unavailable("down"))  # spares the test the first timeout
+        assert shown(rows.all()) == ["0/10", "1/0", "2/10"]
+        assert [str(row.views) for row in rows.all()] == ["0", "1", "2"]
+        assert shown([rows[1]]) == ["1/0"]
+
+
+def test_last_known_values_are_bounded_and_expire(monkeypatch):
+    monkeypatch.setattr(recent, "GENERATION_SIZE", 10 * recent.ENTRY_SIZE)
+    known = recent.LastKnownValues()
+    for number in range(100):
+        known.put(str(number), number, None, now=0)
+    assert 10 <= sum(str(number) in known for number in range(100)) <= 20
+    known.put("99", b"x" * (recent.MAX_VALUE_SIZE + 1), None, now=0)
+    known.put("brief", 1, 2_000_000, now=0)
+    assert [known.get(name, now=1) for name in ("98", "99", "brief")] == [98, None, 1]
+    assert known.get("brief", now=3) is None
 
 
 @pytest.mark.trial

@@ -49,6 +49,11 @@ class Task(NamedTuple):
         return self.using, self.command.name
 
     @property
+    def expect(self) -> int | None:
+        """For a form's edit: the only version that it may replace."""
+        return None if self.staged is None else self.staged.expect
+
+    @property
     def data(self) -> Data | None:
         """What it writes."""
         if isinstance(self.command, Write) and isinstance(self.command.data, int | bytes):

@@ -1,0 +1,70 @@
+"""Tells which commit hooks a rollback to a manual savepoint must cancel.
+
+Django drops a hook only for the savepoints of `atomic()`, and keeps no list of those of `transaction.savepoint()`. But
+it numbers all savepoints of a connection, so a hook remembers the highest number that precedes it.
+"""
+
+from __future__ import annotations
+
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+
+class Savepoints(set[str]):
+    """The set of open `atomic()` savepoints that Django stores with a hook."""
+
+    number = 0
+    """A rollback to a savepoint with this number, or a lower one, cancels the hook."""
+
+
+class SavepointOrder:
+    """Numbers the hooks of one connection's transaction."""
+
+    def __init__(self, connection: BaseDatabaseWrapper) -> None:
+        self.hooks: list[Savepoints] = []
+        """In the order in which they were added."""
+        self._connection = connection
+        self._count = 0
+
+    def add(self, kind: type[Savepoints] = Savepoints) -> Savepoints:
+        """Returns the savepoints for a new hook."""
+        savepoints = kind(self._connection.savepoint_ids)
+        savepoints.number = self._read_count()
+        self.hooks.append(savepoints)
+        return savepoints
+
+    def is_current(self, savepoints: Savepoints) -> bool:
+        """Whether the same rollbacks would cancel a new hook."""
+        return self._read_count() == savepoints.number and savepoints == set(self._connection.savepoint_ids)
+
+    def release(self, sid: str) -> None:
+        """Moves the savepoint's hooks to the enclosing ones, since `clean_savepoints()` may reuse its number."""
+        for savepoints in self._since(sid):
+            savepoints.number = _number(sid) - 1
+
+    def include(self, sid: str) -> None:
+        """Adds the savepoint to the sets of the hooks that followed it, so that Django's rollback drops them."""
+        for savepoints in self._since(sid):
+            savepoints.add(sid)
+            self.hooks.pop()
+
+    def _since(self, sid: str) -> list[Savepoints]:
+        self._read_count()
+        number = _number(sid)
+        start = len(self.hooks)
+        while number and start and self.hooks[start - 1].number >= number:
+            start -= 1
+        return self.hooks[start:]
+
+    def _read_count(self) -> int:
+        count = self._connection.savepoint_state
+        if count < self._count:  # `clean_savepoints()` was called, so all hooks precede the new numbers
+            while self.hooks:
+                self.hooks.pop().number = 0
+        self._count = count
+        return count
+
+
+def _number(sid: str) -> int:
+    """An id is "s<thread>_x<number>", or None outside a transaction. Returns 0 if it has no number."""
+    _, _, number = str(sid).rpartition("_x")
+    return int(number) if number.isdecimal() else 0

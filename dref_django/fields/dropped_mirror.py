@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 import shlex
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final
 
 from django.core.management import CommandError
@@ -40,13 +41,12 @@ class _OldComparison(Comparison):
 
     place: Destination
 
+    def _namer(self) -> Callable[[Any], str]:
+        return partial(self.place.name, alias=self.database)
+
     def _pairs(self, rows: Sequence[tuple[Any, Any, int]]) -> list[Pair]:
         unwritten = self.source.columns.value.get_default(), 0
-        stored = {row[0]: row for row in rows if row[1:] != unwritten}
-        return [
-            Pair(self.place.name(pk, self.database), *stored[pk], reply, self.place.field.decode(reply.data))
-            for pk, reply in self.place.read(stored, self.database).items()
-        ]
+        return super()._pairs([row for row in rows if row[1:] != unwritten])
 
 
 def find_ahead(place: Destination, rows: models.QuerySet[Any]) -> list[Pair]:
@@ -59,8 +59,7 @@ def find_ahead(place: Destination, rows: models.QuerySet[Any]) -> list[Pair]:
     ahead: list[Pair] = []
     for found in iter(comparison.next_page, None):
         ahead += found.ahead
-        for note in found.notes:
-            backend.execute([note])
+        comparison.record(found)
     return ahead
 
 

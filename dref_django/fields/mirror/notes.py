@@ -6,8 +6,7 @@ A ref has at most one note. Its integer is:
 - 0 when the row was deleted. An older column has come back from a dump, so the deletion must not be mirrored;
 - the negative version of a value with a time to live. Its end is no loss, even when the store has forgotten the ref.
 
-A counter that counts down has more than its column after a loss, which looks like an ordinary increment once it is
-changed again. So its column's version also stands in a second entry, "falling".
+If a ref was reverted to an older value, a second entry holds that value. It shows in which direction later changes go.
 """
 
 from __future__ import annotations
@@ -40,12 +39,19 @@ def ahead(name: str, version: int) -> Write:
     return _write(name, version, LIFE)
 
 
-def read_falling(name: str) -> Read:
-    return Read(entry("falling", name))
+def read_reverted(name: str) -> Read:
+    return Read(entry("reverted", name))
 
 
-def falling(name: str, version: int) -> Write:
-    return Write(entry("falling", name), version, ttl=LIFE, op=new_idempotency_key())
+def reverted(name: str, value: int) -> Write:
+    return Write(entry("reverted", name), int(value), ttl=LIFE, op=new_idempotency_key())
+
+
+def reverted_value(note: Reply, version: int) -> int | None:
+    """Returns the value that `reverted` has stored, unless the column has got a newer version since."""
+    if isinstance(note.data, int) and note.version > version:
+        return note.data
+    return None
 
 
 def row_deleted(name: str) -> Write:
@@ -65,9 +71,9 @@ def says_expired(note: Reply, version: int) -> bool:
     return isinstance(note.data, int) and note.data < 0 and -note.data >= version
 
 
-def is_fresh(note: Reply, version: int) -> bool:
-    """Whether `ahead` need not be written again yet."""
-    return note.data == version and (note.left or 0) > LIFE // 2
+def is_fresh(note: Reply) -> bool:
+    """Whether the note need not be written again yet."""
+    return (note.left or 0) > LIFE // 2
 
 
 def _write(name: str, data: int, ttl: int) -> Write:

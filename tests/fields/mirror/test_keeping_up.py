@@ -1,0 +1,121 @@
+"""Columns keep up when workers are recycled, a lock is lost or another database hangs, and the status is true."""
+
+import threading
+from contextlib import contextmanager
+
+import pytest
+
+from dref_django.fields.mirror import flusher, reachability, report
+from dref_django.fields.mirror.flusher import Flusher
+from dref_django.fields.mirror.standby import StandbyFlusher
+from dref_django.fields.mirror.writer import ColumnWriter
+from dref_django.locks.lock import Lock
+from tests.fields.mirror.test_flusher import backend, columns, flushing, in_thread, rows  # noqa: F401
+from tests.fields.mirror.test_status import of_score, status
+from tests.support.patience import FOR_EVER, PATIENCE
+from tests.support.processes import wait_until
+
+# ruff: noqa: F811 -- the fixtures are imported
+
+pytestmark = pytest.mark.django_db(databases=["default", "pg"], transaction=True)
+
+
+@pytest.fixture(autouse=True)
+def small_steps(monkeypatch):
+    monkeypatch.setattr("dref_django.fields.mirror.columns.PAGE", 1)
+    monkeypatch.setattr(report, "SOONEST", 0)
+    monkeypatch.setattr(flusher, "_is_left_to_project", False)
+
+
+@contextmanager
+def running(own):
+    with in_thread(own.run):
+        try:
+            yield
+        finally:
+            own.stop()
+
+
+def run_briefly(own, pages):
+    """Runs a flusher in a worker that is recycled after it has compared this many pages."""
+    update, seen = ColumnWriter.update, []
+
+    def counted(*arguments):
+        seen.append(arguments)
+        if len(seen) == pages:
+            own.stop()
+        return update(*arguments)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(ColumnWriter, "update", counted)
+        with in_thread(own.run):
+            pass
+
+
+def test_new_worker_begins_with_the_newest_rows(rows):
+    run_briefly(StandbyFlusher("default", databases=["pg"], ttl=FOR_EVER), pages=1)
+    assert columns() == [1, 1, 30]
+
+
+def test_each_flusher_continues_where_the_last_one_stopped(rows):
+    for expected in ([10, 1, 1], [10, 20, 1], [10, 20, 30], [11, 20, 30]):
+        run_briefly(Flusher("default", lag=0, databases=["pg"], ttl=FOR_EVER), pages=2)  # one page of each field
+        assert columns() == expected
+        rows[0].score.set(11)
+
+
+def test_status_shows_a_flusher_that_is_catching_up(rows, monkeypatch):
+    update, has_begun, may_continue = ColumnWriter.update, threading.Event(), threading.Event()
+
+    def slow(*arguments):
+        has_begun.set()
+        may_continue.wait(PATIENCE)
+        return update(*arguments)
+
+    monkeypatch.setattr(ColumnWriter, "update", slow)
+    with running(Flusher("default", lag=0.1, databases=["pg"], ttl=FOR_EVER)):
+        assert has_begun.wait(PATIENCE)
+        assert of_score()["lag"] > 0
+        assert "shop.Article.score is behind" in status().err
+        may_continue.set()
+        wait_until(lambda: status().err == "", "the flusher to catch up", PATIENCE)
+        assert columns() == [10, 20, 30]
+        monkeypatch.setattr(report, "SILENT", 0)
+        wait_until(lambda: "is behind" in status().err, "a silent flusher to count as behind", PATIENCE)
+
+
+def test_idle_flusher_stops_when_its_lock_is_lost(rows, monkeypatch, caplog):
+    acquire, handles = Lock.acquire, []
+
+    def remembered(*arguments, **options):
+        handles.append(acquire(*arguments, **options))
+        return handles[-1]
+
+    monkeypatch.setattr(Lock, "acquire", remembered)
+    monkeypatch.setattr(flusher, "RETRY", PATIENCE)  # the feed is up first, so no second comparison follows
+    with flushing():
+        monkeypatch.setattr(flusher, "RETRY", 0.1)
+        handles[0].mark_lost("broken")
+        wait_until(lambda: "lost the lock" in caplog.text, "the flusher to step down", PATIENCE)
+
+
+def test_database_that_hangs_is_skipped_until_it_answers(rows, monkeypatch, caplog):
+    databases_of, answers = flusher.databases_of, threading.Event()
+
+    def hanging(field, chosen):
+        if "pg" in chosen:
+            answers.wait(PATIENCE)
+        return databases_of(field, chosen)
+
+    def reachable():
+        return {source.databases[0] for source in own.reachable_sources()}
+
+    monkeypatch.setattr(flusher, "databases_of", hanging)
+    monkeypatch.setattr(reachability, "TIMEOUT", 0)
+    own = Flusher("default")
+    assert reachable() == reachable() == {"default"}
+    assert caplog.text.count("'pg', if it has any, are not updated: it does not answer") == 1
+    answers.set()
+    wait_until(lambda: reachable() == {"default", "pg"}, "the answer", PATIENCE)
+    assert "'pg'" not in str(own.skipped)
+    wait_until(lambda: "dref-database-probe" not in str(threading.enumerate()), "the last probe", PATIENCE)

@@ -1,0 +1,123 @@
+"""Changes that are made after a data loss survive the recovery."""
+
+import pytest
+from django.core.management import CommandError
+
+from dref_django.backends.identity import comparison, damage
+from dref_django.core.commands import MUTATIONS
+from dref_django.fields.dropped_mirror import save_ahead
+from dref_django.fields.mirror import comparison as columns_comparison
+from dref_django.fields.mirror.flusher import Flusher
+from tests.fields.counted import sent
+from tests.fields.mirror.test_flusher import backend, columns, forget, once, put_column, rows  # noqa: F401
+from tests.fields.shop.models import Article
+
+# ruff: noqa: F811 -- the fixtures are imported
+
+pytestmark = pytest.mark.django_db(databases=["default", "pg"], transaction=True)
+
+
+@pytest.fixture
+def row(rows):
+    """Its ref and its column have 10."""
+    once()
+    return rows[0]
+
+
+def lose_change(row, column):
+    put_column(row, column, row.score.version() + 1)
+
+
+def recover(backend):
+    comparison.accept(backend)
+    assert once("--missing=restore").err == ""
+
+
+def test_sales_stay_sold_after_a_crash_that_has_lost_other_values(backend, row):
+    damage.note(backend, damage.Cause.SET_BACK)
+    row.score.decrement(10)
+    assert (once().err, columns()[0]) == ("", 0)
+    recover(backend)
+    assert row.score.get() == 0
+
+
+@pytest.mark.parametrize("column", [8, 50], ids=["lost sales", "lost delivery"])
+@pytest.mark.parametrize("is_accepted", [False, True])
+def test_sales_stay_sold_although_the_column_was_found_ahead(backend, row, caplog, column, is_accepted):
+    lose_change(row, column)
+    damage.note(backend, damage.Cause.SET_BACK)
+    assert "in 1 of its rows" in once().err
+    if is_accepted:
+        comparison.accept(backend)
+    row.score.decrement(7)
+    assert (once().err, columns()[0]) == ("", 3)
+    recover(backend)
+    assert row.score.get() == 3
+    assert f"row {row.pk} had {column}, now 3" in caplog.text
+
+
+@pytest.mark.parametrize("cause", [damage.Cause.SET_BACK, damage.Cause.EVICTED])
+def test_flag_that_is_switched_off_stays_off(backend, row, cause):
+    row.hot.set(True)
+    once()
+    damage.note(backend, cause)
+    row.hot.set(False)
+    once()
+    recover(backend)
+    assert (row.hot.get(), Article.objects.using("pg").filter(hot=True).count()) == (False, 0)
+
+
+def test_sales_after_the_restore_of_an_emptied_store_stay_sold(request, backend, row, monkeypatch):
+    monkeypatch.setattr(columns_comparison, "find_loss", lambda _: comparison.Loss("default", 1, 2))
+    forget(request, backend, row.score.name)
+    assert "missing -> 10" in once("--missing=restore").out
+    row.score.decrement(4)
+    assert "0 refs restored" in once("--missing=restore").out
+    assert (row.score.get(), columns()[0]) == (6, 6)
+
+
+def test_dry_run_lists_the_rows_and_writes_nothing(backend, row, rows):
+    lose_change(row, 8)
+    rows[1].score.increment()
+    with sent(backend) as batches:
+        said = once("--missing=restore", "--dry-run")
+    assert said.out.splitlines()[0] == f"shop.Article.score, row {row.pk} in 'pg': 10 -> 8"
+    assert [command for batch in batches for command in batch if isinstance(command, MUTATIONS)] == []
+    assert "requires --missing restore" in once("--missing=reset", "--dry-run").err
+    assert columns() == [8, 20, 30]
+
+
+@pytest.mark.parametrize(("sold", "left"), [(1, 8), (10, 0)])
+def test_restore_shows_a_row_first_and_puts_no_concurrent_sale_back(row, sold, left):
+    lose_change(row, 8)
+    seen = []
+
+    def sell_once(line):
+        seen.append(row.score.get())
+        if len(seen) == 1:
+            row.score.decrement(sold)
+
+    Flusher("default", databases=["pg"]).restore_missing(sell_once)
+    assert (seen, row.score.get()) == ([10, 10 - sold], left)
+
+
+def test_flush_takes_one_round_trip_before_a_loss_and_after_the_recovery(backend, row):
+    flusher = Flusher("default", databases=["pg"])
+    for _ in range(2):
+        score = row.score.increment()
+        with sent(backend) as batches:
+            flusher.flush(flusher.sources(), [row.score.name], None)
+        assert (len(batches), columns()[0]) == (1, score)
+        lose_change(row, 50)
+        damage.note(backend, damage.Cause.SET_BACK)
+        recover(backend)
+
+
+def test_dropping_a_column_fills_a_missing_ref_and_overwrites_no_other(request, backend, row, rows):
+    lose_change(row, 50)
+    forget(request, backend, rows[1].score.name)
+    source = columns_comparison.MirrorSource(Article.score.field.columns, ["pg"])
+    ahead = columns_comparison.Comparison(backend, source, "pg").next_page().ahead
+    with pytest.raises(CommandError, match="50 --new  # now 10"):
+        save_ahead("shop.0002", Article.score.field, "pg", ahead)
+    assert [each.score.get() for each in rows] == [10, 20, 30]

@@ -48,7 +48,7 @@ def on_redis(servers: harness.Servers) -> dict[str, Callable[[], object]]:
     client = redis.Redis.from_url(servers.redis)
     numbers = itertools.count()
     return {
-        "redis-py Lock": lambda: passed(client.lock("plain", timeout=30)),
+        "redis-py Lock": lambda: passed(client.lock("plain-lock", timeout=30)),
         "dref_django lock (token, renewal)": lambda: passed(lock("bench", ttl=30, using="redis")),
         "the same, a new name each time": lambda: passed(lock(f"order:{next(numbers)}", ttl=30, using="redis")),
         "python-redis-lock": lambda: passed(redis_lock.Lock(client, "python", expire=30)),

@@ -30,32 +30,32 @@ SHOWN: Final = 20
 class _OldColumns(Columns):
     """Those of a model in the state of migrations."""
 
-    def __init__(self, place: Destination, model: Any) -> None:
-        self.field, self.model = place.field, model
-        self.value = model._meta.get_field(f"{place.label.field}_mirror")
-        self.version = model._meta.get_field(f"{place.label.field}_version")
+    def __init__(self, destination: Destination, model: Any) -> None:
+        self.field, self.model = destination.field, model
+        self.value = model._meta.get_field(f"{destination.label.field}_mirror")
+        self.version = model._meta.get_field(f"{destination.label.field}_version")
 
 
 class _OldComparison(Comparison):
     """Reads the refs under the names that they have before the plan's renames."""
 
-    place: Destination
+    destination: Destination
 
     def _namer(self) -> Callable[[Any], str]:
-        return partial(self.place.name, alias=self.database)
+        return partial(self.destination.name, alias=self.database)
 
     def _pairs(self, rows: Sequence[tuple[Any, Any, int]]) -> list[Pair]:
         unwritten = self.source.columns.value.get_default(), 0
         return super()._pairs([row for row in rows if row[1:] != unwritten])
 
 
-def find_ahead(place: Destination, rows: models.QuerySet[Any]) -> list[Pair]:
-    """Also notes these columns in the store, so that they stay ahead after `dref accept`."""
-    backend = backends.get_backend(place.field.ref_using)
+def find_ahead(destination: Destination, rows: models.QuerySet[Any]) -> list[Pair]:
+    """Also marks these columns in the store, so that they stay ahead after `dref accept`."""
+    backend = backends.get_backend(destination.field.ref_using)
     if backend.is_process_local or conf.is_test_run():
         return []
-    comparison = _OldComparison(backend, MirrorSource(_OldColumns(place, rows.model), [rows.db]), rows.db)
-    comparison.place = place
+    comparison = _OldComparison(backend, MirrorSource(_OldColumns(destination, rows.model), [rows.db]), rows.db)
+    comparison.destination = destination
     ahead: list[Pair] = []
     for found in iter(comparison.next_page, None):
         ahead += found.ahead

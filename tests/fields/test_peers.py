@@ -33,7 +33,7 @@ PAGE = Template("{% for row in rows %}{{ row.views }}/{{ row.stock }} {% endfor 
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
-    monkeypatch.setattr(peers, "FRESH", FOR_EVER)
+    monkeypatch.setattr(peers, "MAX_AGE", FOR_EVER)
     monkeypatch.setattr(peers, "LONGEST_BLOCK", PATIENCE)
 
 
@@ -139,14 +139,14 @@ class TestTogether:
         assert sum(sizes) < 30
 
     def test_long_query_reads_group_by_group(self, store, monkeypatch):
-        monkeypatch.setattr(peers, "MOST", 4)
+        monkeypatch.setattr(peers, "MAX_ROWS", 4)
         rows = list(made(9))
         with sent(store) as batches:
             assert shown(rows) == [f"{number}/10" for number in range(9)]
         assert ([len(batch) for batch in batches], len(get_hub(store).entries)) == ([4, 4, 4, 4, 1, 1], 0)
 
     def test_iterator_keeps_neither_rows_nor_values(self, store, monkeypatch):
-        monkeypatch.setattr(peers, "MOST", 4)
+        monkeypatch.setattr(peers, "MAX_ROWS", 4)
         rows, groups, seen = made(20), weakref.WeakSet(), []
         with sent(store) as batches:
             for row in rows.iterator():

@@ -39,7 +39,7 @@ def _wrap(version_model: Any) -> None:
 
 def drop_old_values(row: models.Model, using: str) -> None:
     """Call it before a raw save. A deleted row that is recovered keeps its values, since its refs are gone."""
-    staged = row_state.notes(row, row_state.Staged)
+    staged = row_state.pending(row, row_state.Staged)
     if staged and _is_reverting.get() and type(row)._base_manager.using(using).filter(pk=row.pk).exists():
         for name, _ in staged:
             row_state.drop(row, name)

@@ -27,13 +27,13 @@ class NameMarks:
         self._buckets: defaultdict[int, bytearray] = defaultdict(bytearray)
 
     def get(self, name: str) -> int | None:
-        key, bucket = self._place(name)
+        key, bucket = self._locate(name)
         with _mutex:
             start = bucket.find(key)
             return None if start < 0 else bucket[start + KEY]
 
     def set(self, name: str, mark: int) -> None:
-        key, bucket = self._place(name)
+        key, bucket = self._locate(name)
         with _mutex:
             start = bucket.find(key)
             if start < 0:
@@ -49,13 +49,13 @@ class NameMarks:
                 bucket[KEY::RECORD] = [mark] * (len(bucket) // RECORD)
 
     def forget(self, name: str) -> None:
-        key, bucket = self._place(name)
+        key, bucket = self._locate(name)
         with _mutex:
             start = bucket.find(key)
             if start >= 0:
                 del bucket[start : start + RECORD]
 
-    def _place(self, name: str) -> tuple[bytes, bytearray]:
+    def _locate(self, name: str) -> tuple[bytes, bytearray]:
         key = hash(name).to_bytes(KEY, "little", signed=True)
         return key, self._buckets[key[0]]
 

@@ -7,8 +7,8 @@ from redis import Redis
 from dref_django import Unavailable
 from dref_django.backends.recipes import pages
 from dref_django.core.commands import Delete, Scan
-from dref_django.fields.lifecycle import tasks
-from dref_django.fields.mirror import notes
+from dref_django.fields.lifecycle import writes
+from dref_django.fields.mirror import markers
 from tests.fields.shop.models import Article
 from tests.support.kinds import installed, make
 from tests.support.servers import RedisServer
@@ -33,7 +33,7 @@ def test_mirrored_value_that_existed_leaves_a_note(articles, backend):
     name = articles.create(score=5).score.name
     before = names(backend)
     articles.all().delete()
-    assert names(backend) == before - {name} | {notes.read(name).name}
+    assert names(backend) == before - {name} | {markers.read(name).name}
 
 
 def test_full_redis_loses_the_values_of_deleted_rows(request):
@@ -59,10 +59,10 @@ def test_values_that_were_deleted_before_an_outage_leave_their_notes(articles, b
             raise Unavailable("away")
         return execute(commands, **options)
 
-    monkeypatch.setattr(tasks, "BATCH", 1)
+    monkeypatch.setattr(writes, "BATCH", 1)
     monkeypatch.setattr(backend, "execute", refuse_one)
     with transaction.atomic(articles.db):
         for row in reversed(rows):
             row.delete()
     assert "dref prune" in caplog.text
-    assert [notes.read(score).name in names(backend) for score in scores] == [False, True]
+    assert [markers.read(score).name in names(backend) for score in scores] == [False, True]

@@ -113,7 +113,7 @@ class TestFollowing:
             soon(11, 20, 30)
 
     def test_more_changes_than_it_keeps_are_found_by_comparing(self, rows, monkeypatch):
-        monkeypatch.setattr(changes, "MOST_NAMES", 0)
+        monkeypatch.setattr(changes, "MAX_NAMES", 0)
         with flushing():
             rows[2].score.increment()
             soon(10, 20, 31)

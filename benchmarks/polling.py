@@ -6,7 +6,8 @@ commits, and "busy" changes a shown row once a second. The "realistic" middlewar
 Each phase lasts a minute, so it includes one recheck of permissions and the periodic reads of all rows. Both kinds of
 polling ask every 2 s, although our idle pages would slow down to 5 s. Pages per core are extrapolated from the
 processor time of the web server's process: gunicorn for polling, uvicorn for the websocket. The time of PostgreSQL and
-Redis is not included. Queries are SELECT statements.
+Redis is not included. Queries are SELECT statements. The figures of the websocket are lower bounds, because only 50
+pages share the fixed costs of its process; the benchmark `columns` has thousands.
 
 `python -m benchmarks.polling 4` is a quick trial with phases of 4 s.
 """
@@ -165,7 +166,11 @@ def measure(servers: harness.Servers, middleware: str, seconds: int) -> list[Seq
         pages: list[HtmxPage] = []
         for (size, kind), site in zip(cases, sites, strict=True):
             count = min(kind.count, seconds)  # a quick trial has fewer pages
-            pages += [kind(site, size, stack) for _ in range(count)]
+            for _ in range(count):
+                pages.append(kind(site, size, stack))
+                for page in pages:
+                    if isinstance(page, SocketPage):
+                        page.update()  # answers pings
         run(pages, 2 * INTERVAL, is_busy=False)
         for table in ("idle", "busy"):
             before = [site.cost() for site in sites]

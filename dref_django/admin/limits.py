@@ -25,7 +25,7 @@ def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
         return _one(layout, request, [each for each in declared if each.name == request.GET["name"]])
     prefix, after = request.GET.get("q", ""), request.GET.get("after", "")
     found = [each for each in declared if each.name.startswith(prefix) and each.name > after]
-    choices = {"refuse": _("refuses"), "allow": _("allows"), "raise": _("raises an error")}
+    choices = {"refuse": _("denies calls"), "allow": _("allows calls"), "raise": _("raises an error")}
     context = {
         "title": _("Limits"),
         "prefix": prefix,

@@ -64,6 +64,14 @@ class TestOnEveryBackend:
         assert "expired or was deleted by code" in words(owner.get(DETAILS))
         assert changes(Fees.fee) == [(None, 9)]
 
+    def test_restored_backup_still_names_the_person(self, owner, tmp_path):
+        save(owner, Fee="9")
+        path = str(tmp_path / "backup")
+        assert dref("backup", path).code == 0
+        Fees.fee.set(1)
+        assert dref("restore", path, "--replace").code == 0
+        assert "Last changed by owner" in words(owner.get(FORM))
+
     def test_flag_shows_the_later_of_its_state_and_its_rules(self, owner):
         assert "Last changed" not in words(owner.get(FLAGS))
         for actor, percent in (("ann", 5), ("bob", 10)):

@@ -43,4 +43,4 @@ def test_page_by_page(superuser: Client, monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_nobody_anywhere(superuser: Client) -> None:
-    assert b"Nobody is anywhere" in superuser.get(f"{ROOT}presence/").content
+    assert b"No room has any members" in superuser.get(f"{ROOT}presence/").content

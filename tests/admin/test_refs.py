@@ -212,7 +212,7 @@ class TestOne:
         anything("tags").set({"a", "b"})
         page = text_of(superuser.get(change_url("tags")))
         assert "<textarea" not in page
-        assert "cannot be changed here" in page
+        assert "JSON cannot represent this value" in page
 
 
 class TestHistory:

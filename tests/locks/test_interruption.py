@@ -129,7 +129,7 @@ def test_forgotten_handle_is_released_with_a_log_line(caplog: pytest.LogCaptureF
     lock("forgotten", ttl=3600).acquire()
     with lock("forgotten", timeout=PATIENCE):
         pass
-    assert "'lock:forgotten' is released, as nothing refers to its handle any more" in caplog.text
+    assert "'lock:forgotten' was released because its handle was garbage-collected" in caplog.text
 
 
 @pytest.mark.usefixtures("backend")
@@ -140,4 +140,4 @@ def test_handle_dropped_while_the_process_exits_is_released_in_silence(
     monkeypatch.setattr(lifecycle, "is_exiting", lambda: True)
     lock("kept to the end", ttl=3600).acquire()
     wait_until(lambda: not list(locks()), "the lock to be free", PATIENCE)
-    assert "nothing refers to its handle" not in caplog.text
+    assert "its handle was garbage-collected" not in caplog.text

@@ -139,7 +139,7 @@ class TestMembers:
             room = Presence("room")
             with pytest.raises(InvalidName):
                 room.join("")
-            with pytest.raises(InvalidValue, match="info must be a dict that JSON can hold"):
+            with pytest.raises(InvalidValue, match="info must be a JSON-serializable dict"):
                 room.join("alice", {"at": object()})
             with pytest.raises(InvalidName):
                 Presence("")

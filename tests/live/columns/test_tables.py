@@ -14,7 +14,7 @@ from tests.live.columns.test_tags import saved
 
 def table(cell, request, items="abc"):
     source = "{% load dref cache i18n tz %}{% for item in items %}" + cell + "{% endfor %}"
-    return engines["django"].from_string(source).render({"t": saved(status="yes"), "items": items}, request)
+    return engines["django"].from_string(source).render({"t": saved(status="yes", stock=1234), "items": items}, request)
 
 
 def test_formats_are_written_once_in_each_page(rf):
@@ -37,6 +37,13 @@ def test_rows_may_differ_in_language_and_time_zone(rf):
     zones = ["Asia/Tokyo", "Asia/Dubai"]
     html = table("{% timezone item %}{% dref t.due %}{% endtimezone %}", rf.get("/"), zones)
     assert re.findall(r"Asia/\w+", html) == zones
+
+
+def test_integers_are_grouped_in_the_language_of_their_row(rf, settings):
+    cell = "{%% language item %%}{%% dref t.stock %s %%} {%% endlanguage %%}"
+    assert Element(table(cell % "format='number'", rf.get("/"), ["en", "de"])).text == "1,234 1.234 "
+    settings.USE_THOUSAND_SEPARATOR = True
+    assert Element(table(cell % "", rf.get("/"), ["en", "de"])).text == "1,234 1.234 "
 
 
 def test_context_that_is_rendered_again_forgets_its_visitor(rf, settings):

@@ -124,7 +124,8 @@ async def test_ten_thousand_subscriptions_are_refused_and_the_first_ones_and_the
     (abuser,) = await dial(1)
     for start in range(0, 10_000, 333):
         abuser.say("watch", names=[f"test.many.{number}" for number in range(start, start + 333)])
-    await until(abuser, lambda: len(abuser.errors) >= 28, PATIENCE)
+    refused = 31 - Limits().max_subscriptions // 333
+    await until(abuser, lambda: len(abuser.errors) >= refused, PATIENCE)
     assert set(abuser.errors) == {"too-many"}
     await is_served(witness, server)
     await holds(abuser, witness.texts[CLOCK])

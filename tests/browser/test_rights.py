@@ -90,3 +90,22 @@ def test_console_says_why_a_page_gets_no_connection(site, chrome):
         page.call("Page.addScriptToEvaluateOnNewDocument", source="console.warn = (text) => (window.warned = text)")
         page.open(site.address)
         page.wait_for("window.warned?.includes('get_asgi_application')")
+
+
+paths = []
+
+
+def record_paths(get_response):
+    return lambda request: paths.append(request.path) or get_response(request)
+
+
+def test_websocket_of_a_page_with_tokens_skips_the_middleware(site, chrome):
+    site.body = BODY
+    paths.clear()
+    with override_settings(MIDDLEWARE=[f"{__name__}.record_paths"]), chrome.page() as page:
+        page.open(site.address)
+        page.wait_for(LIVE)
+        assert "/dref/ws/" not in paths
+        site.body = BODY + '<dref-value name="without-token"></dref-value>'
+        page.open(site.address)
+        wait_until(lambda: "/dref/ws/" in paths, "the handshake to pass the middleware", PATIENCE)

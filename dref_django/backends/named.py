@@ -78,7 +78,7 @@ class Registry(Generic[N]):
 
 def checked_name(kind: str, name: str) -> str:
     if len(check_name(name)) > LONGEST_NAME:
-        raise InvalidName(f"the name of a {kind} may have {LONGEST_NAME} characters, this one has {len(name)}")
+        raise InvalidName(f"the name of a {kind} may have at most {LONGEST_NAME} characters; this one has {len(name)}")
     return name
 
 

@@ -34,7 +34,9 @@ def entry_of(where: str, text: str, keys: Collection[str]) -> dict[str, Any]:
     scheme = scheme.lower()
     if scheme not in _KINDS:
         known = ", ".join(f"{each}://" for each in _KINDS)
-        raise ImproperlyConfigured(f"{where}: no backend has URLs that begin with {scheme}://; there are {known}.")
+        raise ImproperlyConfigured(
+            f"{where}: no backend has URLs that begin with {scheme}://; supported schemes are {known}."
+        )
     kind, options_of = _KINDS[scheme]
     try:
         url = _split(scheme, rest)
@@ -67,7 +69,7 @@ def _refuse_misspelt(query: Collection[str], known: Collection[str]) -> None:
         if name in known or name.startswith(("SOCKET_", "SSL_")):
             continue
         if similar := get_close_matches(name, known, n=1, cutoff=0.8):
-            raise _Invalid(f"A name in its query is misspelt. Write {similar[0].lower()}.")
+            raise _Invalid(f"A query parameter is misspelled. Write {similar[0].lower()}.")
 
 
 def _memory(url: SplitResult, query: Mapping[str, str]) -> dict[str, Any]:
@@ -85,7 +87,9 @@ def _redis(url: SplitResult, query: Mapping[str, str]) -> dict[str, Any]:
 
 def _raft(url: SplitResult, query: Mapping[str, str]) -> dict[str, Any]:
     if "@" in url.netloc:
-        raise _Invalid("It takes no user or password. Nodes know each other by SECRET_KEY, or OPTIONS['SECRET'].")
+        raise _Invalid(
+            "It takes no user or password. Nodes authenticate each other with SECRET_KEY, or OPTIONS['SECRET']."
+        )
     parts = {"NODES": url.netloc, "DATA_DIR": "" if url.path == "/" else unquote(url.path)}
     return {**{name: part for name, part in parts.items() if part}, **query}
 

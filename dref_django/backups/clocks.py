@@ -16,7 +16,7 @@ from dref_django.core.commands import ScanLeases
 
 WAIT: Final = 60.0
 """Seconds to wait for a clock that is behind."""
-CONSEQUENCE: Final = "versions and fencing tokens are lower than earlier ones, so fenced rows refuse changes"
+CONSEQUENCE: Final = "versions and fencing tokens are lower than earlier ones, so fenced rows reject changes"
 
 
 def highest_token(backend: Backend) -> int:
@@ -34,7 +34,7 @@ def wait_until_past(backend: Backend, highest: int, wait: float, warn: Callable[
         pause = max(behind, 0.01)
         if pause > wait:
             return behind
-        warn(f"Waiting {pause:.2f} s for the target's clock, so that versions and fencing tokens go on rising.")
+        warn(f"Waiting {pause:.2f} s for the target's clock, so that versions and fencing tokens keep increasing.")
         time.sleep(pause)
         wait -= pause
     return 0.0

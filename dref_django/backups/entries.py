@@ -123,7 +123,8 @@ def apply(backend: Backend, batch: list[C]) -> None:
 def check_no_evictions(target: Backend, before: Mapping[str, int]) -> None:
     if target.evictions() != before:
         raise TransferRefused(
-            "The target's server has evicted keys in the meantime, so refs may be missing there. Make room in it."
+            "The target's server has evicted keys in the meantime, so refs may be missing there. Free some memory on "
+            "that server."
         )
 
 

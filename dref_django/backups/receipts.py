@@ -73,7 +73,7 @@ class Receipts:
         move = self._read_move()
         if not move or (self._move and move["id"] != self._move["id"]):
             raise TransferRefused(
-                "The target has lost its record of this move: it was emptied, replaced or told to --forget."
+                "The target has lost its record of this move: it was emptied, replaced or cleared with --forget."
             )
         self._move = move
 

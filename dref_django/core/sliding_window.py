@@ -70,7 +70,7 @@ def read_tallies(data: Data | None, now: int) -> list[WindowTally]:
     if data is None:
         return []
     if isinstance(data, int) or not _STORED.fullmatch(data):
-        raise ValueError(f"not the counts of a limit: {data!r:.50}")
+        raise ValueError(f"invalid rate limit data: {data!r:.50}")
     numbers = map(int, data[1:-1].split(b","))
     return [WindowTally(*triple) for triple in zip(numbers, numbers, numbers, strict=True) if triple[1] * 1000 > now]
 

@@ -46,7 +46,7 @@ def why_unsupported(backend: Backend, timeout: float) -> str:
     """Why the limits that this process declares can never count on this backend; "" if they can."""
     is_used = any(each.using == backend.params.alias for each in declared_limits())
     error = lack_of(backend, PROBE, timeout) if is_used else None
-    return "" if error is None else f"limits cannot count: {error}"
+    return "" if error is None else f"rate limits cannot count calls: {error}"
 
 
 def why_failing(backend: Backend, timeout: float) -> tuple[str, ...]:

@@ -89,7 +89,9 @@ def _of_pair(rate: object) -> Window:
             seconds = as_seconds(period)
             if isinstance(seconds, int | float) and abs(seconds) < MAX_PERIOD:
                 return _checked(rate, count, round(seconds * SECOND))
-    raise ValueError(f'a rate is a string such as "5/m", or a count and its seconds such as (5, 60), not {rate!r}')
+    raise ValueError(
+        f'a rate must be a string such as "5/m", or a count and a period in seconds such as (5, 60), not {rate!r}'
+    )
 
 
 def _checked(rate: object, count: int, period: int) -> Window:

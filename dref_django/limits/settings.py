@@ -61,7 +61,7 @@ def configured() -> LimitSettings:
         raise ImproperlyConfigured(f"DREF_LIMITS must be a dict, it is a {type(given).__name__}.")
     if unknown := sorted(map(str, set(given) - set(_DEFAULTS))):
         raise ImproperlyConfigured(
-            f"DREF_LIMITS has unknown keys {', '.join(map(repr, unknown))}; known are {', '.join(_DEFAULTS)}."
+            f"DREF_LIMITS has unknown keys {', '.join(map(repr, unknown))}; valid keys are {', '.join(_DEFAULTS)}."
         )
     entry = {**_DEFAULTS, **given}
     return LimitSettings(
@@ -93,7 +93,11 @@ def _proxies(value: Any) -> Proxies | None:
         except ValueError:
             raise _wrong("TRUSTED_PROXIES", expected, word) from None
     if any(network.prefixlen == 0 for network in networks):
-        raise _wrong("TRUSTED_PROXIES", "the number of proxies rather than all addresses, which trusts clients", value)
+        raise _wrong(
+            "TRUSTED_PROXIES",
+            "the number of proxies rather than all addresses, which would let clients forge their address",
+            value,
+        )
     return Proxies(tuple(networks), UNIX in words)
 
 

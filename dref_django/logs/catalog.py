@@ -48,4 +48,4 @@ def why_unsupported(backend: backends.Backend, timeout: float) -> tuple[str, ...
     if not declared_logs(backend.params.alias):
         return ()
     error = lack_of(backend, Append(PROBE, b"probe", PAGE_SIZE, new_idempotency_key()), timeout)
-    return () if error is None else (f"logs take no events: {error}",)
+    return () if error is None else (f"events cannot be appended to logs: {error}",)

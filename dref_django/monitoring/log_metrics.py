@@ -18,12 +18,15 @@ from .health import ping
 
 LABELS: Final = ("alias", "log", "consumer")
 GAUGES: Final[dict[str, tuple[str, Callable[[ConsumerState], float]]]] = {
-    "lag_events": ("Events that it has yet to handle.", lambda state: state.lag),
-    "lag_seconds": ("Age of the oldest event that it has yet to handle.", lambda state: state.lag_seconds),
-    "running": ("1 when a host consumes.", lambda state: state.holder is not None),
-    "stopped": ("1 when it waits for an operator, as at a gap.", lambda state: bool(state.stopped)),
-    "tries": ("Failed tries of the event that holds it up.", lambda state: state.failure.tries if state.failure else 0),
-    "set_aside": ("Events that were set aside, and wait for an operator.", lambda state: state.aside),
+    "lag_events": ("Events that the consumer has yet to handle.", lambda state: state.lag),
+    "lag_seconds": ("Age of the oldest event that the consumer has yet to handle.", lambda state: state.lag_seconds),
+    "running": ("1 when the consumer is running on some host.", lambda state: state.holder is not None),
+    "stopped": ("1 when the consumer needs an operator, for example at a gap.", lambda state: bool(state.stopped)),
+    "tries": (
+        "Failed attempts at the consumer's current event.",
+        lambda state: state.failure.tries if state.failure else 0,
+    ),
+    "set_aside": ("Dead-lettered events that wait for an operator.", lambda state: state.aside),
 }
 
 
@@ -43,7 +46,7 @@ def is_event(command: Command) -> bool:
 def consumer_metrics() -> Iterator[Metric]:
     """These cover all hosts, so it is enough to scrape one process. An unreachable backend is skipped."""
     gauges = {name: GaugeMetricFamily(f"dref_consumer_{name}", GAUGES[name][0], labels=LABELS) for name in GAUGES}
-    failures = CounterMetricFamily("dref_consumer_failures", "Tries that have failed, on all hosts.", labels=LABELS)
+    failures = CounterMetricFamily("dref_consumer_failures", "Failed attempts, on all hosts.", labels=LABELS)
     for alias in sorted({each.log.using for each in consumers()}):
         try:
             ping(backends.get_backend(alias))  # a scrape must not wait for long

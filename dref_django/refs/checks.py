@@ -26,7 +26,7 @@ def check_types(**_: Any) -> list[checks.CheckMessage]:
         checks.Warning(
             f"This ref cannot be used: {problem}",
             hint="For a model instance, store its primary key; for a file, its name in the storage; for any other "
-            "object, a dataclass or its text. A lazy translation can be a whole default, but not a part of one.",
+            "object, a dataclass or a string. A lazy translation can be a whole default, but not a part of one.",
             id="dref.W185",  # docs: the type or the default of a declared ref cannot be stored
         )
         for problem in sorted(problems)

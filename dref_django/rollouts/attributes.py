@@ -29,7 +29,7 @@ class _Unknown:
         return self
 
     def _refuse(self, *args: Any) -> NoReturn:
-        raise MissingFact(f"{SETTING} needs a request or a user that is not there; give the attributes in a mapping")
+        raise MissingFact(f"{SETTING} needs a request or a user, but none was given; pass the attributes in a mapping")
 
     __call__ = __getitem__ = _unknown
     __bool__ = __contains__ = __iter__ = __len__ = __int__ = __str__ = __hash__ = _refuse

@@ -87,7 +87,8 @@ def doubts(fields: str) -> list[str]:
     """Says where these valid fields probably do not mean what their author thinks."""
     words = fields.split()
     found = [
-        f"a step cannot be longer than its field, so {word!r} is one single {field.name}; use every= for such a period"
+        f"a step cannot be longer than its field, so {word!r} matches only a single {field.name}; use every= for such "
+        "a period"
         for field, word in zip(FIELDS[-len(words) :], words, strict=True)
         if (step := re.fullmatch(r"[*0]/([0-9]+)", word)) and int(step[1]) > len(field.values)
     ]
@@ -116,7 +117,7 @@ def _plain(typed: str) -> str:
 
 def _nickname(word: str) -> str:
     if word == "@reboot":
-        raise ValueError("a cluster has no moment at which it starts; for work at each deployment, see once()")
+        raise ValueError("a cluster has no single start time; to run a job once per deployment, see once()")
     if word not in NICKNAMES:
         raise ValueError(f"the forms with @ are {', '.join(NICKNAMES)} and @every 1h30m")
     return NICKNAMES[word]

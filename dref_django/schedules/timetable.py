@@ -166,7 +166,7 @@ def read_timetable(
         line = read_line(expression)
         if line.every is not None:
             if line.zone:
-                raise ValueError("@every counts in UTC, and takes no time zone")
+                raise ValueError("@every is calculated in UTC, and takes no time zone")
             return Every(clock.seconds("@every", line.every, SHORTEST))
     except ValueError as error:
         raise ValueError(f"{expression!r} is not a valid cron expression: {error}") from error

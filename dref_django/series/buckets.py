@@ -49,7 +49,7 @@ def checked_number(name: str, value: object) -> Number:
 
 def checked_statistic(of: Any) -> Statistic:
     if of not in STATISTICS:
-        raise ValueError(f"of must be one of {', '.join(map(repr, STATISTICS))}, not {of!r}")
+        raise ValueError(f"of= must be one of {', '.join(map(repr, STATISTICS))}, not {of!r}")
     statistic: Statistic = of
     return statistic
 

@@ -58,8 +58,8 @@ def resolutions_of(name: str, keep: Any) -> tuple[Resolution, ...]:
             raise ValueError(f"{where}: {step!r} is kept for only {time!r}. The step comes first, then the longer time")
         if each.keep // each.step > MOST_BUCKETS:
             raise ValueError(
-                f"{where}: {step!r} for {time!r} makes {each.keep // each.step:,} buckets, and {MOST_BUCKETS:,} are "
-                "possible. Keep a longer step for that time"
+                f"{where}: {step!r} for {time!r} makes {each.keep // each.step:,} buckets, but at most "
+                f"{MOST_BUCKETS:,} are allowed. Use a longer step for that time"
             )
         found[each.step] = each
     return tuple(sorted(found.values()))

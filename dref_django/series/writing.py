@@ -99,7 +99,10 @@ def _has_arrived(delta: Delta, head: Head) -> bool:
         return False
     receipt = head.receipt_of(delta.writer)
     if receipt is None and head.forgotten >= delta.sent_as:
-        raise Unprovable("A reply was lost, and too many other processes have written since to tell.")
+        raise Unprovable(
+            "A reply was lost, and too many other processes have written since then to tell whether the write was "
+            "applied."
+        )
     return receipt is not None and receipt.delta == delta.number
 
 
@@ -195,7 +198,9 @@ class AttemptLimit:
     def next(self) -> Flow[None]:
         """Pauses before each attempt but the first. Raises `Conflict` after the last one."""
         if self._made == self._most:
-            raise Conflict(f"Other processes wrote the series {self._series!r} first, {self._most} times in a row.")
+            raise Conflict(
+                f"Writing the series {self._series!r} conflicted with other processes {self._most} times in a row."
+            )
         if self._made:
             yield Pause(self._backoff.next(), Waker())
         self._made += 1

@@ -75,8 +75,8 @@ def test_url_reaches_the_server(settings, redis_server, request):
     ("value", "cause"),
     [
         ("rediz://:sesame@host/0", "begin with rediz://"),
-        ("redis:/:sesame@127.0.0.1/0", "names no backend"),
-        ("user:sesame@127.0.0.1", "names no backend"),
+        ("redis:/:sesame@127.0.0.1/0", "not a known backend"),
+        ("user:sesame@127.0.0.1", "not a known backend"),
         ("redis://:sesame@host/0?keyprefix=shop", "Write key_prefix"),
         ("redis://:sesame@host/0?socket_timeout=1&wait_replica=1", "Write wait_replicas"),
         ({"BACKEND": "redis", "OPTIONS": {"CACHE_ALIAS": "redis://:sesame@host"}}, "CACHES has no"),

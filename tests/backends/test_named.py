@@ -31,7 +31,9 @@ def make(request):
 
 
 def test_long_name_is_refused_with_its_kind(make):
-    with pytest.raises(InvalidName, match=f"a {make.func.__name__.lower()} may have 100 characters, this one has 101"):
+    with pytest.raises(
+        InvalidName, match=f"a {make.func.__name__.lower()} may have at most 100 characters; this one has 101"
+    ):
         make("n" * 101)
 
 

@@ -89,10 +89,10 @@ class TestMistakes:
     @pytest.mark.parametrize(
         ("settings", "sentence"),
         [
-            ({"DREF_BACKEND": "rediss"}, "there is no backend 'rediss'; there are memory, redis, postgres"),
+            ({"DREF_BACKEND": "rediss"}, "there is no backend 'rediss'; valid values are memory, redis, postgres"),
             ({"DREF_BACKEND": 5}, "must be one of memory, redis, postgres, raft, a dotted path, or a dict"),
             ({"DREF_BACKEND": {"KEY_PREFIX": "x"}}, "or a dict with the key 'BACKEND'"),
-            ({"DREF_BACKEND": {"BACKEND": "memory", "URL": "x"}}, "unknown keys 'URL'.* go into 'OPTIONS'"),
+            ({"DREF_BACKEND": {"BACKEND": "memory", "URL": "x"}}, "unknown keys 'URL'.* belong in 'OPTIONS'"),
             ({"DREF_BACKEND": {"BACKEND": "memory", "TIMEOUT": "5,5"}}, r"\['TIMEOUT'\] must be a number of seconds"),
             ({"DREF_BACKEND": {"BACKEND": "memory", "TIMEOUT": 0}}, "0.001 or more"),
             ({"DREF_BACKEND": {"BACKEND": "memory", "TIMEOUT": True}}, "must be a number"),

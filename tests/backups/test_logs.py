@@ -351,7 +351,7 @@ class TestMove:
         add(here, 1)
         outcome = dref(*command)
         assert outcome.code == 1
-        assert f"The source's events after {copied} stay there" in outcome.err
+        assert f"The source's events after {copied} stay in the source" in outcome.err
         assert held(there) == ["a 1", "a 2", "b 3"]
         done(*command, "--overwrite")
         assert held(there) == run("a", 1, 3)

@@ -65,7 +65,7 @@ def test_kept_refs_that_differ_are_named_and_those_that_fell_come_first(new_stor
         Counter(f"page.{number}").set(11)
     Counter("same").set(3), Counter("visits").set(1)
     said = dref("restore", str(file), "--missing").err
-    assert "26 kept refs differ" in said
+    assert "26 existing refs differ" in said
     assert "dref add" in said
     assert said.index("'visits': 1, in the file 900") < said.index("'page.0': 11, in the file 10")
     assert said.count(", in the file") == 20

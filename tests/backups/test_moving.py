@@ -189,7 +189,7 @@ def test_copy_outlasts_an_outage_and_ends_with_a_last_pass(number, configure, mo
     outcome = copy("--interval", "0.1")
     assert (outcome.code, stored(new)) == (0, {"visits": 3})
     assert "holds no refs" in outcome.err
-    assert "goes on" in outcome.err
+    assert "continues after this error" in outcome.err
 
 
 def test_kind_of_the_default_back_end_means_its_options(configure):

@@ -129,7 +129,7 @@ class TestRollouts:
         flag = Flag("f")
         flag.roll_out(groups="Sales, Europe")
         assert flag.rollout.get().groups == {"Sales, Europe"}
-        assert "is taken as one name" in caplog.text
+        assert "is treated as one name" in caplog.text
 
 
 def test_once_without_a_name_says_what_to_write():
@@ -156,7 +156,7 @@ def test_large_metadata_names_the_limit(request, caplog):
             assert "the limit" not in caplog.text
         large = Election("e", metadata={"a": "x" * 70_000})
         assert "the limit for all backends is 65,000" in caplog.text
-        with pytest.raises(ValueTooLarge, match="takes up to 65,536"):
+        with pytest.raises(ValueTooLarge, match="accepts up to 65,536"):
             large.campaign(PATIENCE)
 
 

@@ -74,13 +74,13 @@ def test_only_the_first_call_waits_and_is_logged_and_counting_goes_on_afterwards
     assert passes(limit, 100) == 100
     assert away.takes == attempts
     assert passes(Limit("on another shard", "2/h", unavailable="allow"), 5) == 2
-    assert "101 calls" in health.check().reasons[0]
+    assert "101 uncounted" in health.check().reasons[0]
     away.away = set()
     wait_until(lambda: not limit.take().unavailable, "the limit to count again", PATIENCE)
     assert passes(limit, 5) == 1
     assert health.check().state is health.State.READY
     (line,) = logged(caplog, "limit_unavailable")
-    assert "'x' cannot count, and allows every call" in line
+    assert "'x' cannot count calls, and allows every call" in line
     assert len(logged(caplog, "limit_recovered")) == 1
 
 

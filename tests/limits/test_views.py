@@ -243,13 +243,13 @@ class TestDefaultNames:
 @pytest.mark.parametrize(
     ("declare", "said"),
     [
-        (lambda: limit(plain), "a rate is a string"),
+        (lambda: limit(plain), "a rate must be a string"),
         (limit, "1 to 8 rates"),
         (lambda: limit("5/m", by="IP address"), "by must be one of"),
         (lambda: limit("5/m", methods="PSOT"), "HTTP methods"),
         (lambda: limit("5/m", response="shop.views.refused"), "response must be a function"),
         (lambda: limit("5/m", methods=[]), "HTTP methods"),
-        (lambda: limit(Limit("x", "1/m"), unavailable="allow"), "Give them there"),
+        (lambda: limit(Limit("x", "1/m"), unavailable="allow"), "Pass them to the Limit"),
         (lambda: limit("5/m")(plain)(7), r"use Limit.take\(\)"),
     ],
 )

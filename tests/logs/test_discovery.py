@@ -48,7 +48,7 @@ def test_one_that_declares_is_imported(install, files):
 def test_one_for_something_else_is_left_alone_and_consume_says_so(install, text):
     install({"logs.py": text})
     assert "till.logs" not in sys.modules
-    assert "till.logs names no Log or consumer" in dref("consume", "--drain").err
+    assert "till.logs mentions no Log or consumer" in dref("consume", "--drain").err
 
 
 def test_a_folder_of_log_files_is_no_module(install):

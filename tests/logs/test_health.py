@@ -19,7 +19,7 @@ def test_a_back_end_without_append_is_degraded():
     with installed(Older(Params())):
         found = health.check()
     assert found.state is health.State.DEGRADED
-    assert any("logs take no events" in reason and "lacks the command Append" in reason for reason in found.reasons)
+    assert any("cannot be appended" in reason and "lacks the command Append" in reason for reason in found.reasons)
 
 
 def test_the_probe_stores_nothing(every_backend):

@@ -45,7 +45,7 @@ def test_listing_takes_a_prefix_and_a_back_end(listing):
     for everything in ("", "*"):
         assert {"canteen.coupons", "desk.mails"} <= set(listed(listing, everything))
     assert listed(listing, "nothing.") == []
-    assert "a star matches only at the end" in dref(listing, "*.coupons*").err
+    assert "* is a wildcard only at the end" in dref(listing, "*.coupons*").err
     for pasted in (" canteen.", "'canteen.'", "canteen.\r"):
         outcome = dref(listing, pasted)
         assert repr(pasted) in outcome.err

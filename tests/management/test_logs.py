@@ -123,7 +123,7 @@ def test_clearing_asks_first(orders, monkeypatch, answer, left):
     ("arguments", "code", "message"),
     [
         ("log order", exits.NO, "Did you mean 'orders'?"),
-        ("log order --append 1", exits.USAGE, "--new creates it"),
+        ("log order --append 1", exits.USAGE, "Use --new to create it"),
         ("log orders --after 7", exits.USAGE, "is not a position"),
         ("log orders --after 1-0000000000000000-00000000", exits.USAGE, "another log"),
         ("log orders --clear --follow", exits.USAGE, "cannot be combined"),
@@ -133,8 +133,8 @@ def test_clearing_asks_first(orders, monkeypatch, answer, left):
         ("consumers --skip orders:billing", exits.NO, "is not failing"),
         ("consumers --seek orders:billing soon", exits.USAGE, "is not a position"),
         ("consumers --forget orders:billing", exits.USAGE, "still declared"),
-        ("consumers --discard orders:billing", exits.NO, "no such event"),
-        ("consumers --event 7", exits.USAGE, "belongs to --skip"),
+        ("consumers --discard orders:billing", exits.NO, "no such dead-lettered event"),
+        ("consumers --event 7", exits.USAGE, "requires --skip"),
     ],
 )
 def test_says_what_is_wrong(orders, arguments, code, message):
@@ -161,7 +161,7 @@ def test_a_failing_event_is_shown_set_aside_retried_and_discarded(orders):
     handler.bad.clear()
     assert dref("consumers", "--retry", "orders:billing", "--event", second).code == 0
     consume(orders)
-    assert "Give up 1 event" in dref("consumers", "--discard", "orders:billing").err
+    assert "Permanently discard 1 event" in dref("consumers", "--discard", "orders:billing").err
     assert dref("consumers", "--discard", "orders:billing", "--yes").code == 0
     assert (handler.handled, state(orders).aside, dref("consumers").code) == ([3, 2], 0, 0)
 

@@ -62,7 +62,7 @@ def test_lost_and_found_listener(any_backend: Backend, caplog: pytest.LogCapture
     assert lost == {"dref_event": "disconnected", "dref_alias": "default"}
     assert found.pop("dref_seconds") >= 0
     assert found == {"dref_event": "reconnected", "dref_alias": "default"}
-    assert "the server has restarted or is another one" in caplog.text
+    assert "the server has restarted or was replaced" in caplog.text
 
 
 def test_nothing_is_said_of_what_is_normal(caplog: pytest.LogCaptureFixture) -> None:

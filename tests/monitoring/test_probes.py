@@ -29,7 +29,7 @@ def test_a_probe_without_an_answer_says_so_and_the_others_run(monkeypatch):
 
     silent = probes.Probe("silent", probes.State.LATE, "dref.W076", fail)
     monkeypatch.setattr(probes, "PROBES", (silent, silent._replace(find=lambda backend, timeout: ["late"])))
-    assert health.check().reasons == ("the probe 'silent' got no answer: no reply", "late")
+    assert health.check().reasons == ("the health probe 'silent' got no answer: no reply", "late")
 
 
 def test_the_metrics_count_the_findings_of_each_probe(monkeypatch):

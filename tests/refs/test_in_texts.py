@@ -30,7 +30,7 @@ def test_no_value_is_an_empty_text(dref_clock, caplog):
     assert str(DRef("none", None)) == ""
     assert not caplog.messages
     assert str(DRef("absent")) == ""
-    assert "a text has DRef('absent') without its value" in caplog.text
+    assert "str() of DRef('absent') returned an empty string" in caplog.text
     with pytest.raises(NotFound):
         format(DRef("absent"), ".2f")
 

@@ -73,6 +73,6 @@ def test_task_that_lacks_arguments():
         for name, job in jobs.items():
             schedule(every=5, name=name)(job)
         assert [message.msg for message in check_schedules()] == [
-            f"<schedule {name!r}> fails at each run: missing a required argument: 'customer'."
+            f"<schedule {name!r}> fails on every run: missing a required argument: 'customer'."
             for name in ("bare", "empty")
         ]

@@ -82,7 +82,7 @@ def test_spelling_has_the_times_of_the_plain_line(typed, plain):
         ("0 3 * * monkey", "Bad day-of-week"),
         ("0 3 * * march", "Bad day-of-week"),
         ("0 3 * * mon,", "Bad day-of-week"),
-        ("@reboot", "no moment at which it starts"),
+        ("@reboot", "no single start time"),
         ("@dayly", "@daily"),
         ("@every 5", "such as @every 1h30m"),
         ("@every 5ms", "1 or more"),

@@ -155,7 +155,7 @@ class TestOverlap:
             self.tick(clock, "ok", "overlapped")
             self.end_tasks(mail)
             self.tick(clock, "ok", "overlapped", "ok")
-        assert "the task before has not ended" in logged(caplog, "skipped")[0]
+        assert "the previous task has not ended" in logged(caplog, "skipped")[0]
 
     def test_wait_enqueues_when_the_task_has_ended(self, clock, mail):
         schedule(every=1, overlap="wait", name="mail")(mail)

@@ -148,9 +148,9 @@ def test_failure_is_not_hidden_by_what_it_has_held_up():
 @pytest.mark.parametrize(
     ("options", "minutes", "ended", "event", "text"),
     [
-        ({"overlap": "allow"}, 5, (), "skipped", "not started in time, like any other before 2026-01-01 00:05:00"),
-        ({"overlap": "allow", "missed": "skip", "grace": 5}, 2.5, (), "skipped", "within its grace of 5 s"),
-        ({}, 1.5, ("a",), "lost", "lost with its host web-1. It is not started again"),
+        ({"overlap": "allow"}, 5, (), "skipped", "in time, nor was any other occurrence before 2026-01-01 00:05:00"),
+        ({"overlap": "allow", "missed": "skip", "grace": 5}, 2.5, (), "skipped", "within its grace period of 5 s"),
+        ({}, 1.5, ("a",), "lost", "lost with its host web-1. It will not be started again"),
     ],
 )
 def test_what_is_given_up_is_logged(caplog, options, minutes, ended, event, text):

@@ -229,5 +229,5 @@ class TestProcesses:
 
     def test_what_the_exit_cannot_write_is_logged(self, impatient):
         with Child(AWAY_AT_EXIT, impatient) as child:
-            assert "1 value with the sum 5 may be lost, since the process ends" in child.hears("log")[0]
+            assert "1 value with the sum 5 may be lost, since the process is exiting" in child.hears("log")[0]
             assert child.ends() == 0

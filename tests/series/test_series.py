@@ -70,7 +70,7 @@ class TestPoints:
             series().points("1y")
         with pytest.raises(ValueError, match="cannot show 7d in steps of 5m"):
             series().points("7d", step="5m")
-        with pytest.raises(ValueError, match="of must be one of 'sum'"):
+        with pytest.raises(ValueError, match="of= must be one of 'sum'"):
             series().points("7d", "median")
 
     def test_old_values_expire_resolution_by_resolution(self, clock):
@@ -111,7 +111,7 @@ class TestPoints:
             orders.add(at=NOON - timedelta(hours=hour))
         orders.flush()
         assert values(orders.points("90d")) == [1] * 2160
-        assert "values that are older than its keep" in caplog.text
+        assert "values that are older than its retention period" in caplog.text
 
 
 @pytest.mark.usefixtures("clock")

@@ -66,7 +66,7 @@ class TestSeries:
             ('revenue window="1y"', "cannot show 365d"),
             ('revenue window="soon"', "window must be"),
             ('revenue kind="pie"', "kind must be"),
-            ('revenue of="median"', "of must be"),
+            ('revenue of="median"', "of= must be"),
             ('revenue window="90d" step="1h"', "2,000 points"),
             ("revenue visits", "is not a series"),
             ("visits revenue", "is not a series"),

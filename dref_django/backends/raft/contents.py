@@ -102,8 +102,9 @@ def read_contents(backend: RaftBackend) -> Iterator[Contents]:
                 yield Contents(changes.moment, changes.applied_to(scanned, now), is_one_moment=True)
                 return
     raise Unavailable(
-        f"{backend.params.setting}: the connection to the Raft cluster was interrupted during each of {TRIES} tries to "
-        "read all refs at one moment. Nothing was changed. Try again when no workers are restarting."
+        f"{backend.params.setting}: the connection to the Raft cluster was interrupted during each of {TRIES} "
+        "attempts to read a consistent snapshot of all refs. Nothing was changed. Try again when no workers are "
+        "restarting."
     )
 
 

@@ -69,7 +69,7 @@ class RecordType:
         try:
             made = self.kind(**found)
         except Exception as error:  # a __post_init__ that validates
-            raise Refused(f"{self.title} does not accept what is stored: {error}") from error
+            raise Refused(f"{self.title} does not accept the stored value: {error}") from error
         for name, value in late.items():
             object.__setattr__(made, name, value)
         return made

@@ -42,7 +42,7 @@ def place_of(thread: int) -> str:
     lines = traceback.StackSummary.extract(_waiting_frames(_awaited.get(thread))).format()
     if not lines and frame is not None:
         lines = traceback.format_stack(frame)
-    return ". It is at:\n" + "".join(lines) if lines else ""
+    return ". Current stack:\n" + "".join(lines) if lines else ""
 
 
 def _waiting_frames(coroutine: object) -> Iterator[tuple[FrameType, int]]:

@@ -62,7 +62,7 @@ def put(stored: Stored, before: Checkpoint, event: Event[Any], failure: Failure)
     second = _second(stored.log, before)
     if before.aside and drive(second.backend, reading.info(second)).last.number + 1 >= min(before.aside).number + KEEP:
         raise Full(
-            f"consumer {stored.label!r} has set {KEEP} events aside since the oldest that still waits. Run "
+            f"consumer {stored.label!r} has dead-lettered {KEEP} events since the oldest unresolved one. Run "
             f"`manage.py dref consumers` with --retry or --discard {stored.label} first"
         )
     _, time, codec, data = event._record

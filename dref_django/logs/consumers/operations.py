@@ -39,7 +39,7 @@ def skip(log: Log[Any], name: str, position: Position | str | None = None, *, ac
     if event is None or event.gap:
         raise ValueError(f"the log no longer has event {failure.position.number}; accept the gap instead")
     is_changed = dead_letters.put(stored, checkpoint, event, failure)
-    return is_changed and _report(stored, f"has event {failure.position.number} set aside", actor)
+    return is_changed and _report(stored, f"had event {failure.position.number} dead-lettered", actor)
 
 
 def seek(log: Log[Any], name: str, to: Start | Position | str, *, actor: str = "") -> bool:
@@ -77,7 +77,7 @@ def accept_gap(log: Log[Any], name: str, *, actor: str = "") -> bool:
         return now.moved(now.after_gap(gaps[0].position), accepts_gap=True)
 
     new = stored.change(accepted)
-    return new is not None and _report(stored, f"goes on after the gap before event {new.position.number + 1}", actor)
+    return new is not None and _report(stored, f"continues after the gap before event {new.position.number + 1}", actor)
 
 
 def set_aside(log: Log[Any], name: str) -> list[DeadLetter]:
@@ -95,7 +95,7 @@ def retry(log: Log[Any], name: str, positions: Iterable[Position | str] | None =
         more = [each for each in now.aside if each in places and each not in now.asked]
         return replace(now, asked=(*now.asked, *more)) if more else None
 
-    return stored.change(asked) is not None and _report(stored, f"tries {counted(len(places))} again", actor)
+    return stored.change(asked) is not None and _report(stored, f"will retry {counted(len(places))}", actor)
 
 
 def discard(log: Log[Any], name: str, positions: Iterable[Position | str] | None = None, *, actor: str = "") -> bool:
@@ -103,7 +103,7 @@ def discard(log: Log[Any], name: str, positions: Iterable[Position | str] | None
     stored = _stored(log, name)
     places = _places(stored, positions)
     new = stored.change(lambda now: None if places.isdisjoint(now.aside) else now.without(list(places)))
-    return new is not None and _report(stored, f"has {counted(len(places))} discarded", actor)
+    return new is not None and _report(stored, f"had {counted(len(places))} discarded", actor)
 
 
 def forget(log: Log[Any], name: str, *, actor: str = "") -> bool:
@@ -118,7 +118,9 @@ def forget(log: Log[Any], name: str, *, actor: str = "") -> bool:
     if own is not None and any(each is not None and each.aside_log == own.aside_log for each in others):
         own = None  # it was renamed, and its second log is still in use
     if own is not None and own.aside:
-        raise ValueError(f"the consumer {stored.label!r} has set {counted(len(own.aside))} aside; discard them first")
+        raise ValueError(
+            f"the consumer {stored.label!r} has dead-lettered {counted(len(own.aside))}; discard them first"
+        )
     if not stored.delete():
         return False
     if own is not None:
@@ -167,5 +169,7 @@ def _places(stored: Stored, positions: Iterable[Position | str] | None) -> set[P
 
 
 def _report(stored: Stored, text: str, actor: str) -> bool:
-    report(logging.WARNING, "changed", stored.label, f"{text}, as {actor or 'a program'} has asked", dref_actor=actor)
+    report(
+        logging.WARNING, "changed", stored.label, f"{text}, as requested by {actor or 'a program'}", dref_actor=actor
+    )
     return True

@@ -26,11 +26,16 @@ EXIT_WITHIN: Final = 10.0
 
 
 class ConsumeCommand(BaseCommand):
-    help = "Runs the consumers of logs, until it is stopped. Run it on any number of hosts: each consumer works on one."
+    help = "Runs log consumers until stopped. Run it on any number of hosts: each consumer is active on one."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        parser.add_argument("names", nargs="*", metavar="NAME", help="billing, or orders:billing (default: all)")
-        parser.add_argument("--drain", action="store_true", help="exit when the events that are there now are handled")
+        parser.add_argument(
+            "names",
+            nargs="*",
+            metavar="NAME",
+            help="the consumers to run, such as billing or orders:billing (default: all)",
+        )
+        parser.add_argument("--drain", action="store_true", help="exit after handling the existing events")
         parser.add_argument(
             "--grace",
             type=duration_from(0),
@@ -41,7 +46,7 @@ class ConsumeCommand(BaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         for spec in discovery.not_imported() if options["verbosity"] else ():
             self.stderr.write(
-                f"Note: {spec.name} names no Log or consumer, so it was not imported. If it declares some through "
+                f"Note: {spec.name} mentions no Log or consumer, so it was not imported. If it declares some through "
                 "other modules, import it in the ready() of its app."
             )
         chosen = _chosen(options["names"])
@@ -55,7 +60,7 @@ class ConsumeCommand(BaseCommand):
         if busy:
             _exit_soon()
         troubles = [
-            each.trouble or f"consumer {each.consumer.label!r} has not ended within {options['grace']:g} s"
+            each.trouble or f"consumer {each.consumer.label!r} did not stop within {options['grace']:g} s"
             for each in workers.workers
             if each.trouble or each in busy
         ]

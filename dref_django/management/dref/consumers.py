@@ -27,10 +27,10 @@ HEADS: Final = ("NAME", "AT", "LAG", "BEHIND", "ASIDE", "HOLDER", "STATE")
 NOTHING_TO_DO: Final = {
     "skip": "is not failing or running, or no longer at that event",
     "accept_gap": "has not stopped at a gap",
-    "seek": "is there already",
-    "aside": "has set no event aside",
-    "retry": "has no such event that waits",
-    "discard": "has no such event that waits",
+    "seek": "is already at that position",
+    "aside": "has no dead-lettered events",
+    "retry": "has no such dead-lettered event",
+    "discard": "has no such dead-lettered event",
     "forget": "was changed in the meantime",
 }
 """By action: why the exit code is 1."""
@@ -42,14 +42,20 @@ class ConsumersCommand(BaseCommand):
     def add_arguments(self, parser: CommandParser) -> None:
         add_prefix(parser)
         do = parser.add_mutually_exclusive_group()
-        do.add_argument("--skip", metavar="NAME", help="set the failing event aside; NAME is log:consumer")
-        do.add_argument("--accept-gap", metavar="NAME", help="let it go on after the events that it has missed")
-        do.add_argument("--seek", nargs=2, metavar=("NAME", "TO"), help="move it to oldest, newest or a position")
-        do.add_argument("--aside", metavar="NAME", help="print the events that were set aside")
-        do.add_argument("--retry", metavar="NAME", help="retry the events that were set aside")
-        do.add_argument("--discard", metavar="NAME", help="give these up")
-        do.add_argument("--forget", metavar="NAME", help="delete what is stored of one that is no longer declared")
-        parser.add_argument("--event", metavar="POSITION", help="--skip, --retry and --discard: only this event")
+        do.add_argument("--skip", metavar="NAME", help="dead-letter the failing event; NAME is log:consumer")
+        do.add_argument(
+            "--accept-gap", metavar="NAME", help="let a consumer continue after the events that it has missed"
+        )
+        do.add_argument(
+            "--seek", nargs=2, metavar=("NAME", "TO"), help="move a consumer to oldest, newest or a position"
+        )
+        do.add_argument("--aside", metavar="NAME", help="print the dead-lettered events")
+        do.add_argument("--retry", metavar="NAME", help="retry the dead-lettered events")
+        do.add_argument("--discard", metavar="NAME", help="discard the dead-lettered events")
+        do.add_argument(
+            "--forget", metavar="NAME", help="delete the stored state of a consumer that is no longer declared"
+        )
+        parser.add_argument("--event", metavar="POSITION", help="with --skip, --retry or --discard: only this event")
         add_yes(parser)
         add_using(parser)
         add_json(parser)
@@ -57,7 +63,7 @@ class ConsumersCommand(BaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         action = next((each for each in NOTHING_TO_DO if options[each] is not None), None)
         if options["event"] is not None and action not in ("skip", "retry", "discard"):
-            raise CommandError("--event belongs to --skip, --retry or --discard.", returncode=exits.USAGE)
+            raise CommandError("--event requires --skip, --retry or --discard.", returncode=exits.USAGE)
         if action is None:
             return self._list(prefix_of(options["prefix"], self.stderr), options["using"], options["json"])
         refuse_prefix(options, "Name a consumer with its log, as in orders:billing.")
@@ -86,7 +92,7 @@ class ConsumersCommand(BaseCommand):
                 return operations.retry(log, name, events, actor=actor)
             case "discard":
                 if events is None and (events := [each.event.position for each in operations.set_aside(log, name)]):
-                    confirm(f"Give up {counted(len(events))} for good?", options, self.stderr)
+                    confirm(f"Permanently discard {counted(len(events))}?", options, self.stderr)
                 return operations.discard(log, name, events or None, actor=actor)
             case "forget":
                 return operations.forget(log, name, actor=actor)

@@ -19,12 +19,14 @@ from .console.printing import duration, write_json, write_table
 
 
 class LimitsCommand(BaseCommand):
-    help = "Lists the limits whose names begin with a prefix, or shows what a key has used of one."
+    help = "Lists the limits whose names begin with a prefix, or shows a key's usage of one limit."
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("name", nargs="?", help='the limit, or a prefix: shop. or "shop*" (default: all)')
-        parser.add_argument("key", nargs="?", help='an address, a user\'s primary key ...; "" for calls without one')
-        parser.add_argument("--reset", action="store_true", help="forget the counts of this key")
+        parser.add_argument(
+            "key", nargs="?", help='the key, such as an IP address or a user\'s primary key; "" for calls without a key'
+        )
+        parser.add_argument("--reset", action="store_true", help="reset the counts of this key")
         add_using(parser)
         add_json(parser)
 
@@ -38,7 +40,7 @@ class LimitsCommand(BaseCommand):
         if options["reset"]:
             if key is None:
                 raise CommandError(
-                    '--reset needs a limit and a key; the key for everybody is "".', returncode=exits.USAGE
+                    '--reset needs a limit and a key; use "" for calls without a key.', returncode=exits.USAGE
                 )
             if not drive(backend, resetting(backend, check_name(name), key)):  # also one that is made at run time
                 doubt = "" if found else f" {_doubt(name, using)}"

@@ -34,7 +34,7 @@ LAST: Final = 20
 
 
 class LogsCommand(BaseCommand):
-    help = "Lists the logs whose names begin with a prefix, also declared ones without events."
+    help = "Lists the logs whose names begin with a prefix, including declared ones without events."
 
     def add_arguments(self, parser: CommandParser) -> None:
         add_prefix(parser)
@@ -73,9 +73,9 @@ class LogCommand(BaseCommand):
         do.add_argument("--last", type=_whole(0), metavar="N", help=f"begin with the last N events (default: {LAST})")
         do.add_argument("--after", metavar="POSITION", help="begin after this position")
         do.add_argument("--all", action="store_true", help="begin with the oldest event")
-        do.add_argument("--append", metavar="VALUE", help="append an event, typed as for `dref set`")
-        do.add_argument("--clear", action="store_true", help="remove all events; the numbers go on")
-        do.add_argument("--delete", action="store_true", help="remove the log, also a damaged one")
+        do.add_argument("--append", metavar="VALUE", help="append an event, in the value format of `dref set`")
+        do.add_argument("--clear", action="store_true", help="remove all events; event numbers are not reset")
+        do.add_argument("--delete", action="store_true", help="remove the log, even if it is damaged")
         parser.add_argument("--follow", action="store_true", help="then print each new event, until Ctrl-C")
         parser.add_argument("--count", type=_whole(1), metavar="N", help="exit after this many lines")
         parser.add_argument(
@@ -94,7 +94,7 @@ class LogCommand(BaseCommand):
         log = catalog.log_for(options["name"], options["using"])
         if not options["new"] and (doubt := doubt_about_log(log)):
             if not options["follow"]:
-                hint = "" if options["append"] is None else " --new creates it."
+                hint = "" if options["append"] is None else " Use --new to create it."
                 raise CommandError(doubt + hint, returncode=exits.USAGE if is_change else exits.NO)
             self.stderr.write(f"Warning: {doubt} Waiting for its first event.")
         if options["append"] is not None:

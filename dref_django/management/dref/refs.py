@@ -49,7 +49,7 @@ PAGE: Final = 500
 
 
 class ListCommand(BaseCommand):
-    help = "Lists the refs whose names begin with a prefix, also declared ones that were never set."
+    help = "Lists the refs whose names begin with a prefix, including declared ones that were never set."
 
     def add_arguments(self, parser: CommandParser) -> None:
         add_prefix(parser)
@@ -58,7 +58,7 @@ class ListCommand(BaseCommand):
         selection.add_argument(
             "--undeclared", action="store_true", help="only stored refs that no code declares, without model fields"
         )
-        selection.add_argument("--all", action="store_true", help="also dref_django's own records")
+        selection.add_argument("--all", action="store_true", help="include dref_django's internal records")
         parser.add_argument("--limit", type=int, help="list at most this many refs")
         add_using(parser)
         add_json(parser)
@@ -132,7 +132,7 @@ class GetCommand(BaseCommand):
             self.stderr.write(str(error))
             sys.exit(exits.NO)
         if state := running_rollout(ref.name, ref.using):
-            self.stderr.write(one_line(f"That is its value for everybody. It is {state}."))
+            self.stderr.write(one_line(f"That is the flag's global value. The flag is {state}."))
 
 
 class SetCommand(BaseCommand):
@@ -141,7 +141,9 @@ class SetCommand(BaseCommand):
     def add_arguments(self, parser: CommandParser) -> None:
         add_ref(parser)
         add_new(parser)
-        parser.add_argument("value", help='as in a form: 49.90, Hello, yes, 2026-05-01; or JSON: {"a": 1}')
+        parser.add_argument(
+            "value", help='the value, as you would type it in a form: 49.90, Hello, yes, 2026-05-01; or JSON: {"a": 1}'
+        )
         parser.add_argument("--text", action="store_true", help="take the value as plain text, without quotes")
         parser.add_argument("--ttl", type=duration_from(0.001), help="seconds until it is deleted (default: never)")
         condition = parser.add_mutually_exclusive_group()
@@ -227,7 +229,7 @@ class WatchCommand(BaseCommand):
     help = "Prints the refs that match, then each change, until Ctrl-C."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        parser.add_argument("pattern", help='a name, or what the names begin with: shop. or "shop.*"')
+        parser.add_argument("pattern", help='a name, or a name prefix such as shop. or "shop.*"')
         parser.add_argument("--count", type=int, help="exit after this many lines")
         parser.add_argument(
             "--timeout",

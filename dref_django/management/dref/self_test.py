@@ -20,17 +20,17 @@ from dref_django.exceptions import DRefError, Unavailable
 from dref_django.streams.stream import Stream
 
 GROUP: Final = "dref.doctor"
-# docs: the backend is memory, and `WEB_CONCURRENCY` names several processes (a note, if unknown)
+# docs: the backend is memory, and `WEB_CONCURRENCY` is above 1 (only a note if it isn't set)
 MEMORY_IN_MANY: Final = "dref.W070"
 CLOCK_SKEW: Final = "dref.W071"  # docs: the server's clock and this host's differ by more than a second
-# docs: a change was written but never heard: a pooler in transaction mode, or a missing right
+# docs: no change notification arrived: check for a pooler in transaction mode or a missing permission
 NO_NOTIFICATION: Final = "dref.E072"
-SLOW: Final = "dref.W073"  # docs: one exchange with the server took longer than 0.1 s
-FAILED: Final = "dref.E074"  # docs: a trial of a lock or a change failed
+SLOW: Final = "dref.W073"  # docs: a round trip to the server took longer than 0.1 s
+FAILED: Final = "dref.E074"  # docs: taking a test lock or writing a test value failed
 MOST_SKEW: Final = 1.0
 """Seconds by which the clocks of this host and of the server may differ."""
 SLOW_AFTER: Final = 0.1
-"""Seconds above which one exchange with the server counts as slow."""
+"""Seconds above which a round trip to the server counts as slow."""
 PATIENCE: Final = 5.0
 """Seconds to wait for the notification of a change."""
 TTL: Final = 10_000_000
@@ -55,14 +55,14 @@ def examine(alias: str) -> Iterator[CheckMessage]:
 def _memory(where: str) -> Iterator[CheckMessage]:
     if os.environ.get("WEB_CONCURRENCY", "1") not in ("", "1"):
         yield Warning(
-            f"{where} is memory, and WEB_CONCURRENCY says that {os.environ['WEB_CONCURRENCY']} processes serve: each "
-            "has refs and locks of its own.",
+            f"{where} is memory, and WEB_CONCURRENCY is set to {os.environ['WEB_CONCURRENCY']} processes: they do not "
+            "share refs or locks.",
             hint='Set DREF_BACKEND to "redis", "postgres" or "raft", or serve with one process.',
             id=MEMORY_IN_MANY,
         )
     elif not settings.DEBUG:
         yield Info(
-            f"{where} is memory: this process sees nothing of what the serving process holds.",
+            f"{where} is memory: this process cannot see the refs and locks of the web server's process.",
             hint="Fine for a single process that needs no management commands.",
             id=MEMORY_IN_MANY,
         )
@@ -95,7 +95,9 @@ def _clock(backend: Backend, where: str) -> Iterator[CheckMessage]:
             )
     if took > SLOW_AFTER:
         message = f"{where}: taking a lock took {took * 1000:.0f} ms."
-        yield Warning(message, hint="Is the server far away, or busy? Connecting is part of it.", id=SLOW)
+        yield Warning(
+            message, hint="The server may be distant or busy. The time includes opening the connection.", id=SLOW
+        )
 
 
 def _listener(alias: str, backend: Backend, where: str) -> Iterator[CheckMessage]:

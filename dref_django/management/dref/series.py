@@ -30,7 +30,9 @@ class SeriesCommand(BaseCommand):
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("name", nargs="?", help='the series to print, or a prefix: shop. or "shop*" (default: all)')
         parser.add_argument("--window", help="how far back: 90m, 24h, 30d (default: a day)")
-        parser.add_argument("--step", help=f"the time of one line (default: a round one, for up to {POINTS} lines)")
+        parser.add_argument(
+            "--step", help=f"the interval per line (default: a round interval that gives up to {POINTS} lines)"
+        )
         add_using(parser)
         add_json(parser)
 

@@ -63,7 +63,7 @@ class Client:
             yield from reply.page
             if not reply.cursor:
                 return
-            assert reply.cursor > command.after, "a cursor must move on"
+            assert reply.cursor > command.after, "a cursor must advance"
             command = replace(command, after=reply.cursor)
 
 

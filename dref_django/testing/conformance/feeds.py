@@ -280,4 +280,4 @@ class FeedContract(Contract):
 
 
 def _never() -> Data | None:
-    raise AssertionError("a value this small, or a splice, travels with its notice")
+    raise AssertionError("a value this small, or a splice, must be included in its notification")

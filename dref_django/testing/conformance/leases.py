@@ -114,7 +114,7 @@ class LeaseContract(Contract):
             assert not client(given_back, now=NOW - RETENTION).existed
             again = client(Acquire(name, "n/2", TTL), now=NOW - RETENTION)
             assert (again.status, again.left) == (Status.APPLIED, TTL)
-            assert again.token > token, "tokens rise though the clock does not"
+            assert again.token > token, "tokens must increase even if the clock does not advance"
             client(Release(name, "n/2"), now=NOW - RETENTION)
 
     def test_waiter_is_served_when_the_clock_is_set_back(self, client: Client, name: str) -> None:

@@ -61,7 +61,7 @@ def until(condition):
     return condition()
 
 def is_lost():
-    return "exchanged" in str(health.check(timeout=PATIENCE).reasons)
+    return "emptied or replaced" in str(health.check(timeout=PATIENCE).reasons)
 
 logging.getLogger("dref_django").addHandler(Log())
 guard.PATIENCE = PATIENCE

@@ -80,8 +80,8 @@ def test_without_a_leader_the_tools_show_what_recover_needs(nodes):
     assert {"LAST_TERM", "LAST"} < set(table.out.split())
     assert shown.code == table.code == status.code == 69
     for text in (table.err, status.out, found["dref.E060"]["hint"]):
-        assert "1 of 3 voters run, and 2 are needed" in text
-        assert f"that is {ids[0]} ({own['address']}), with last {own['last']}" in text
+        assert "1 of 3 voters are running, and 2 are needed" in text
+        assert f"that is {ids[0]} ({own['address']}), whose last log index is {own['last']}" in text
 
 
 @pytest.mark.trial
@@ -110,7 +110,7 @@ def test_log_of_a_later_term_is_more_complete_than_a_longer_one(monkeypatch):
     monkeypatch.setattr(
         inspection, "all_statuses", lambda *_: {id_: {"node": id_, **said, **logs[id_]} for id_ in logs}
     )
-    assert "that is b, with last 80" in diagnosis.way_out(diagnosis.members_without_leader(None))
+    assert "that is b, whose last log index is 80" in diagnosis.way_out(diagnosis.members_without_leader(None))
 
 
 def test_tools_warn_when_the_next_failure_loses_the_majority_and_probes_pass(nodes):
@@ -123,7 +123,9 @@ def test_tools_warn_when_the_next_failure_loses_the_majority_and_probes_pass(nod
         cluster, status = dref("cluster"), dref("status")
         assert cluster.code == status.code == 0
         for text in (cluster.err, status.out, findings()["dref.W062"]["message"]):
-            assert f"The next failure stops the Raft cluster: 2 of 3 voters run; no answer from {missing}" in text
+            assert (
+                f"The next failure stops the Raft cluster: 2 of 3 voters are running; no answer from {missing}" in text
+            )
 
 
 @pytest.mark.trial

@@ -383,7 +383,7 @@ class TestCommands:
             for verb, node, reason in [
                 ("add", other, "is a member already"),
                 ("remove", "nobody", "nobody is not a member"),
-                ("recover", "--yes", "stop all of them first"),
+                ("recover", "--yes", "stop all processes of this host first"),
             ]:
                 refused = self.run(cluster, "cluster", verb, node)
                 assert refused.returncode == 1

@@ -111,7 +111,7 @@ class TestFounding:
     def test_spare_hosts_of_a_written_list_need_not_have_started(self, start, setting, caplog):
         port, spare = free_port(), free_port()
         assert count(start(port, [], **{setting: [f"127.0.0.1:{each}" for each in (port, spare)]})) == 1
-        assert f"founds a new, empty cluster without 127.0.0.1:{spare}," in caplog.text
+        assert f"is creating a new, empty cluster without 127.0.0.1:{spare}," in caplog.text
 
     @pytest.mark.trial
     @pytest.mark.parametrize("is_written", [False, True], ids=["empty", "written"])

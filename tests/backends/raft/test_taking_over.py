@@ -108,7 +108,7 @@ def test_process_that_cannot_run_the_node_leaves_it_to_the_worker(
     worker.execute([Add("n", 1)])
     missing = tmp_path / "missing.pem"
     start({"tls": Tls(missing, missing, missing)}, **options).attach().take_over()
-    wait_until(lambda: "failed and is started again" in caplog.text, "the start to fail", PATIENCE)
+    wait_until(lambda: "failed and will be restarted" in caplog.text, "the start to fail", PATIENCE)
     assert worker.execute([Add("n", 1)])[0].data == 2
     assert not claim.is_made(tmp_path / "data")
 

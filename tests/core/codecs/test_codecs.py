@@ -489,7 +489,7 @@ def test_a_codec_is_found_by_short_name_dotted_path_class_or_instance(spec: Any,
         ("..Codec", "unknown codec '..Codec'"),
         (".relative.Codec", "cannot be imported"),
         (f"{__name__}.ZONES", "is a tuple without name, encode"),
-        (f"{__name__}.NeedsArguments", "cannot be made without arguments"),
+        (f"{__name__}.NeedsArguments", "cannot be instantiated without arguments"),
         (5, "the codec 5 is a int without name, encode"),
     ],
 )

@@ -101,7 +101,7 @@ WRONG_DATA: list[tuple[Any, Any, str]] = [
     (dict[tuple[int, int], str], [[1]], "feature-flags: expected dict[tuple[int, int], str] as a list of"),
     (Point, {"y": 1}, "feature-flags.x: missing, and Point has no default for it"),
     (Options, {}, "feature-flags.verbose: missing, and Options has no default for it"),
-    (Picky, {"percent": 500}, "feature-flags: Picky does not accept what is stored: percent must be 0 to 100"),
+    (Picky, {"percent": 500}, "feature-flags: Picky does not accept the stored value: percent must be 0 to 100"),
     (Colour, "green", "feature-flags: expected Colour, got str 'green'"),
     (Rights, 8, "feature-flags: expected Rights, got int 8"),
     (Level, True, "feature-flags: expected Level, got bool True"),

@@ -98,7 +98,7 @@ def test_a_third_party_codec_gets_plain_values_and_its_errors_carry_the_ref() ->
     made = schema(date | None, Minimal())
     assert made.encode(date(2024, 1, 2)) == b"'2024-01-02'"
     assert made.decode(b"'2024-01-02'") == date(2024, 1, 2)
-    with pytest.raises(InvalidValue, match=r"^feature-flags: codec minimal cannot read what is stored"):
+    with pytest.raises(InvalidValue, match=r"^feature-flags: codec minimal cannot read the stored value"):
         made.decode(b"damaged")
     with pytest.raises(InvalidValue, match=r"^feature-flags: codec minimal cannot store None: 'no room'"):
         schema(None, Failing()).encode(None)

@@ -41,7 +41,7 @@ def test_work_is_started_again_and_shown_until_it_ends(run, error, caplog):
             raise error
 
     run(Supervisor("sweeping", "mine", backoff=Backoff(0, 0)), work)
-    again = f"and is started again: {error.__name__}"
+    again = f"and will be restarted: {error.__name__}"
     assert shown == [(), (f"sweeping failed once {again}",), (f"sweeping failed 2 times {again}",)]
     assert failures("mine") == ()
     assert [record.exc_info[0] for record in caplog.records if "sweeping" in record.message] == [error]
@@ -93,7 +93,7 @@ def test_listener_that_fails_listens_again_and_health_says_so(monkeypatch):
             assert next(changes).value == 1
         wait_until(lambda: health.check().state is health.State.DEGRADED, "the listener to catch up", PATIENCE)
         assert health.check().reasons == (
-            "listening for changes failed once and is started again: KeyError: 'a defect'",
+            "listening for changes failed once and will be restarted: KeyError: 'a defect'",
         )
         request = RequestFactory().get("/")
         assert health.HealthView.as_view()(request).status_code == 200

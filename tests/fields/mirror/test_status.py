@@ -130,7 +130,7 @@ class TestSomebodyFlushes:
             article.score.increment()
             wait_until(lambda: (lag() or 0) > 1, "the lag to grow", PATIENCE)
             wait_until(lambda: "the disk is full" in caplog.text, "the failure to be logged", PATIENCE)
-            assert "mirrored columns failed and is started again: DatabaseError: the disk is full" in caplog.text
+            assert "mirrored columns failed and will be restarted: DatabaseError: the disk is full" in caplog.text
         wait_until(lambda: lag() == 0, "the trouble to be over", PATIENCE)
         assert of_score("--count")["behind"] == 0
 

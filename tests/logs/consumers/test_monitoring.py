@@ -45,7 +45,7 @@ class TestHealth:
             "consumer 'orders:billing' has failed once at event 1 (RuntimeError: cannot bill 1)",
         )
         operations.skip(orders, "billing")
-        assert shown() == (State.DEGRADED, "consumer 'orders:billing' has set 1 event aside")
+        assert shown() == (State.DEGRADED, "consumer 'orders:billing' has dead-lettered 1 event")
         assert "dref.W077" in dref("doctor").out
         operations.discard(orders, "billing")
         assert shown() == (State.READY, "")
@@ -93,7 +93,7 @@ class TestHealth:
             billing(orders, name=f"c{number}")
         orders.append(1)
         clock.advance(61)
-        assert health.check().reasons[probes.NAMED :] == ("and 2 more problems of consumers",)
+        assert health.check().reasons[probes.NAMED :] == ("and 2 more consumer problems",)
 
     def test_nobody_consuming_is_late(self, orders, request):
         billing(orders)

@@ -105,7 +105,7 @@ class TestFailures:
         failure = state(orders).failure
         assert (failure.position.number, failure.tries, failure.error) == (2, 1, "RuntimeError: cannot bill 2")
         assert reported(caplog, "failed") == [
-            "dref: consumer 'orders:billing' has failed at event 2, try 1: RuntimeError: cannot bill 2"
+            "dref: consumer 'orders:billing' has failed at event 2, attempt 1: RuntimeError: cannot bill 2"
         ]
         assert caplog.records[-1].exc_info
 
@@ -286,8 +286,8 @@ class TestBackEndThatWasSetBack:
             [1, 2, 3, 4],
         )
         assert reported(caplog, "stopped")[0] == f"dref: {state(orders).stopped}"
-        assert "the backend was set back" in state(orders).stopped
-        assert (state(orders).stopped.endswith("go on with event 3"), state(orders).lag) == (True, 3)
+        assert "the backend was reverted to older data" in state(orders).stopped
+        assert (state(orders).stopped.endswith("continue with event 3"), state(orders).lag) == (True, 3)
         assert operations.accept_gap(orders, "billing")
         assert (run(runner, token=4), bill.handled) == (StepOutcome.IDLE, [1, 2, 3, 4, 5, 6, 7])
 

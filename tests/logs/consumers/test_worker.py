@@ -179,5 +179,5 @@ class TestCommand:
         go_on.set()
         until(lambda: state(orders).holder is None)
         assert (found.code, exits, "'orders:billing' is stuck" in found.err) == (1, [True], True)
-        assert "It is at:" in reported(caplog, "stuck")[0]
+        assert "Current stack:" in reported(caplog, "stuck")[0]
         assert (state(orders).position.number, state(orders).failure.tries) == (0, 1)

@@ -80,7 +80,7 @@ class TestWhatCannotBePart:
         async with transaction():
             task = asyncio.create_task(late())
         over.set()
-        with pytest.raises(DRefError, match="after its end"):
+        with pytest.raises(DRefError, match="after the transaction has ended"):
             await task
 
 

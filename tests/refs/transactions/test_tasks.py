@@ -108,7 +108,7 @@ async def test_task_of_a_failed_block_is_refused():
             async with transaction():
                 late = asyncio.create_task(pens.aincrement())
                 raise ZeroDivisionError
-        with pytest.raises(DRefError, match="after its end"):
+        with pytest.raises(DRefError, match="after the transaction has ended"):
             await late
     assert await pens.aget() == 0
 
@@ -183,7 +183,7 @@ async def test_half_of_a_block_that_still_runs_is_not_written(change):
     with pytest.raises(DRefError, match="changed 'source' and is still running"):
         await leave_early()
     over.set()
-    with pytest.raises(DRefError, match="after its end"):
+    with pytest.raises(DRefError, match="after the transaction has ended"):
         await task
     assert (await source.aget(), await target.aget(), await fees.aget()) == (100, 0, 0)
 
@@ -222,5 +222,5 @@ async def test_change_whose_read_is_under_way_at_the_end_is_refused(any_backend,
         task = asyncio.create_task(pens.aincrement())
         await asyncio.wait_for(reading.wait(), PATIENCE)
     over.set()
-    with pytest.raises(DRefError, match="after its end"):
+    with pytest.raises(DRefError, match="after the transaction has ended"):
         await task

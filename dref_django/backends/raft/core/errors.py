@@ -11,5 +11,5 @@ class NotLeader(RaftError):
     """Requires a leader that is not transferring leadership. `leader` is the node to ask, or None if unknown."""
 
     def __init__(self, leader: str | None) -> None:
-        super().__init__(f"not the leader; it is {leader}" if leader else "not the leader; none is known")
+        super().__init__(f"not the leader; the leader is {leader}" if leader else "not the leader; no leader is known")
         self.leader = leader

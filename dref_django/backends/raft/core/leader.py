@@ -113,7 +113,7 @@ class LeaderRole:
 
     def transfer(self, to: str | None) -> None:
         if to == self._replica.node_id:
-            raise RaftError(f"{to} leads already")
+            raise RaftError(f"{to} is already the leader")
         voters = [peer for peer in self._replica.members.voters if peer != self.leader and self._is_alive(peer)]
         if to is None:
             if not voters:

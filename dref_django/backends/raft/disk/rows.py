@@ -217,7 +217,7 @@ def check_whole(state: HardState, last: int, snapshot: tuple[int, int], entries:
     if entries:
         first = entries[0].index
         if first > index + 1 or end < index:
-            raise Damaged(f"the log from {first} to {end} does not meet the snapshot at {index}")
+            raise Damaged(f"the log from {first} to {end} is not contiguous with the snapshot at {index}")
         if first <= index and entries[index - first].term != term:
             raise Damaged(f"entry {index} and the snapshot of it have different terms")
     if state.commit > last:

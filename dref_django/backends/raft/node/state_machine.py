@@ -79,9 +79,9 @@ class UpgradeNeeded(CannotApply):
 
     def __init__(self, version: int, known: int) -> None:
         super().__init__(
-            f"The cluster uses version {version} of its rules, and this release of dref_django knows them up to "
-            f"version {known} only. This process cannot host the node. Nothing is lost: install the later release "
-            "(again) on this host, and the node goes on."
+            f"The cluster uses version {version} of the protocol, and this release of dref_django only supports up to "
+            f"version {known}. This process cannot host the node. Nothing is lost: install the later release (again) "
+            "on this host, and the node will resume."
         )
 
 
@@ -210,7 +210,7 @@ class StateMachine:
         if commands is None:
             commands = decode_commands(request.commands)
             if (needed := needed_version(commands)) > self.version:
-                raise ValueError(f"a command of version {needed} where version {self.version} applies")
+                raise ValueError(f"a command needs version {needed}, but the cluster uses version {self.version}")
         session = self._sessions.use(request.session, self.now)
         if session is None:
             return ApplyResult(Answer.EXPIRED)

@@ -46,7 +46,7 @@ def take_plain(buffer: bytearray, limit: int) -> bytes | None:
         return None
     (size,) = _length.unpack_from(buffer)
     if size > limit:
-        raise FrameError(f"a frame of {size} bytes before authentication; at most {limit} are read")
+        raise FrameError(f"a frame of {size} bytes before authentication; at most {limit} are allowed")
     end = _length.size + size
     if len(buffer) < end:
         return None
@@ -97,7 +97,7 @@ class Opener:
                         return
                     (size,) = _length.unpack_from(buffer, head)
                     if size > MAX_FRAME:
-                        raise FrameError(f"a frame of {size} bytes; at most {MAX_FRAME} are read")
+                        raise FrameError(f"a frame of {size} bytes; at most {MAX_FRAME} are allowed")
                     head += _length.size
                 stop = head + CODE_SIZE + size
                 if stop > end:

@@ -25,12 +25,12 @@ from .lookup import why_unknown
 
 def add_using(parser: CommandParser) -> None:
     parser.add_argument(
-        "--using", default=conf.DEFAULT_ALIAS, metavar="ALIAS", help="which of DREF_BACKENDS (default: %(default)s)"
+        "--using", default=conf.DEFAULT_ALIAS, metavar="ALIAS", help="an alias in DREF_BACKENDS (default: %(default)s)"
     )
 
 
 def add_json(parser: CommandParser) -> None:
-    parser.add_argument("--json", action="store_true", help="for programs: one JSON object per line")
+    parser.add_argument("--json", action="store_true", help="print one JSON object per line")
 
 
 def add_ref(parser: CommandParser) -> None:
@@ -51,7 +51,7 @@ def add_new(parser: CommandParser) -> None:
 def known_name(options: dict[str, Any]) -> str:
     """The stored name. Refuses one that is neither declared nor stored, unless `--new`: it may be a typing error."""
     if doubt := doubt_about_name(options):
-        raise CommandError(f"{doubt} --new creates it.", returncode=exits.USAGE)
+        raise CommandError(f"{doubt} Use --new to create it.", returncode=exits.USAGE)
     return ref_name(options)
 
 
@@ -59,7 +59,7 @@ def confirmed_name(options: dict[str, Any], stderr: OutputWrapper) -> str:
     """Like `known_name`, but a person at a terminal is asked, and a script goes on with a warning."""
     doubt = doubt_about_name(options)
     if doubt and not _ask(f"{doubt} Create it?", stderr):
-        stderr.write(f"Warning: {doubt} It is taken as a new ref; --new hides this warning.")
+        stderr.write(f"Warning: {doubt} It is treated as a new ref; --new hides this warning.")
     return ref_name(options)
 
 
@@ -76,13 +76,13 @@ def declared_refs(using: str) -> list[str]:
 
 
 def add_yes(parser: CommandParser) -> None:
-    parser.add_argument("--yes", action="store_true", help="do not ask before anything is removed")
+    parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
 
 
 def confirm(question: str, options: dict[str, Any], stderr: OutputWrapper) -> None:
     """Asks a person at a terminal. A script needs `--yes`."""
     if not options["yes"] and not _ask(question, stderr):
-        raise CommandError(f"{question} Then add --yes. Nothing was changed.", returncode=exits.USAGE)
+        raise CommandError(f"{question} Add --yes to confirm. Nothing was changed.", returncode=exits.USAGE)
 
 
 def _ask(question: str, stderr: OutputWrapper) -> bool:

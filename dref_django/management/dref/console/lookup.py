@@ -19,18 +19,16 @@ SUGGESTIONS: Final = 3
 
 
 def add_prefix(parser: CommandParser) -> None:
-    parser.add_argument(
-        "prefix", nargs="?", default="", help='what the names begin with: shop. or "shop.*" (default: all)'
-    )
+    parser.add_argument("prefix", nargs="?", default="", help='a name prefix, such as shop. or "shop.*" (default: all)')
 
 
 def prefix_of(pattern: str, stderr: OutputWrapper) -> str:
     """What the names begin with: the pattern without its star."""
     prefix = pattern.removesuffix("*")
     if bare(pattern) != pattern:
-        stderr.write(f"Warning: the spaces, quotes or line end of {pattern!r} are part of the name.")
+        stderr.write(f"Warning: the spaces, quotes or line break of {pattern!r} are part of the name.")
     elif "*" in prefix:
-        stderr.write(f"Warning: a star matches only at the end. The other one in {pattern!r} is part of the name.")
+        stderr.write(f"Warning: * is a wildcard only at the end. The other one in {pattern!r} is part of the name.")
     return prefix
 
 

@@ -44,7 +44,9 @@ class TransferCommand(BaseCommand):
             code = exits.NO if isinstance(error, EmptySource) else exits.USAGE
             raise CommandError(f"{str(error).rstrip('.')}. {self.refused}".strip(), returncode=code) from error
         except KeyboardInterrupt:
-            raise CommandError("Interrupted before the end. Run it again.", returncode=exits.OUTCOME_UNKNOWN) from None
+            raise CommandError(
+                "Interrupted before it finished. Run it again.", returncode=exits.OUTCOME_UNKNOWN
+            ) from None
 
     def warn(self, text: str) -> None:
         self.stderr.write(text, self.style.WARNING)

@@ -10,7 +10,7 @@ from dref_django.core.process.lifecycle import PerBackend, Stage
 
 LONGEST: Final = 1_000_000
 """How long a refusal is cached, in microseconds. A `reset` in another process can take this long to work."""
-MOST: Final = 10_000
+MAX_ENTRIES: Final = 10_000
 """Refusals of one process and backend. When there are more, all are forgotten, which only costs round trips."""
 
 
@@ -42,7 +42,7 @@ class RefusalCache:
         return refusal.remaining, refusal.fits_at - now
 
     def remember(self, take: Take, remaining: int, wait: int) -> None:
-        if len(self._by_name) >= MOST:
+        if len(self._by_name) >= MAX_ENTRIES:
             self.clear()
         now = self._now()
         self._by_name[take.name] = Refusal(take, remaining, now + wait, now + min(wait, LONGEST))

@@ -16,7 +16,7 @@ PATIENT = """
 import json
 from dref_django.backends.identity import guard
 from tests.support.patience import PATIENCE
-guard.PATIENCE = PATIENCE
+guard.CHECK_TIMEOUT = PATIENCE
 """
 WRITERS = {
     "flusher": "dref mirror --once",

@@ -205,7 +205,7 @@ class TestFreshness:
         assert [len(batch) for batch in batches] == [3, 2]
 
     def test_own_write_shows_although_many_others_have_followed(self, rows, monkeypatch):
-        monkeypatch.setattr(recent, "MOST", 2)
+        monkeypatch.setattr(recent, "MAX_NAMES", 2)
         Article.views.at(rows[0].pk).set(5)
         for name in "abcd":
             Counter(name).increment()

@@ -52,7 +52,7 @@ def test_of_8_threads_exactly_100_calls_pass():
 class TestFloodOfKeys:
     def test_the_process_and_the_store_keep_only_so_many(self, clock, monkeypatch):
         """The embedded cluster has the same store."""
-        monkeypatch.setattr(refusal_cache, "MOST", 50)
+        monkeypatch.setattr(refusal_cache, "MAX_ENTRIES", 50)
         limit, backend = Limit("flood", "1/s"), backends.get_backend()
         for key in range(1000):
             clock.advance(0.01)

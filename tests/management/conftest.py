@@ -41,4 +41,4 @@ def dref(*arguments: str) -> Outcome:
 def _patient_doctor(monkeypatch: pytest.MonkeyPatch) -> None:
     """That this machine is busy is no illness of the server."""
     monkeypatch.setattr(self_test, "SLOW_AFTER", FOR_EVER)
-    monkeypatch.setattr(self_test, "PATIENCE", PATIENCE)
+    monkeypatch.setattr(self_test, "NOTICE_TIMEOUT", PATIENCE)

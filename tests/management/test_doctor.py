@@ -99,7 +99,7 @@ class TestDoctor:
 
         with installed(make("redis", request)) as backend:
             assert "dref.E072" not in ids()
-        monkeypatch.setattr("dref_django.management.dref.self_test.PATIENCE", 0.2)
+        monkeypatch.setattr("dref_django.management.dref.self_test.NOTICE_TIMEOUT", 0.2)
         with installed(make("redis", request)) as backend:
             monkeypatch.setattr(backend, "feed", Deaf)
             assert "dref.E072" in ids()

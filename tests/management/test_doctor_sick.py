@@ -45,7 +45,7 @@ def hurry(probe: str, monkeypatch: pytest.MonkeyPatch) -> None:
 
     def hurried(*arguments: Any) -> Iterator[object]:
         with time_limit(0.5), monkeypatch.context() as patch:
-            patch.setattr(self_test, "PATIENCE", 0.5)
+            patch.setattr(self_test, "NOTICE_TIMEOUT", 0.5)
             yield from original(*arguments)
 
     monkeypatch.setattr(self_test, probe, hurried)
@@ -118,7 +118,8 @@ class TestPostgres:
     def test_behind_a_pooler(
         self, request: pytest.FixtureRequest, place: dict[str, Any], monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(self_test, "PATIENCE", 0.5)  # only the notification is waited for in vain, not the write
+        # Only the wait for the notification times out, not the write.
+        monkeypatch.setattr(self_test, "NOTICE_TIMEOUT", 0.5)
         with PgBouncer(int(place["PORT"])) as pooler:
             place["PORT"] = str(pooler.port)
             with installed(make("postgres", request, options={"DATABASE_ALIAS": self.alias}, heartbeat=FOR_EVER)):

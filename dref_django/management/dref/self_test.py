@@ -31,7 +31,7 @@ MOST_SKEW: Final = 1.0
 """Seconds by which the clocks of this host and of the server may differ."""
 SLOW_AFTER: Final = 0.1
 """Seconds above which a round trip to the server counts as slow."""
-PATIENCE: Final = 5.0
+NOTICE_TIMEOUT: Final = 5.0
 """Seconds to wait for the notification of a change."""
 TTL: Final = 10_000_000
 """Microseconds after which the probes' data expires, even if this process is killed."""
@@ -105,7 +105,7 @@ def _listener(alias: str, backend: Backend, where: str) -> Iterator[CheckMessage
     name, mark = grouped(secrets.token_hex(8), GROUP), secrets.randbits(50)
     trouble = ""
     try:
-        with Stream(alias, lambda _, data: data, name=name, timeout=PATIENCE) as stream:
+        with Stream(alias, lambda _, data: data, name=name, timeout=NOTICE_TIMEOUT) as stream:
             backend.execute([Write(name, mark, ttl=TTL, op=new_idempotency_key())])
             try:
                 received = any(change.value == mark for change in stream if not change.deleted or change.version)
@@ -115,7 +115,7 @@ def _listener(alias: str, backend: Backend, where: str) -> Iterator[CheckMessage
         received, trouble = False, f" {error}"
     if not received:
         yield Error(
-            f"{where}: no notification of a test change arrived within {PATIENCE:g} s.{trouble}",
+            f"{where}: no notification of a test change arrived within {NOTICE_TIMEOUT:g} s.{trouble}",
             hint=(
                 "A pooler in transaction mode does not support LISTEN: set OPTIONS['LISTEN_DSN']. "
                 "On Redis, check that the user may SUBSCRIBE to the channels."

@@ -64,7 +64,7 @@ def is_lost():
     return "emptied or replaced" in str(health.check(timeout=PATIENCE).reasons)
 
 logging.getLogger("dref_django").addHandler(Log())
-guard.PATIENCE = PATIENCE
+guard.CHECK_TIMEOUT = PATIENCE
 views = Counter("views")
 for line in sys.stdin:
     *statements, expression = json.loads(line)

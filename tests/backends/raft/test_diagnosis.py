@@ -33,7 +33,7 @@ SHORT = 0.3
 def patient(monkeypatch):
     monkeypatch.setattr(diagnosis, "TIMEOUT", PATIENCE)
     monkeypatch.setattr(self_test, "SLOW_AFTER", FOR_EVER)
-    monkeypatch.setattr(self_test, "PATIENCE", PATIENCE)
+    monkeypatch.setattr(self_test, "NOTICE_TIMEOUT", PATIENCE)
 
 
 @pytest.fixture

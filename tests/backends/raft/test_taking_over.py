@@ -124,7 +124,7 @@ def test_member_whose_folder_was_replaced_does_not_give_way(start: Start, tmp_pa
         assert worker.attach().hosts
 
 
-@pytest.mark.parametrize("age", [2 * claim.FRESH, -FOR_EVER], ids=["old", "clock set back"])
+@pytest.mark.parametrize("age", [2 * claim.MAX_AGE, -FOR_EVER], ids=["old", "clock set back"])
 def test_claim_of_a_dead_process_keeps_nobody_from_hosting(start: Start, tmp_path: Path, age: float) -> None:
     claim.renew(tmp_path / "data")
     os.utime(tmp_path / "data" / claim.CLAIM_FILE, (time.time() - age,) * 2)

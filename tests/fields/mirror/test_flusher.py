@@ -231,7 +231,7 @@ class TestLastCopy:
             store_id.note_replaced(backend, store_id.identify(backend).id, 7)
             monkeypatch.setattr(conf, "is_test_run", lambda: False)
             monkeypatch.setattr(comparison, "database_in_use", lambda: None)
-            monkeypatch.setattr(guard.Guard, "check_soon", lambda _: None)
+            monkeypatch.setattr(guard.StoreMonitor, "check_soon", lambda _: None)
             guard.guarded(backend)
 
         return lose

@@ -52,8 +52,8 @@ def staff(live_server, admin_client, chrome, settings):
     live_server.thread.httpd.set_app(application)
 
 
-def test_forms_have_the_layout_of_djangos_own(staff):
-    staff.visit("auth/user/add/")
+def test_forms_have_the_layout_of_djangos_own(staff, admin_user):
+    staff.visit(f"auth/user/{admin_user.pk}/change/")
     native = staff.page.evaluate(LAYOUT % "#id_username")
     for path, field in ((change_page(last_day.name), "#dref-value"), (RULES, "#dref-percent")):
         staff.visit(path)

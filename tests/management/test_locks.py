@@ -68,3 +68,4 @@ def test_internal_locks_are_listed_only_on_request() -> None:
         assert dref("locks").out == ""
         assert "dref.fields.mirror" in dref("locks", "dref.").out
         assert "dref.fields.mirror" in dref("locks", "--all").out
+        assert "dref.fields.mirror" in dref("locks", "--json").out

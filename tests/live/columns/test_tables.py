@@ -58,3 +58,7 @@ def test_context_that_is_rendered_again_forgets_its_visitor(rf, settings):
         held = HeldRights(AsRendered(), "default", None)
         held.add({element.key: element.attributes["data-right"]})
         assert [each for each in users if held.valid(each, [element.key])] == [user]
+
+
+def test_ifchanged_shows_a_repeated_cell_once(rf):
+    assert table("{% ifchanged %}{% dref t.due %}{% endifchanged %}", rf.get("/")).count("<dref-value") == 1

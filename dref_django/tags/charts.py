@@ -52,7 +52,7 @@ def _ref_chart(
     if not _WINDOW.fullmatch(str(window)) and isinstance(seconds := as_seconds(window), float):
         window = f"{seconds:.15g}s"
     if not _WINDOW.fullmatch(str(window)):
-        warn_once(f'the chart of {ref!r} shows a minute: window={window!r} is not like "90s", "5m" or "1d"')
+        warn_once(f'the chart of {ref!r} ignores the invalid window={window!r}. Use a duration such as "5m"')
     if unused := [option for option in _OF_SERIES if option in options]:
         warn_once(f"the chart of {ref!r} ignores {unused[0]}=, since that is not a declared series")
     own = {"window": window, **({"label": label} if label else {})}

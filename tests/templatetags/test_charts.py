@@ -127,4 +127,4 @@ def test_the_name_of_a_series_that_is_taken_for_a_ref_is_logged(settings, caplog
         Counter("test.twice"),
     )
     Template("{% load dref %}" + tag).render(Context())
-    assert ("but it is a series" in caplog.text) is warns
+    assert ("is a series, not a ref" in caplog.text) is warns

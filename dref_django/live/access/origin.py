@@ -43,7 +43,7 @@ def refusal(request: HttpRequest, origins: Iterable[str]) -> str:
     except ValueError:
         scheme = netloc = ""
     if scheme not in ("http", "https") or not netloc:
-        return f"its Origin header is {origin[:LONGEST]!r}, not the address of a page"
+        return f"its Origin header is {origin[:LONGEST]!r}, which is not an http or https origin"
     if netloc == host and (scheme == "https" or not request.is_secure()):
         return ""
     if any(_matches(scheme, netloc, trusted) for trusted in (*settings.CSRF_TRUSTED_ORIGINS, *origins)):

@@ -170,7 +170,7 @@ class FollowedLogs:
         """Tells the page that the log cannot be read, and tries until it can."""
         code = "invalid-value" if isinstance(error, InvalidValue) else "back-end"
         self._watches.own.refusals.add([log.name], f"the log cannot be read now: {error}")
-        await self._outbox.deliver(wire.error(code, "the log cannot be read now; the server tries again", logs=[key]))
+        await self._outbox.deliver(wire.error(code, "the log cannot be read now; the server will retry", logs=[key]))
         backoff = Backoff(RETRY / 4, LONGEST_PAUSE)
         while True:
             await asyncio.sleep(backoff.next())

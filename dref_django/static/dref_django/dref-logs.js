@@ -49,7 +49,7 @@ function withStorage(cursor, use) {
   try {
     return cursor.remember ? use(sessionStorage) : undefined;
   } catch (error) {
-    console.error(`dref: this tab cannot remember its place in the log "${cursor.name}"`, error);
+    console.error(`dref: this tab cannot store its position in the log "${cursor.name}"`, error);
     cursor.remember = false;
   }
 }

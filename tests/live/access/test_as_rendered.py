@@ -254,7 +254,7 @@ async def test_right_expires_and_the_view_gives_a_new_one(limits, monkeypatch, c
         await client.watch("test.views", rights=rights)
         await client.until("test.views", None)
         now[0] += 1
-        await client.expect("error", code="forbidden", message="your right has expired")
+        await client.expect("error", code="forbidden", message="your watch token has expired")
     assert await visitor.may_watch(rights) == []
     assert await visitor.may_watch(await visitor.open()) == ["test.views"]
     assert "denies" not in caplog.text

@@ -149,7 +149,7 @@ class TestRaft:
 
     @pytest.mark.parametrize("text", ["a b", '"a,b', "http://a:1", '{"a"}'])
     def test_what_is_no_host_is_refused(self, tmp_path, text):
-        with pytest.raises(ImproperlyConfigured, match="DREF_NODE_ADDRESSES holds"):
+        with pytest.raises(ImproperlyConfigured, match="DREF_NODE_ADDRESSES contains"):
             self.read(tmp_path, DREF_NODE_ADDRESSES=text)
 
     def test_folder_in_quotes(self, tmp_path):

@@ -1,12 +1,16 @@
 """Changes that are made after a data loss survive the recovery."""
 
+from contextlib import closing
+
 import pytest
 from django.core.management import CommandError
 
 from dref_django.backends.identity import comparison, damage
-from dref_django.core.commands import MUTATIONS
+from dref_django.core.commands import MUTATIONS, Write
 from dref_django.fields.dropped_mirror import save_ahead
 from dref_django.fields.mirror import comparison as columns_comparison
+from dref_django.fields.mirror import markers
+from dref_django.fields.mirror.changes import ChangedNames
 from dref_django.fields.mirror.flusher import Flusher
 from tests.fields.counted import sent
 from tests.fields.mirror.test_flusher import backend, columns, forget, once, put_column, rows  # noqa: F401
@@ -121,3 +125,27 @@ def test_dropping_a_column_fills_a_missing_ref_and_overwrites_no_other(request, 
     with pytest.raises(CommandError, match="50 --new  # now 10"):
         save_ahead("shop.0002", Article.score.field, "pg", ahead)
     assert [each.score.get() for each in rows] == [10, 20, 30]
+
+
+@pytest.mark.parametrize("is_flushed_first", [False, True])
+def test_column_that_release_0_4_has_marked_as_falling_is_kept(backend, row, is_flushed_first):
+    lose_change(row, 2)
+    version = row.score.version() + 1
+    backend.execute([Write(markers.entry(kind, row.score.name), version, ttl=10**9) for kind in ("note", "falling")])
+    row.score.decrement()
+    if is_flushed_first:
+        flusher = Flusher("default", databases=["pg"])
+        with closing(ChangedNames(backend, flusher.sources())) as changed:
+            flusher.flush(flusher.sources(), [row.score.name], changed)
+    assert ("in 1 of its rows" in once().err, columns()[0]) == (True, 2)
+    assert markers.is_fresh(*backend.execute([markers.read_falling(row.score.name)]))
+    recover(backend)
+    assert row.score.increment() == 3
+    assert (once().err, columns()[0]) == ("", 3)
+
+
+def test_restore_says_which_refs_would_lose_a_later_change(backend, row):
+    damage.note(backend, damage.Cause.EVICTED)
+    row.score.decrement(4)
+    assert "6 -> 10 (discards newer changes to the ref)" in once("--missing=restore", "--dry-run").out
+    assert "6 -> 10 (discards newer changes to the ref)" in once("--missing=restore").out

@@ -66,7 +66,9 @@ def find_ahead(destination: Destination, rows: models.QuerySet[Any]) -> list[Pai
 def save_ahead(migration: migrations.Migration, field: DRefField[Any], alias: str, ahead: list[Pair]) -> None:
     """Copies the columns into missing refs. Raises `CommandError` where a ref has another value."""
     backend = backends.get_backend(field.ref_using)
-    stop = f"{migration} was not begun: it drops the mirrored column of {field}, which has the last copy of values."
+    stop = (
+        f"{migration} was not started: it drops the mirrored column of {field}, which has the last copy of some values."
+    )
     if Ownership(field, alias).is_foreign(has_rows=True):
         raise CommandError(f"{stop} {find_loss(backend) or ADVICE}")
     commands = []
@@ -79,7 +81,8 @@ def save_ahead(migration: migrations.Migration, field: DRefField[Any], alias: st
             commands.append(f"\nmanage.py dref set {shlex.join(words)}  # now {field.decode(reply.data)}")
     if commands:
         raise CommandError(
-            f"{stop} The refs of {len(commands):,} rows have other values. Set them as below, and migrate again. Or "
-            "decide for all, in code that has mirror=True: `manage.py dref mirror --once --missing restore`, or "
-            f"`reset`.{''.join(commands[:SHOWN])}"
+            f"{stop} The refs of {len(commands):,} rows differ from their columns. Run the commands below, then "
+            "migrate again. Alternatively, with code that still has mirror=True, run `manage.py dref mirror --once "
+            "--missing restore` to keep the columns' values, or `--missing reset` to keep the refs' "
+            f"values.{''.join(commands[:SHOWN])}"
         )

@@ -116,7 +116,7 @@ class TestChecks:
         price = declare("Price", key=key.clone(), views=DRefCounterField())
         (message,) = check_fields()
         assert (message.id, message.obj) == ("dref.E080", price)
-        assert f"a key of the type {type(key).__name__} may" in message.msg
+        assert f"a primary key of type {type(key).__name__} has several" in message.msg
 
     def test_part_of_a_composite_key_and_the_key_of_a_parent_count_too(self) -> None:
         moment = declare("Moment", at=models.DateTimeField(primary_key=True))

@@ -68,7 +68,7 @@ class Unclaimed:
             former, present = self.using
             return f"Values of {self.old} are in the backend {former!r}, but not in {present!r} ({self.count} found)."
         if self.group is not None:
-            return f"Values of {self.old} are stored with another group= than it has now ({self.count} found)."
+            return f"Values of {self.old} are stored under a different group= than it has now ({self.count} found)."
         if not self.candidates:
             return f"Values of {self.old} are stored under primary keys of another type ({self.count} found)."
         return f"Values are stored under {self.old}, but no field or declared ref has that name ({self.count} found)."
@@ -82,13 +82,14 @@ class Unclaimed:
         choice = f" (NEW: {', '.join(self.candidates)})" if new == "NEW" else ""
         command = f"manage.py dref rename {shlex.quote(self.old)}"
         if self.group is not None:
-            return f"Bring them over: `{command} {new} --from-group {shlex.quote(self.group)}`."
+            return f"To move them, run `{command} {new} --from-group {shlex.quote(self.group)}`."
         if not self.candidates:
             return f"Copy each value to the new key of its row. Then delete the old ones: `{command} --discard`."
         if _is_column(self.old):
             return f"It is a column now. Copy each value into its row. Then delete the old ones: `{command} --discard`."
         return (
-            f"After a rename, bring them over: `{command} {new}`{choice}. If no code uses them: `{command} --discard`."
+            f"If it was renamed, move the values: `{command} {new}`{choice}. If no code uses them: `{command} "
+            "--discard`."
         )
 
 

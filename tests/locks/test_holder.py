@@ -2,7 +2,7 @@
 
 import asyncio
 import sys
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from dataclasses import replace
 from datetime import timedelta
 
@@ -73,6 +73,16 @@ async def test_async_code():
     held = await asyncio.create_task(lock("a").aacquire())
     assert (await asyncio.to_thread(lock_info, "a")).function == ""  # not the event loop's code
     await lock("a").arelease(held)
+
+
+async def test_async_context_manager_of_the_project_names_its_user():
+    @asynccontextmanager
+    async def own_lock():
+        async with lock("a"):
+            yield
+
+    async with own_lock():
+        assert await asyncio.to_thread(holder) == line_above()
 
 
 def test_timeout_names_the_code():

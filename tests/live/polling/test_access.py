@@ -90,6 +90,12 @@ def test_pass_is_for_one_host_and_tenant(client, monkeypatch):
     assert page.request().json()["renew"]
 
 
+def test_pass_is_not_valid_in_the_subfolder_of_another_tenant(client):
+    page = opened(client)
+    assert "renew" not in page.request().json()
+    assert "renew" in page.request(SCRIPT_NAME="/acme").json()
+
+
 @pytest.mark.parametrize("other", ["bob", ""])
 def test_pass_of_a_user_without_a_session_is_personal(client, settings, other):
     settings.MIDDLEWARE = [*settings.MIDDLEWARE, f"{__name__}.TokenCookie"]
@@ -147,6 +153,15 @@ def test_damaged_pass_is_renewed(token):
 def test_oversized_poll_is_rejected():
     assert Poller("x" * view.MAX_SIZE).request().status_code == 413
     assert Poller(*["x"] * 10_001).request().status_code == 413
+
+
+def test_names_beyond_the_limit_are_not_read(admin_client, settings, limits):
+    settings.DREF_POLICY = policy.AsRendered
+    limits(MAX_SUBSCRIPTIONS=1)
+    page = Poller("first", "second", browser=admin_client)
+    page.poll()
+    assert list(page.values) == ["first"]
+    assert page.errors == {"second": "too-many"}
 
 
 def test_rooms_of_a_policy_are_reported_once(client, settings, caplog):

@@ -140,7 +140,7 @@ def test_crontab_line_of_the_docs_runs_a_quick_job_once_though_hosts_start_one_a
     options = line.partition("dref run ")[2].partition(" -- ")[0].split()
     ends = [start(on_redis, *options, "--", "echo", "reported").ends() for _ in range(3)]
     assert [(code, out) for code, out, _ in ends] == [(0, "reported\n"), (75, ""), (75, "")]
-    assert "It is kept" in ends[1][2]
+    assert "its at_least period is not over" in ends[1][2]
 
 
 @pytest.mark.trial

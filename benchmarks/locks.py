@@ -20,11 +20,11 @@ def main() -> None:
     servers = harness.set_up()
     import pglock
 
-    from dref_django import lock
+    from dref_django import Lock
 
     harness.call_costs("Redis, one holder", servers, on_redis(servers), count=100)
     harness.call_costs("PostgreSQL, one holder", servers, on_postgres(), count=60)
-    ours = partial(lock, using="postgres")
+    ours = partial(Lock, using="postgres")
     harness.compare(
         f"PostgreSQL, {HOLDERS} threads with a lock each",
         {

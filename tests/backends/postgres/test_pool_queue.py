@@ -45,3 +45,17 @@ def test_a_busy_pool_does_not_blame_the_server(make_backend):
         backend.execute([Read("n")], timeout=0.05)
     assert "cannot be reached" not in str(raised.value)
     backend.pool.give(place)
+
+
+def test_connection_that_was_idle_for_too_long_is_not_lent_again(make_backend):
+    """In a frozen process, no background thread closes it before the next call."""
+    backend = make_backend(POOL_SIZE=1)
+    with backend.background._working:
+        place = backend.pool.take(time.monotonic() + PATIENCE)
+        old = place.connection
+        backend.pool.give(place)
+        place.used -= pool.IDLE
+        place = backend.pool.take(time.monotonic() + PATIENCE)
+        new = place.connection
+        backend.pool.give(place)
+    assert new is not old

@@ -221,6 +221,14 @@ def test_error_redirect_and_sign_in_page_leave_the_block_and_mark_it_until_it_re
         page.wait_for(f"{LIVE} && !document.querySelector('[data-dref-stale]')")
 
 
+def test_console_says_what_to_do_when_a_block_is_rendered_once_more(site, visit):
+    site.context["text"] = "a"
+    page = visit("{% for letter in text %}{% dref_block changed %}<p>{{ letter }}</p>{% enddref_block %}{% endfor %}")
+    change(site, text="ab")
+    page.wait_for("document.querySelector('[data-dref-stale=missing]') !== null")
+    assert "put a block around" in page.evaluate("warned.join()")
+
+
 def test_block_whose_view_hangs_is_marked(site, visit):
     page = visit(PLAIN)
     answer = threading.Event()

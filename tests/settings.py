@@ -75,6 +75,7 @@ DATABASES = {
     "default": {
         "ENGINE": "tests.support.sqlite3",
         "NAME": os.environ.get("DREF_TEST_SQLITE", ":memory:"),
+        "TEST": {"NAME": ":memory:"},  # pytest-django would give each parallel worker a file with this engine
     },
     "pg": {
         **postgres_alias(os.environ.get("DREF_TEST_POSTGRES_URL", NOWHERE_POSTGRES)),

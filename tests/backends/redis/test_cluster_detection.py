@@ -8,7 +8,7 @@ from dref_django.backends.identity import store_id
 from dref_django.backends.recipes import pages
 from dref_django.core.commands import Acquire, Add, Read, Scan, Status, Write
 from dref_django.exceptions import DRefError
-from dref_django.fields.lifecycle import saving
+from dref_django.fields.lifecycle import writes
 from dref_django.refs.write_behind import write_behind
 from tests.backends.redis.conftest import command
 from tests.backends.redis.moving import Migration, ask
@@ -62,7 +62,7 @@ def test_first_flush_of_a_process_loses_nothing(make_backend, redis_cluster):
 
 def test_first_save_of_a_process_writes_all_fields(make_backend, redis_cluster):
     with installed(make_backend(URL=redis_cluster.url)) as backend:
-        saving.apply(saving.Task("default", Write(name, 1)) for name in NAMES)
+        writes.apply(writes.PendingWrite("default", Write(name, 1)) for name in NAMES)
         assert listed(backend) == NAMES
 
 

@@ -10,7 +10,7 @@ from django.test import Client
 from django.utils.deprecation import MiddlewareMixin
 from django.utils.functional import SimpleLazyObject
 
-from dref_django import DRef
+from dref_django import DRef, Flag
 from dref_django.live import policy
 from dref_django.live import settings as live_settings
 from dref_django.live.polling import passes, view
@@ -60,6 +60,16 @@ def test_staff_poll_by_name_only_under_a_policy_that_was_set(admin_client, admin
     assert policy.configured().allows(admin_user, "balance", "watch")  # as before, on a websocket
     settings.DREF_POLICY = policy.AsRendered
     assert Poller("balance", browser=admin_client).poll()[0]["type"] == "snapshot"
+
+
+def test_flag_is_decided_for_the_visitor_who_polls(admin_client, client):
+    flag = Flag("beta")
+    flag.roll_out(staff=True)
+    for browser, is_on in [(admin_client, True), (client, False)]:
+        page = Poller.of_tag('{% dref_flag "beta" %}new{% enddref_flag %}', browser)
+        page.poll()
+        assert page.values == {"dref.flag:beta": is_on}
+        assert page.poll() == []  # the same result with a pass
 
 
 def test_pass_saves_all_queries(admin_client, django_assert_num_queries):

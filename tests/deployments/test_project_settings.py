@@ -46,6 +46,7 @@ urlpatterns = [
     path("admin/", admin.site.urls),
     path("events/", events),
     path("", include("dref_django.live.ofrep")),
+    path("dref/", include("dref_django.urls")),
     path("health/", HealthView.as_view()),
     path("health/details/", HealthView.as_view(details=True)),
     path("metrics/", scrape),
@@ -86,6 +87,7 @@ BY_POLICY = [
     *STREAMS,
     Route("/ofrep/v1/evaluate/flags", "test-beta", ASK, is_open=True),
     Route("/ofrep/v1/evaluate/flags/test-beta", "STATIC", ASK, is_open=True),
+    Route("/dref/poll/", "Carpe diem", is_open=True),
 ]
 ROUTES = [
     *BY_POLICY,
@@ -208,6 +210,8 @@ async def asking(route, session="", **headers):
     own = {"cookie": f"csrftoken={CSRF}; sessionid={session}", "x-csrftoken": CSRF, "host": "testserver"}
     own |= {"accept-encoding": "gzip", "authorization": "Bearer sesame"}
     own |= {"content-type": "application/json" if route.post == ASK else "application/x-www-form-urlencoded"}
+    if url == "/dref/poll/":
+        own |= {"dref-refresh": "poll", "dref-poll": json.dumps({"names": ["test.motto"]})}
     own |= {name.replace("_", "-"): value for name, value in headers.items()}
     scope = {"type": "http", "method": "GET" if route.post is None else "POST", "path": url, "query_string": query}
     scope["headers"] = [(name.encode(), value.encode()) for name, value in own.items()]

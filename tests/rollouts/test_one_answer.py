@@ -177,7 +177,7 @@ class Browser:
         async def application(scope, receive, send):
             if "token" in self.way:
                 scope = {**scope, "user": await database_sync_to_async(user_of)(self.headers["Authorization"])}
-                scope["headers"] = [*scope["headers"], (b"authorization", self.headers["Authorization"].encode())]
+            scope["headers"] += [(name.lower().encode(), value.encode()) for name, value in self.headers.items()]
             answers["scope"] = await flag.aon(scope)
             await consumer(scope, receive, send)
 

@@ -83,11 +83,13 @@ STREAMS = [
     Route("/events/?name=test.motto", "Carpe diem", is_open=True),
     Route("/ofrep/v1/evaluate/flags", "refetchEvaluation", is_open=True),
 ]
+ONE_FLAG = Route("/ofrep/v1/evaluate/flags/test-beta", "STATIC", ASK, is_open=True)
+POLL = Route("/dref/poll/", "Carpe diem", is_open=True)
 BY_POLICY = [
     *STREAMS,
     Route("/ofrep/v1/evaluate/flags", "test-beta", ASK, is_open=True),
-    Route("/ofrep/v1/evaluate/flags/test-beta", "STATIC", ASK, is_open=True),
-    Route("/dref/poll/", "Carpe diem", is_open=True),
+    ONE_FLAG,
+    POLL,
 ]
 ROUTES = [
     *BY_POLICY,
@@ -299,7 +301,10 @@ async def test_default_policy_itself_denies_anonymous_visitors(under, settings):
     under("login required")
     del settings.DREF_POLICY
     assert '"forbidden"' in (await fetch(Route("/events/?name=test.motto", "forbidden"))).text
-    assert (await fetch(BY_POLICY[-1])).status == 404
+    assert (await fetch(ONE_FLAG)).status == 404
+    poll = await fetch(POLL)
+    assert '"forbidden"' in poll.text
+    assert "Carpe diem" not in poll.text
 
 
 @pytest.mark.parametrize("header", ["", "Bearer", "Bearer sesam", "Basic sesame", "Bearer sésame"])

@@ -117,6 +117,15 @@ def test_flush_takes_one_round_trip_before_a_loss_and_after_the_recovery(backend
         recover(backend)
 
 
+def test_full_pass_of_a_healthy_store_reads_one_marker_per_changed_row(backend, row):
+    row.score.increment()
+    with sent(backend) as batches:
+        once()
+    reads = [read(row.score.name) for read in (markers.read, markers.read_reverted, markers.read_falling)]
+    assert len([command for batch in batches for command in batch if command in reads]) == 1
+    assert columns()[0] == 11
+
+
 def test_dropping_a_column_fills_a_missing_ref_and_overwrites_no_other(request, backend, row, rows):
     lose_change(row, 50)
     forget(request, backend, rows[1].score.name)

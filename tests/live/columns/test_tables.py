@@ -5,6 +5,7 @@ import re
 import pytest
 from django.contrib.auth.models import User
 from django.template import Context, Template, engines
+from django.utils.translation import gettext
 
 from dref_django.live.access.signed_rights import HeldRights
 from dref_django.live.policy import AsRendered
@@ -62,3 +63,9 @@ def test_context_that_is_rendered_again_forgets_its_visitor(rf, settings):
 
 def test_ifchanged_shows_a_repeated_cell_once(rf):
     assert table("{% ifchanged %}{% dref t.due %}{% endifchanged %}", rf.get("/")).count("<dref-value") == 1
+
+
+def test_callable_choices_are_in_the_language_of_their_row(rf, monkeypatch):
+    monkeypatch.setattr(saved()._meta.get_field("status"), "choices", lambda: [("yes", gettext("Yes"))])
+    cell = "{% language item %}{% dref t.status %}{% dref t.get_status_display|upper %} {% endlanguage %}"
+    assert Element(table(cell, rf.get("/"), ["en", "de"])).text == "YesYES JaJA "

@@ -23,7 +23,7 @@ def main() -> None:
     from dref_django import Counter, lock
 
     client = redis.Redis.from_url(servers.redis)
-    # One call per backend: a second one would not be the first after the pause.
+    # One kind of call per backend: a second one would not be the first after the pause.
     calls: dict[str, Callable[[], object]] = {
         "redis-py INCR": lambda: client.incr("plain"),
         "dref_django increment on Redis": Counter("bench", using="redis").increment,
@@ -32,8 +32,11 @@ def main() -> None:
     }
     warm = {name: min(milliseconds(call) for _ in range(10)) for name, call in calls.items()}
     time.sleep(PAUSE)
-    rows = [(name, f"{warm[name]:.0f}", f"{milliseconds(call):.0f}") for name, call in calls.items()]
-    harness.table(("call", "warm, ms (best of 10)", f"after {PAUSE} s, ms (one call)"), rows)
+    rows = []
+    for name, call in calls.items():
+        first, *following = [f"{milliseconds(call):.0f}" for _ in range(4)]
+        rows.append((name, f"{warm[name]:.0f}", first, ", ".join(following)))
+    harness.table(("call", "warm, ms (best of 10)", f"after {PAUSE} s, ms (one call)", "the next three, ms"), rows)
 
 
 def milliseconds(call: Callable[[], object]) -> float:

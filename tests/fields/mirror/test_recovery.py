@@ -6,7 +6,7 @@ import pytest
 from django.core.management import CommandError
 
 from dref_django.backends.identity import comparison, damage
-from dref_django.core.commands import MUTATIONS, Write
+from dref_django.core.commands import MUTATIONS, Delete, Write
 from dref_django.fields.dropped_mirror import save_ahead
 from dref_django.fields.mirror import comparison as columns_comparison
 from dref_django.fields.mirror import markers
@@ -124,6 +124,18 @@ def test_full_pass_of_a_healthy_store_reads_one_marker_per_changed_row(backend, 
     reads = [read(row.score.name) for read in (markers.read, markers.read_reverted, markers.read_falling)]
     assert len([command for batch in batches for command in batch if command in reads]) == 1
     assert columns()[0] == 11
+
+
+def test_column_stays_ahead_for_as_long_as_its_own_marker_is_renewed(backend, row):
+    lose_change(row, 2)
+    with sent(backend) as batches:
+        once()
+    row.score.decrement()
+    renewed = markers.read_reverted(row.score.name).name
+    writes = [command for batch in batches for command in batch if isinstance(command, Write)]
+    for name in {write.name for write in writes if write.ttl == markers.LIFE} - {renewed}:
+        backend.execute([Delete(name)])  # it would expire after a month
+    assert ("in 1 of its rows" in once().err, columns()[0]) == (True, 2)
 
 
 def test_dropping_a_column_fills_a_missing_ref_and_overwrites_no_other(request, backend, row, rows):

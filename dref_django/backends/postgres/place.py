@@ -1,0 +1,52 @@
+"""What the pool knows about one of its connections."""
+
+from __future__ import annotations
+
+import select
+
+import psycopg
+
+from .connections import Prepared
+from .deadlines import AsyncConnection, Connection
+
+
+class Place:
+    """One place of the pool, and the connection in it."""
+
+    connection: Connection
+    aconnection: AsyncConnection
+    """The same session as `connection`, for tasks. The two differ only in how they wait."""
+    statements: Prepared
+    key: tuple[object, ...]
+    used = opened = 0.0
+    is_blocked = False
+    """Whether it waits for a row that another transaction holds. The pool may open another meanwhile."""
+    is_out_of_turn = False
+    """Whether the background loop has taken it past the queue and the limit."""
+    is_housekeeping = False
+    """Whether it was last taken for work that no caller waits for."""
+
+    def fill(self, connection: Connection | AsyncConnection, key: tuple[object, ...]) -> None:
+        self.connection = Connection(connection.pgconn)
+        self.aconnection = AsyncConnection(connection.pgconn)
+        self.statements = Prepared(connection)
+        self.key = key
+        self._poll = select.poll()
+        self._poll.register(connection.fileno(), select.POLLIN)
+
+    def is_open(self) -> bool:
+        return hasattr(self, "connection")
+
+    def is_usable(self) -> bool:
+        """Whether the idle connection is still open. Pending input is either a disconnect or a changed setting."""
+        if not self._poll.poll(0):
+            return True
+        try:
+            self.connection.pgconn.consume_input()
+        except psycopg.Error:
+            return False
+        return not self._poll.poll(0) and not self.connection.closed
+
+    def close(self) -> None:
+        if self.is_open():
+            self.connection.pgconn.finish()

@@ -1,0 +1,109 @@
+"""The backend's own background statements do not make a lone caller open a connection."""
+
+import asyncio
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from dref_django.backends.housekeeping import this_thread
+from dref_django.backends.postgres import pool as module
+from dref_django.backends.postgres.pool import PostgresPool
+from tests.support.patience import FOR_EVER, PATIENCE
+from tests.support.processes import wait_until
+
+
+@pytest.fixture
+def pool(backend, monkeypatch):
+    """A pool whose maintenance runs only when the test asks for it."""
+    for name in ("HOUSEKEEPING_WAIT", "STUCK"):
+        monkeypatch.setattr(module, name, PATIENCE, raising=False)
+    monkeypatch.setattr(module, "IDLE", FOR_EVER)
+    monkeypatch.setattr(module, "USAGE_CHECK_INTERVAL", 0)
+    monkeypatch.setattr(module, "LOW_USAGE", 1)
+    monkeypatch.setattr(module, "HIGH_USAGE", 2)
+    pool = PostgresPool(backend.address, 4, PATIENCE, lambda: None)
+    yield pool
+    pool.close()
+
+
+def take(pool, reserve=0):
+    return pool.take(time.monotonic() + PATIENCE, reserve=reserve)
+
+
+def atake(pool, reserve=0):
+    return asyncio.run(pool.atake(time.monotonic() + PATIENCE, reserve=reserve))
+
+
+def as_housekeeping(function, *args):
+    this_thread.is_housekeeping = True
+    try:
+        return function(*args)
+    finally:
+        this_thread.is_housekeeping = False
+
+
+def call_during_housekeeping(pool, call=take, reserve=0):
+    """Returns whether the caller has waited for the same connection."""
+    busy = as_housekeeping(take, pool)
+    with ThreadPoolExecutor() as threads:
+        caller = threads.submit(call, pool, reserve)
+        wait_until(lambda: pool._queue or caller.done(), "the caller", PATIENCE)
+        pool.give(busy)
+    pool.give(caller.result())
+    return caller.result() is busy
+
+
+@pytest.mark.parametrize("call", [take, atake])
+def test_lock_waits_for_a_background_statement_instead_of_connecting(pool, call):
+    assert call_during_housekeeping(pool, call, reserve=1)
+
+
+def test_lock_connects_if_the_background_statement_hangs(pool, monkeypatch):
+    monkeypatch.setattr(module, "HOUSEKEEPING_WAIT", 0.01)
+    busy = as_housekeeping(take, pool)
+    pool.give(take(pool, reserve=1))
+    pool.give(busy)
+    assert len(pool._idle) == 2
+
+
+def test_lock_does_not_wait_for_another_caller(pool):
+    pool.give(as_housekeeping(take, pool))
+    busy = take(pool)
+    pool.give(take(pool, reserve=1))
+    pool.give(busy)
+    assert len(pool._idle) == 2
+
+
+@pytest.mark.parametrize(("size", "low_usage", "expected"), [(4, 1, 2), (2, 1, 2), (1, 1, 1), (4, 0, 1)])
+def test_repeated_waits_open_a_connection_in_the_background_if_there_is_room(
+    pool, monkeypatch, size, low_usage, expected
+):
+    pool.size = size
+    monkeypatch.setattr(module, "LOW_USAGE", low_usage)
+    for connections in (1, expected):
+        assert call_during_housekeeping(pool)
+        as_housekeeping(pool.adapt)
+        assert len(pool._idle) == connections
+
+
+def test_oldest_connection_is_kept_for_its_prepared_statements(pool):
+    oldest = take(pool)
+    newest = take(pool, reserve=1)
+    for place in (oldest, newest):
+        pool.give(place)
+        place.used -= module.IDLE / 2
+    pool._closed_at -= module.IDLE
+    pool.note_call()
+    pool.keep_alive()
+    pool.close_idle(module.IDLE / 2)
+    assert pool._idle == [oldest]
+
+
+def test_notifications_count_as_housekeeping(backend):
+    backend.pool.give(take(backend.pool))
+    (place,) = backend.pool._places
+    assert not place.is_housekeeping
+    backend.background._overflowed = True
+    backend.background.wake()
+    wait_until(lambda: place.is_housekeeping, "the notification", PATIENCE)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import select
+import time
 
 import psycopg
 
@@ -25,6 +26,9 @@ class Place:
     """Whether the background loop has taken it past the queue and the limit."""
     is_housekeeping = False
     """Whether it was last taken for work that no caller waits for."""
+
+    def __init__(self) -> None:
+        self.created = time.monotonic()
 
     def fill(self, connection: Connection | AsyncConnection, key: tuple[object, ...]) -> None:
         self.connection = Connection(connection.pgconn)

@@ -33,7 +33,7 @@ class Monitor(guard.StoreMonitor):
 
 @pytest.fixture
 def monitor(monkeypatch):
-    monkeypatch.setattr(guard, "DELAY", FOR_EVER, raising=False)
+    monkeypatch.setattr(guard, "DELAY", FOR_EVER)
     monkeypatch.setattr(guard, "CHECK_TIMEOUT", PATIENCE)
     monitor = Monitor()
     monitor.loss(PATIENCE)

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from dref_django.backends.base import PoolBusy
 from dref_django.backends.housekeeping import this_thread
 from dref_django.backends.postgres import pool as module
 from dref_django.backends.postgres.pool import PostgresPool
@@ -17,7 +18,7 @@ from tests.support.processes import wait_until
 def pool(backend, monkeypatch):
     """A pool whose maintenance runs only when the test asks for it."""
     for name in ("HOUSEKEEPING_WAIT", "STUCK"):
-        monkeypatch.setattr(module, name, PATIENCE, raising=False)
+        monkeypatch.setattr(module, name, PATIENCE)
     monkeypatch.setattr(module, "IDLE", FOR_EVER)
     monkeypatch.setattr(module, "USAGE_CHECK_INTERVAL", 0)
     monkeypatch.setattr(module, "LOW_USAGE", 1)
@@ -80,6 +81,7 @@ def test_repeated_waits_open_a_connection_in_the_background_if_there_is_room(
     pool, monkeypatch, size, low_usage, expected
 ):
     pool.size = size
+    monkeypatch.setattr(module, "BRIEF", 0)
     monkeypatch.setattr(module, "LOW_USAGE", low_usage)
     for connections in (1, expected):
         assert call_during_housekeeping(pool)
@@ -87,14 +89,39 @@ def test_repeated_waits_open_a_connection_in_the_background_if_there_is_room(
         assert len(pool._idle) == connections
 
 
+@pytest.mark.parametrize("pause", [0, FOR_EVER])
+def test_short_requests_cause_no_usage_check_and_no_second_connection(pool, monkeypatch, pause):
+    monkeypatch.setattr(module, "BRIEF", FOR_EVER / 2)
+    for _ in range(3):
+        assert call_during_housekeeping(pool)
+        assert not pool._is_short
+        pool._sharing_since -= pause
+        pool._shared_at -= pause
+        as_housekeeping(pool.adapt)
+    assert len(pool._idle) == 1
+
+
+def test_callers_that_wait_for_each_other_grow_the_pool_at_once(pool, monkeypatch):
+    monkeypatch.setattr(module, "BRIEF", FOR_EVER)
+    busy = take(pool)
+    with pytest.raises(PoolBusy):
+        pool.take(time.monotonic())
+    pool.give(busy)
+    as_housekeeping(pool.adapt)
+    for place in [take(pool), take(pool)]:
+        pool.give(place)
+    assert len(pool._idle) == 2
+
+
 def test_oldest_connection_is_kept_for_its_prepared_statements(pool):
     oldest = take(pool)
     newest = take(pool, reserve=1)
+    pool._closed_at -= module.IDLE
     for place in (oldest, newest):
         pool.give(place)
         place.used -= module.IDLE / 2
-    pool._closed_at -= module.IDLE
     pool.note_call()
+    pool.adapt()
     pool.keep_alive()
     pool.close_idle(module.IDLE / 2)
     assert pool._idle == [oldest]

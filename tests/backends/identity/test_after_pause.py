@@ -1,77 +1,62 @@
 """The check after a pause leaves the one open connection to the calls that have ended the pause."""
 
-import threading
-
 import pytest
 
-from dref_django.backends.base import Params
-from dref_django.backends.housekeeping import this_thread
-from dref_django.backends.identity import guard
-from dref_django.backends.memory import MemoryBackend
-from dref_django.core.commands import Read
-from tests.support.patience import FOR_EVER, PATIENCE
+from tests.support.servers import RedisServer
 
+from .site import Site, command, crash
 
-class Monitor(guard.StoreMonitor):
-    """Records when a check runs. What a check finds is tested with real servers, in the other files."""
+pytestmark = pytest.mark.trial
 
-    def __init__(self):
-        super().__init__(MemoryBackend(Params(heartbeat=8 * FOR_EVER)))
-        self._backend.guard = self
-        self.checked = threading.Event()
-
-    def is_active(self):
-        return True
-
-    def _check(self):
-        assert this_thread.is_housekeeping
-        self.checked.set()
-
-    def use(self, seconds_after_due):
-        self.note_use([], [], self.due + seconds_after_due)
+PAUSE = "monitor.due = time.monotonic() - 2 * FOR_EVER"
+CALLS_GO_ON = "guard.PAUSE = guard.DELAY = guard.SHORTEST_LULL = guard.LONGEST_LULL = FOR_EVER"
+CHECK_ENDS = "monitor._last.wait(PATIENCE)"
 
 
 @pytest.fixture
-def monitor(monkeypatch):
-    monkeypatch.setattr(guard, "DELAY", FOR_EVER)
-    monkeypatch.setattr(guard, "CHECK_TIMEOUT", PATIENCE)
-    monitor = Monitor()
-    monitor.loss(PATIENCE)
-    monitor.checked.clear()
-    yield monitor
-    guard._on_discard(monitor._backend)
+def server():
+    with RedisServer(appendonly=False) as server:
+        yield server
 
 
-@pytest.mark.parametrize(
-    "need",
-    [
-        pytest.param(lambda monitor: monitor.loss(PATIENCE), id="health check"),
-        pytest.param(lambda monitor: monitor.check_soon(), id="reconnect"),
-        pytest.param(lambda monitor: monitor._check_at_exit(), id="exit"),
-        pytest.param(lambda monitor: guard._finish_checks(), id="fork"),
-        pytest.param(lambda monitor: Monitor().loss(PATIENCE), id="another alias"),
-    ],
-)
-def test_check_is_delayed_until_somebody_needs_it(monitor, need):
-    monitor.use(2 * FOR_EVER)
-    monitor._backend.execute([Read("next")])
-    assert not monitor.checked.wait(0.05)
-    need(monitor)
-    assert monitor.checked.wait(PATIENCE)
+@pytest.fixture
+def worker(tmp_path, server):
+    with Site(tmp_path) as site:
+        site.use("redis", {"URL": server.url})
+        worker = site.running()
+        assert worker("monitor = get_backend().guard", "monitor.is_active()")
+        yield worker
 
 
-def test_delayed_check_needs_no_further_call(monitor, monkeypatch):
-    monkeypatch.setattr(guard, "DELAY", 0.01)
-    monitor.use(60)
-    assert monitor.checked.wait(PATIENCE)
+def test_check_waits_for_the_calls_until_somebody_needs_it(worker):
+    for need in ("reasons()", "monitor.check_soon()", "guard._finish_checks()", "monitor._check_at_exit()"):
+        assert not worker(CALLS_GO_ON, PAUSE, "views.increment()", "views.get()", "monitor._last.wait(0.05)")
+        assert worker(need, CHECK_ENDS), need
 
 
-def test_busy_process_checks_at_once(monitor):
-    monitor.use(0.1)
-    assert monitor.checked.wait(PATIENCE)
+def test_first_use_and_busy_process_check_at_once(worker):
+    for due in ("guard.AT_ONCE", "time.monotonic()"):
+        worker(CALLS_GO_ON, f"monitor.due = {due}", "monitor._last = None", "views.get()")
+        assert worker(CHECK_ENDS)
 
 
-def test_first_use_checks_at_once(monitor):
-    monitor._start_anew()
-    monitor.use(2 * FOR_EVER)
-    assert monitor.checked.wait(PATIENCE)
+def test_calls_that_never_end_do_not_prevent_the_check(worker):
+    assert worker(
+        "guard.DELAY, guard.SHORTEST_LULL = 0.2, 0.1", PAUSE, "until(lambda: views.get() and monitor._last.is_set())"
+    )
+
+
+def test_change_that_was_lost_during_the_pause_is_looked_for_at_once(worker, server):
+    """The next change of the same ref would hide the loss."""
+    command(server, "SAVE")
+    worker("views.increment(100)")
+    crash(server)
+    assert worker(CALLS_GO_ON, PAUSE, "views.get()", CHECK_ENDS)
+    assert "has lost its latest changes" in worker("views.increment()", "reasons()")
+
+
+def test_tally_rises_as_soon_as_the_calls_end(worker, server):
+    command(server, "SAVE")
+    assert worker("guard.DELAY = FOR_EVER", PAUSE, "views.increment(100)", CHECK_ENDS)
+    crash(server)
+    assert "has lost its latest changes" in worker("views.increment()", "reasons()")

@@ -17,7 +17,7 @@ from tests.support.processes import wait_until
 @pytest.fixture
 def pool(backend, monkeypatch):
     """A pool whose maintenance runs only when the test asks for it."""
-    for name in ("HOUSEKEEPING_WAIT", "STUCK"):
+    for name in ("HOUSEKEEPING_WAIT", "STUCK", "SILENT"):
         monkeypatch.setattr(module, name, PATIENCE)
     monkeypatch.setattr(module, "IDLE", FOR_EVER)
     monkeypatch.setattr(module, "USAGE_CHECK_INTERVAL", 0)
@@ -68,6 +68,11 @@ def test_lock_connects_if_the_background_statement_hangs(pool, monkeypatch):
     assert len(pool._idle) == 2
 
 
+def test_lock_with_a_very_short_timeout_does_not_wait(pool, monkeypatch):
+    monkeypatch.setattr(module, "RECHECK", PATIENCE)
+    assert not call_during_housekeeping(pool, reserve=1)
+
+
 def test_lock_does_not_wait_for_another_caller(pool):
     pool.give(as_housekeeping(take, pool))
     busy = take(pool)
@@ -87,6 +92,16 @@ def test_repeated_waits_open_a_connection_in_the_background_if_there_is_room(
         assert call_during_housekeeping(pool)
         as_housekeeping(pool.adapt)
         assert len(pool._idle) == connections
+
+
+def test_refused_second_connection_is_not_tried_again_at_once(through, pool, monkeypatch):
+    monkeypatch.setattr(module, "BRIEF", 0)
+    pool.give(take(pool))
+    through.drop_requests(b"application_name")
+    for _ in range(4):
+        assert call_during_housekeeping(pool)
+        as_housekeeping(pool.adapt)
+    assert (through.accepted, len(pool._idle)) == (2, 1)
 
 
 @pytest.mark.parametrize("pause", [0, FOR_EVER])

@@ -3,6 +3,11 @@
 from __future__ import annotations
 
 import threading
+from typing import Final
+
+HOUSEKEEPING_WAIT: Final = 0.2
+"""Seconds for which a caller waits for a connection that such a thread is using. That takes one round trip, while
+opening another connection takes several."""
 
 
 class _ThisThread(threading.local):

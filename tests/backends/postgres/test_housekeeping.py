@@ -86,7 +86,7 @@ def test_repeated_waits_open_a_connection_in_the_background_if_there_is_room(
     pool, monkeypatch, size, low_usage, expected
 ):
     pool.size = size
-    monkeypatch.setattr(module, "BRIEF", 0)
+    monkeypatch.setattr(module, "FEW_COLLISIONS", 0)
     monkeypatch.setattr(module, "LOW_USAGE", low_usage)
     for connections in (1, expected):
         assert call_during_housekeeping(pool)
@@ -95,7 +95,7 @@ def test_repeated_waits_open_a_connection_in_the_background_if_there_is_room(
 
 
 def test_refused_second_connection_is_not_tried_again_at_once(through, pool, monkeypatch):
-    monkeypatch.setattr(module, "BRIEF", 0)
+    monkeypatch.setattr(module, "FEW_COLLISIONS", 0)
     pool.give(take(pool))
     through.drop_requests(b"application_name")
     for _ in range(4):
@@ -104,20 +104,15 @@ def test_refused_second_connection_is_not_tried_again_at_once(through, pool, mon
     assert (through.accepted, len(pool._idle)) == (2, 1)
 
 
-@pytest.mark.parametrize("pause", [0, FOR_EVER])
-def test_short_requests_cause_no_usage_check_and_no_second_connection(pool, monkeypatch, pause):
-    monkeypatch.setattr(module, "BRIEF", FOR_EVER / 2)
-    for _ in range(3):
+@pytest.mark.parametrize(("pause", "is_short"), [(0, True), (FOR_EVER, False)])
+def test_only_many_collisions_without_a_pause_count_as_a_shortage(pool, pause, is_short):
+    for _ in range(module.FEW_COLLISIONS):
         assert call_during_housekeeping(pool)
-        assert not pool._is_short
-        pool._sharing_since -= pause
-        pool._shared_at -= pause
-        as_housekeeping(pool.adapt)
-    assert len(pool._idle) == 1
+        pool._collided_at -= pause
+    assert pool._is_short == is_short
 
 
-def test_callers_that_wait_for_each_other_grow_the_pool_at_once(pool, monkeypatch):
-    monkeypatch.setattr(module, "BRIEF", FOR_EVER)
+def test_callers_that_wait_for_each_other_grow_the_pool_at_once(pool):
     busy = take(pool)
     with pytest.raises(PoolBusy):
         pool.take(time.monotonic())

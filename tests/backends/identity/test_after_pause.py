@@ -2,9 +2,7 @@
 
 import pytest
 
-from tests.support.servers import RedisServer
-
-from .site import Site, command, crash
+from .site import command, crash
 
 pytestmark = pytest.mark.trial
 
@@ -14,18 +12,10 @@ CHECK_ENDS = "monitor._last.wait(PATIENCE)"
 
 
 @pytest.fixture
-def server():
-    with RedisServer(appendonly=False) as server:
-        yield server
-
-
-@pytest.fixture
-def worker(tmp_path, server):
-    with Site(tmp_path) as site:
-        site.use("redis", {"URL": server.url})
-        worker = site.running()
-        assert worker("monitor = get_backend().guard", "monitor.is_active()")
-        yield worker
+def worker(site):
+    worker = site.running()
+    assert worker("monitor = get_backend().guard", "monitor.is_active()")
+    return worker
 
 
 def test_check_waits_for_the_calls_until_somebody_needs_it(worker):

@@ -25,7 +25,7 @@ class Place:
     is_out_of_turn = False
     """Whether the background loop has taken it past the queue and the limit."""
     is_housekeeping = False
-    """Whether it was last taken for work that no caller waits for."""
+    """Whether its latest use was work that no caller waits for."""
 
     def __init__(self) -> None:
         self.created = time.monotonic()

@@ -17,9 +17,11 @@ from django.db import connections
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+from tests.support.children import Child
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import running, wait_until
 from tests.support.proxy import TcpProxy
+from tests.support.raft_node import hosted_node
 from tests.support.servers import PORTS, HasUrl, PostgresServer, RedisCluster, RedisServer, ServerError, own_ports
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -63,6 +65,12 @@ def test_parallel_processes_are_given_different_ports_and_none_soon_again(monkey
         ports = own_ports()
         given += [next(ports) for _ in range(len(PORTS) // 3)]
     assert sorted(given) == list(PORTS)
+
+
+def test_raft_node_serves_children_although_it_started_under_another_secret_key(settings, tmp_path):
+    settings.SECRET_KEY = "the key of one test"
+    with hosted_node(str(tmp_path)) as backend, Child('say("count", Counter("n").increment())', backend) as child:
+        assert child.rest() == [["count", 1]]
 
 
 @pytest.fixture(scope="module")

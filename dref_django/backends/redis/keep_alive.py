@@ -57,6 +57,7 @@ class LoopKeepAlive:
         self._ping = ping
         self._until = 0.0
         self._is_scheduled = False
+        self._is_stopped = False
         self._task: asyncio.Task[None] | None = None  # the loop keeps only a weak reference
 
     def note_call(self, now: float) -> None:
@@ -64,12 +65,21 @@ class LoopKeepAlive:
         if not self._is_scheduled and not event_loop.on_loop():  # background work can wait for a new connection
             self._schedule()
 
+    async def stop(self) -> None:
+        """Call it when the loop shuts down: timers still run after `asyncio.run()` has cancelled the tasks."""
+        self._is_stopped = True
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
     def _schedule(self) -> None:
         asyncio.get_running_loop().call_later(INTERVAL, self._run, context=Context())
         self._is_scheduled = True
 
     def _run(self) -> None:
         self._is_scheduled = False
-        if time.monotonic() < self._until:
+        if self._is_stopped or time.monotonic() >= self._until:
+            return
+        if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._ping())
-            self._schedule()
+        self._schedule()

@@ -7,6 +7,7 @@ import json
 import os
 import shlex
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Mapping
@@ -22,7 +23,7 @@ BIN: Final = Path(sys.executable).parent
 GUNICORN: Final = "gunicorn tests.deployments.wsgi -b 127.0.0.1:{port} --workers 2 --no-control-socket"
 UWSGI: Final = (
     "uwsgi --module tests.deployments.wsgi --http-socket 127.0.0.1:{port} --master --processes 2"
-    " --hook-master-start 'unix_signal:15 gracefully_kill_them_all'"
+    " --hook-master-start 'unix_signal:15 gracefully_kill_them_all' --stats stats.sock --stats-no-cores"
 )
 RQ: Final = "rq worker {queue} --url {broker} --worker-class tests.deployments.rq_worker."
 
@@ -102,6 +103,20 @@ class Site(Process):
         self.workers = 1 if command.startswith(("daphne", "runserver")) else workers
         self._settings = self.dir / "edited_settings.py"
         self._settings.write_text("from tests.deployments.settings import *\n")
+
+    def tell(self, stop: str) -> None:
+        # After Ctrl-C, uWSGI runs no exit hooks in a busy worker. A worker stays busy for a moment after it replies.
+        if stop == "Ctrl-C" and self.command.startswith("uwsgi"):
+            wait_until(self._is_uwsgi_idle, "the workers to finish their requests", PATIENCE)
+        super().tell(stop)
+
+    def _is_uwsgi_idle(self) -> bool:
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.settimeout(PATIENCE)
+            connection.connect(str(self.dir / "stats.sock"))
+            with connection.makefile("rb") as stream:
+                stats = json.load(stream)
+        return all(worker["status"] == "idle" for worker in stats["workers"])
 
     def end_by(self, stop: str) -> None:
         """After "reload", only the process that serves ends."""

@@ -2,16 +2,15 @@
 
 import asyncio
 from contextlib import closing
+from urllib.parse import urlsplit
 
 import pytest
 
-from dref_django.backends.redis import keep_alive
+from dref_django.backends.redis import keep_alive, pools
 from dref_django.core.commands import Read
-from tests.support.kinds import make
 from tests.support.listening import until
 from tests.support.patience import FOR_EVER
 from tests.support.proxy import TcpProxy
-from tests.support.servers import RedisServer
 
 
 @pytest.fixture(autouse=True)
@@ -26,14 +25,14 @@ def test_no_ping_starts_while_the_loop_shuts_down(backend):
     assert asyncio.all_tasks(loop) == set()
 
 
-def test_unanswered_ping_ends_with_the_loop(request, monkeypatch):
-    monkeypatch.setattr("dref_django.backends.redis.pools.IDLE_SECONDS", FOR_EVER)
-    with RedisServer() as server, TcpProxy("127.0.0.1", server.port) as proxy:
-        backend = make("redis", request, options={"URL": proxy.through(server.url)}, timeout=FOR_EVER)
-        with closing(backend), closing(asyncio.new_event_loop()) as loop:
-            loop.run_until_complete(backend.aexecute([Read("n")]))
-            proxy.isolate(b"")
-            pool = backend._loops[loop]._pools[None]
-            loop.run_until_complete(until(lambda: pool._callers))
-            loop.run_until_complete(loop.shutdown_asyncgens())
+def test_unanswered_ping_ends_with_the_loop(make_backend, redis_server, monkeypatch):
+    monkeypatch.setattr(pools, "IDLE_SECONDS", FOR_EVER)
+    address = urlsplit(redis_server.url)
+    with TcpProxy(address.hostname, address.port or 6379) as proxy, closing(asyncio.new_event_loop()) as loop:
+        backend = make_backend(URL=proxy.through(redis_server.url), timeout=FOR_EVER)
+        loop.run_until_complete(backend.aexecute([Read("n")]))
+        proxy.isolate(b"")
+        pool = backend._loops[loop]._pools[None]
+        loop.run_until_complete(until(lambda: pool._callers))
+        loop.run_until_complete(loop.shutdown_asyncgens())
     assert asyncio.all_tasks(loop) == set()

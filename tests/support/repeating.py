@@ -1,4 +1,4 @@
-"""A pytest plugin that ends a run with the command that repeats each failure."""
+"""A pytest plugin that seeds the order of the tests, and ends a run with the command that repeats each failure."""
 
 import os
 import shlex
@@ -7,6 +7,13 @@ import sys
 import pytest
 
 from tests.support.effort import IN_CI
+
+
+@pytest.hookimpl(tryfirst=True)  # before pytest-randomly picks a new seed
+def pytest_configure(config):
+    # A seed in `addopts` would make `-p no:randomly` an error.
+    if config.getoption("randomly_seed", None) == "default":
+        config.option.randomly_seed = 1
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import secrets
+import shutil
 import signal
 import socket
 import subprocess
@@ -12,7 +13,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -24,6 +25,7 @@ from dref_django.backends.raft.backend import RaftBackend
 from dref_django.backends.raft.client.attachment import is_short_lived
 from dref_django.backends.raft.cluster.diagnosis import leader_status
 from dref_django.backends.raft.disk.storage import DiskFull, Storage
+from dref_django.backends.raft.node.host import DATABASE
 from dref_django.backends.raft.node.host_lock import LONGEST_PATH, HostLock, socket_path
 from dref_django.backends.raft.node.node import Node
 from dref_django.backends.raft.node.state_machine import StateMachine
@@ -312,8 +314,8 @@ class TestWhoHosts:
 
 @pytest.mark.trial
 class TestCommands:
-    def run(self, cluster: Cluster, *arguments: str) -> subprocess.CompletedProcess[str]:
-        return run(module("django", "dref", *arguments), env=cluster.environment(0), timeout=PATIENCE)
+    def run(self, cluster: Cluster, *arguments: str, node: int = 0) -> subprocess.CompletedProcess[str]:
+        return run(module("django", "dref", *arguments), env=cluster.environment(node), timeout=PATIENCE)
 
     def test_node_takes_over_and_serves_other_processes_until_sigterm(self, lone: Cluster) -> None:
         client = lone.start(0)
@@ -396,13 +398,15 @@ class TestCommands:
             for _ in range(3):
                 processes[0].call("n", "increment")
             kill_all(processes)
-            warned = self.run(cluster, "cluster", "recover")
+            # A write is acknowledged once two nodes have it, so choose the survivor as the manual says.
+            best = max(range(3), key=lambda node: end_of_log(cluster, node))
+            warned = self.run(cluster, "cluster", "recover", node=best)
             assert warned.returncode == 2
             assert "--yes" in warned.stderr
-            done = self.run(cluster, "cluster", "recover", "--yes")
+            done = self.run(cluster, "cluster", "recover", "--yes", node=best)
             assert done.returncode == 0, done.stderr
             assert "If you only want a backup of its values, leave the other nodes alone" in done.stdout
-            survivor = cluster.start(0)
+            survivor = cluster.start(best)
             assert survivor.call("n", "get") == 3
             assert len(cluster.status()["voters"]) == 1
 
@@ -410,6 +414,17 @@ class TestCommands:
         done = run(module("django", "dref", "cluster"), env={**os.environ, "DJANGO_SETTINGS_MODULE": "tests.settings"})
         assert done.returncode == 1
         assert "this command is only for raft" in done.stderr
+
+
+def end_of_log(cluster, node):
+    """The term and index of a stopped node's last entry."""
+    # Opening the original would clean up after the crash, which is the job of the code under test.
+    copy = cluster.directory / f"copy-{node}"
+    copy.mkdir()
+    for file in Path(cluster.options(node)["DATA_DIR"]).glob(f"{DATABASE}*"):
+        shutil.copy(file, copy)
+    with closing(Storage.open(copy / DATABASE, "dref")) as storage:
+        return max(((entry.term, entry.index) for entry in storage.entries()), default=(0, 0))
 
 
 def kill_all(processes: list[Process]) -> None:

@@ -18,17 +18,18 @@ from __future__ import annotations
 
 
 class DRefError(Exception):
-    """Base class of every error of dref_django."""
+    """The base class of all dref_django exceptions."""
 
 
 class Conflict(DRefError):
-    """The stored version is not the expected one: somebody else changed it first. Nothing was changed."""
+    """Another writer changed the value after you read it, so your change was not applied."""
 
 
 class OutcomeUnknown(DRefError):
-    """The connection was lost after the command was sent, and the backend cannot prove whether it was applied.
+    """A change was sent to the backend, but the reply was lost. The change may or may not have been applied.
 
-    It is never sent again by itself. Read the value and decide; `name` says which ref it was.
+    It is not retried automatically, because that could apply it twice. Read the value to decide what to do. The
+    attribute `name` is the name of the affected ref.
     """
 
     def __init__(self, message: str, *, name: str = "") -> None:
@@ -37,51 +38,60 @@ class OutcomeUnknown(DRefError):
 
 
 class Unavailable(DRefError):
-    """The backend cannot be reached within its time limit. The command was not applied."""
+    """The backend could not be reached within its `TIMEOUT`. Nothing was changed."""
 
 
 class Unsupported(Unavailable):
-    """The backend, its database or its cluster lacks a command. Nothing was changed; the message names the cure."""
+    """The backend doesn't support this operation, for example because it hasn't been migrated or upgraded yet.
+
+    Nothing was changed. The message says how to fix the problem.
+    """
 
 
 class LockTimeout(DRefError, TimeoutError):
-    """The lock was not free within the seconds given as `timeout`."""
+    """The lock could not be acquired within `timeout` seconds."""
 
 
 class LockLost(DRefError):
-    """The lease of a lock that was held can no longer be proven: it ran out, was broken, or belongs to another."""
+    """A lock that you acquired has expired or was released by force, so another process may hold it now."""
 
 
 class LimitTimeout(DRefError, TimeoutError):
-    """`Limit.wait` cannot get room within its `timeout`. `retry_after`: the seconds until there is room."""
+    """The rate limit won't allow the call within the `timeout` of `Limit.wait`.
+
+    The attribute `retry_after` is the number of seconds until the call would be allowed.
+    """
 
     retry_after: float = 0.0
 
 
 class OutOfBounds(DRefError):
-    """A counter would go below its `floor` or above its `ceiling`. Nothing was changed. `value`: what it holds."""
+    """The change would take a counter below its `floor` or above its `ceiling`, so it was not applied.
+
+    The attribute `value` is the counter's current value.
+    """
 
     value: int = 0
 
 
 class NotFound(DRefError, LookupError):
-    """The ref has no value and no default."""
+    """There is no value to return, for example because a ref has neither a stored value nor a default."""
 
 
 class InvalidName(DRefError, ValueError):
-    """A ref or lock name that is empty, too long, or holds control characters or lone surrogates."""
+    """The name of a ref or lock is empty, is too long, or contains control characters or invalid Unicode."""
 
 
 class InvalidValue(DRefError, TypeError):
-    """A value that the ref's codec or type cannot represent. The message names the ref and the place in the value."""
+    """A value doesn't match the ref's type, or can't be encoded or decoded. The message says which part is wrong."""
 
 
 class ValueTooLarge(DRefError, ValueError):
-    """The encoded value is larger than `MAX_VALUE_SIZE`. It was not sent."""
+    """The encoded value is larger than the backend's `MAX_VALUE_SIZE` setting. Nothing was changed."""
 
 
 class WrongKind(DRefError, TypeError):
-    """An integer operation on a ref that holds something else, or the other way round."""
+    """The operation doesn't suit the stored value, as when you increment a ref that holds a string."""
 
 
 class CounterOverflow(DRefError, OverflowError):

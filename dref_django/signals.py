@@ -1,12 +1,4 @@
-"""`dref_changed`: the signal that is sent after a ref has changed, in any process.
-
-    @receiver(dref_changed, sender=maintenance)
-    def switched(sender, name, change, **kwargs): ...
-
-Sent on the process's callback thread, robustly: a receiver that raises is logged and the others are called. Connecting
-with a ref as sender watches that ref; without a sender it watches every ref of every backend, which costs a copy of
-all of them in this process.
-"""
+"""The `dref_changed` signal."""
 
 from __future__ import annotations
 
@@ -84,3 +76,13 @@ class ChangeSignal(Signal):
 
 
 dref_changed = ChangeSignal()
+"""Sent after any process has changed a ref. Receivers get the ref's `name` and a `Change`::
+
+    @receiver(dref_changed, sender=maintenance)
+    def switched(sender, name, change, **kwargs): ...
+
+Pass the ref as `sender`. Without a sender, the process watches every ref of every backend, and keeps a copy of each in
+memory.
+
+Receivers run in a background thread. If one raises an exception, it is logged and the others are still called.
+"""

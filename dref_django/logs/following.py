@@ -24,13 +24,15 @@ AHEAD: Final = 1000
 
 
 class Follower(Watcher[Event[T]]):
-    """The events and gaps of a log, in order: `for`, `async for`, `with` and `async with`.
+    """An iterator that yields a log's events in order, and waits for new ones. `Log.follow` returns it.
 
-    Iteration ends after `timeout` seconds without an event (None: never), when the follower is closed, or when its
-    backend is discarded. It waits while the backend is away; with a `timeout`, only once it has begun to read, and it
-    raises `Unavailable` if the time ends meanwhile.
+    Use it with `for` or `async for`. Call `close()` when you are done, or use it in `with` or `async with`. Iteration
+    also ends after `timeout` seconds without an event, or when the backend is replaced, as at the end of a test.
 
-    After `poll` quiet seconds (default: HEARTBEAT) it reads, in case a notification was lost.
+    Without a `timeout`, it keeps waiting while the backend is down. With one, it raises `Unavailable` if its first read
+    fails, or if the timeout expires during an outage.
+
+    In case a notification was lost, it rereads the log after `poll` idle seconds, by default the backend's `HEARTBEAT`.
     """
 
     def __init__(self, cursor: Cursor[T], timeout: Duration | None = None, poll: float | None = None) -> None:

@@ -27,17 +27,17 @@ ELSEWHERE: Final = -1
 
 @dataclass(frozen=True, slots=True)
 class Info:
-    """What a log holds."""
+    """A summary of a log's contents, as returned by `Log.info`."""
 
     first: Position | None
-    """Of the oldest event; None if there is none."""
+    """The position of the oldest event, or None if the log is empty."""
     last: Position
-    """The end of the log: the position of its newest event, if it has any."""
+    """The position at the end of the log. Pass it as `after=` to read only events that are appended later."""
     count: int
     bytes: int
-    """Of the stored events. These include those beyond the bounds whose page is not removed yet."""
+    """The size of the stored events in bytes, including old events that are hidden but not yet deleted."""
     changed: datetime | None
-    """The time of the newest event."""
+    """When the newest event was appended."""
     bounds: Bounds
 
 

@@ -19,10 +19,16 @@ from .rollout import Decision, Reason
 
 
 class override_flag(TestContextDecorator):  # noqa: N801 -- reads as a verb wherever it is used
-    """Within it the flag, or the flag of that name, is on or off for everybody, whatever is stored.
+    """Turns a flag on or off for everybody during a test. Use it as a context manager or a decorator::
+
+        with override_flag("new-checkout", on=True):
+            assert Flag("new-checkout").on(request)
+
+    `name` is a `Flag` or its name. `variant` sets what `Flag.variant` returns, and `using` is the backend's alias for a
+    flag that is given by name.
 
     Like Django's `override_settings`, it applies to all threads of this process, including a live server's. Nothing is
-    written, so tests that run in other processes at the same time do not notice.
+    written to the backend, so tests in other processes are not affected.
     """
 
     def __init__(self, name: Flag | str, on: bool, *, variant: str = "", using: str = conf.DEFAULT_ALIAS) -> None:

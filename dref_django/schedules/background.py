@@ -24,16 +24,19 @@ _services = BackgroundServices()
 
 
 def start_schedules(*, threads: int = THREADS, stop_within: Duration = STOP_WITHIN) -> None:
-    """Runs due schedules in this process, with up to `threads` functions at once per backend::
+    """Runs your `@schedule` functions in background threads of this process. Call it in `wsgi.py` or `asgi.py`::
 
         # in wsgi.py
         application = get_wsgi_application()
         start_schedules(threads=4)
 
-    Call it in `asgi.py` or `wsgi.py`, or run `manage.py dref schedule` instead. A process that is forked afterwards
-    starts threads of its own with its first request. Calling it again does nothing, and so does a call while `migrate`,
-    `shell` or a like command loads the project. When the process exits, running functions have `stop_within` seconds
-    to end.
+    This is an alternative to running `manage.py dref schedule` as a separate process.
+
+    - `threads`: the maximum number of functions that run at the same time, per backend.
+    - `stop_within`: the seconds that running functions get to finish when the process exits.
+
+    A worker that is forked afterwards starts its own threads at its first request. A second call has no effect, and
+    neither has a call made while a command such as `migrate` or `shell` is loading the project.
     """
     grace = any_seconds("stop_within", stop_within)
     if command := loading_command():

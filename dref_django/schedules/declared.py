@@ -112,7 +112,7 @@ def schedule(
     time_limit: Duration | None = None,
     formerly: str | Sequence[str] = (),
 ) -> Callable[[F], F]:
-    """Starts a function or task at the scheduled times, on one host of the cluster::
+    """A decorator that runs a function periodically. Each run happens on only one of your hosts::
 
         @schedule("0 3 * * mon-fri", timezone="Europe/Berlin")
         def nightly_billing(): ...
@@ -120,23 +120,28 @@ def schedule(
         @schedule(every="5m")
         def refresh_prices(): ...
 
-    - `expression`: minute, hour, day of month, month, day of week, as in a crontab; "@daily"; or Celery's `crontab()`.
-      It needs `dref-django[schedules]`. `timezone`: an IANA name or a ZoneInfo, by default the setting TIME_ZONE. Or
-      `every`: a duration such as "5m", 1 s or more, counted from 1970 in UTC.
-    - `name`: the schedule's state is stored under this name. The default is the function's module and name.
-      `formerly`: its name before it was moved or renamed, or several. It keeps its state, also beside older releases.
-    - `missed`: what happens to occurrences that no host started in time. "once" runs the newest; "skip" runs the newest
-      only within `grace`; "all" runs up to 100, the oldest first.
-    - `overlap`: what happens to an occurrence while the one before still runs: it is left out ("skip"), starts
-      afterwards ("wait"), or starts at once ("allow"). If it is given for a task, it applies to the task in the queue.
-    - `retry`: restarts a function if its host died, so it may run twice. Without `retry`, such a run is lost.
-    - `grace`: seconds after which an occurrence that was not started counts as late. A task that cannot be enqueued is
-      tried again for so long.
-    - `time_limit`: seconds after which a run counts as stuck, and is reported; it is not ended. By default a run is
-      stuck when it has held up the next occurrence for `grace`.
-    - `using`: the alias in `DREF_BACKENDS`.
+    To run the schedules, start `manage.py dref schedule` or call `start_schedules`. If you decorate a task of
+    django.tasks, Celery, Dramatiq, RQ or Procrastinate, it is enqueued instead of called.
 
-    A task of django.tasks, Celery, Dramatiq, RQ or Procrastinate is enqueued. Returns the function or task unchanged.
+    - `expression`: a cron expression, a shortcut such as "@daily", or a Celery `crontab()`. This requires
+      `dref-django[schedules]`.
+    - `timezone`: the expression's time zone, as an IANA name or a ZoneInfo. The default is `TIME_ZONE`.
+    - `every`: an interval of at least a second, such as "5m", to use instead of an expression. Intervals are counted
+      from the Unix epoch, not from when the process starts.
+    - `name`: the name under which the schedule's state is stored, by default the function's dotted path. To keep the
+      state when that changes, pass the old name or a list of old names as `formerly`.
+    - `missed`: what to do about runs that no host started in time. "once" starts the latest, "skip" starts the latest
+      only if it is within `grace`, and "all" starts up to 100, oldest first.
+    - `overlap`: what to do if the previous run hasn't finished: "skip" the new run, "wait" for the previous one, or
+      "allow" both. For a task, the queue is checked only if you pass this option explicitly.
+    - `retry`: if True, a run is restarted when its host dies, so it may happen twice. By default that run is lost.
+    - `grace`: the seconds after which a run that hasn't started counts as late. If a task can't be enqueued, it is
+      retried for this long.
+    - `time_limit`: the seconds after which a run is reported as stuck, though not stopped. By default, a run is stuck
+      once it has delayed the next one for `grace` seconds.
+    - `using`: the backend's alias in `DREF_BACKENDS`.
+
+    The function or task is returned unchanged. Raises ValueError unless you pass either `expression` or `every`.
     """
     if (expression is None) == (every is None) or not (isinstance(expression, str | None) or is_crontab(expression)):
         raise ValueError('schedule() takes a cron expression, schedule("0 3 * * *"), or schedule(every=seconds)')

@@ -28,7 +28,14 @@ class _JobSignal(Signal):
 
 
 schedule_started = _JobSignal()
-"""A scheduled run starts. Arguments: `name`, and `run`, which `current_run()` would return."""
+"""Sent when a scheduled run starts. The sender is the scheduled function or task.
+
+Receivers get the schedule's `name`, and `run`, the object that `current_run()` returns.
+"""
 
 schedule_finished = _JobSignal()
-"""A scheduled run has ended. Arguments: `name`, `run`, `seconds`, and `error`: the exception, or None."""
+"""Sent when a scheduled run has ended. The sender is the scheduled function or task.
+
+Receivers get the schedule's `name`, `run` (see `current_run()`), the duration in `seconds`, and `error`, which is the
+exception that the run raised, or None.
+"""

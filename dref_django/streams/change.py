@@ -43,19 +43,19 @@ class Reader(Protocol):
 
 
 class Change(Generic[T]):
-    """One change of one ref, as watchers see it::
+    """A change to a ref, as passed to `on_change` callbacks and yielded by `changes()` and `watch()`::
 
         motto = DRef("motto", default="Welcome")
         with motto.changes() as changes:
             change = next(changes)
         assert (change.name, change.value) == ("motto", "Welcome")
 
-    - `name`: the ref's name; `version`: the value's version, which rises (but see `gap`);
-    - `value`: what `get()` would return: after a deletion the default (None without one). Decoded at first use; may
-      raise `InvalidValue` when the stored bytes do not fit the ref's type;
-    - `deleted`: there is no value now (deleted, expired, or never set);
-    - `gap`: changes before this one were missed (a lost connection, an overrun, a fail-over that lost writes). The
-      value is the true current one. After a fail-over the version may be lower than the one before.
+    - `name`: the ref's name.
+    - `value`: the new value. After a deletion it is the ref's default, or None if there is no default.
+    - `version`: a number that increases with each change. It can go down after a failover that lost writes.
+    - `deleted`: True if no value is stored, because it was deleted, has expired, or was never set.
+    - `gap`: True if earlier changes may have been missed, for example after a lost connection or a full buffer. `value`
+      is still up to date.
     """
 
     __slots__ = ("_data", "_decode", "_value", "deleted", "gap", "name", "version")

@@ -21,11 +21,13 @@ T = TypeVar("T")
 
 
 class Stream(Watcher[Change[T]]):
-    """The changes of one ref or of a prefix: `for`, `async for`, `with` and `async with`.
+    """An iterator that yields a `Change` whenever a watched ref changes. `DRef.changes` and `watch` return it.
 
-    The first change is the snapshot. Iteration ends after `timeout` seconds without a change (None: never), when the
-    stream is closed, or when its backend is discarded. Leaving the `with` block, `close()` or dropping the last
-    reference ends the subscription. If the time ends while the backend is away, it raises `Unavailable`.
+    Use it with `for` or `async for`. It yields the current values first. To unsubscribe, call `close()`, use it in
+    `with` or `async with`, or drop the last reference to it.
+
+    Iteration also ends after `timeout` seconds without a change, or when the backend is replaced, as at the end of a
+    test. If the timeout expires while the backend is down, it raises `Unavailable`.
     """
 
     def __init__(

@@ -11,7 +11,7 @@ from dref_django.core.concurrency.mutex import new_mutex
 
 
 class ManualClock(Clock):
-    """A clock that moves only on `advance`, so that a test can expire values and leases without sleeping::
+    """A clock that you move with `advance`, so that a test can expire values and locks without sleeping::
 
         offer, clock = DRef("offer", default=""), ManualClock()
         with isolate(clock=clock):
@@ -19,9 +19,9 @@ class ManualClock(Clock):
             clock.advance(61)
             assert offer.get() == ""
 
-    `get`, `peek` and the state of locks change at once; watchers and callbacks are called on their own threads.
-    A jump that is longer than the lease of a held lock loses the lock, as if the process had been frozen. Waits
-    (`timeout=`) use real time.
+    `get()`, `peek()` and locks reflect the new time immediately. Callbacks run shortly afterwards, in another thread.
+    If you advance it by more than a held lock's `ttl`, the lock is lost, as if its process had frozen. `timeout=`
+    arguments still use real time.
     """
 
     def __init__(self) -> None:
@@ -34,15 +34,15 @@ class ManualClock(Clock):
         return f"<ManualClock, {self._passed / 1e6:g} s after its start>"
 
     def now(self) -> int:
-        """Microseconds since 1970, by this clock."""
+        """Returns this clock's time, in microseconds since the Unix epoch."""
         return self._began + self._passed
 
     def monotonic(self) -> float:
-        """Seconds by which this clock has been advanced."""
+        """Returns the total number of seconds by which this clock has been advanced."""
         return self._passed / 1e6
 
     def advance(self, seconds: Duration) -> None:
-        """Moves the clock forward at once. May be called from any thread."""
+        """Moves the clock forward by a number of seconds, or by a duration such as "5m". Any thread may call it."""
         seconds = any_seconds("the time", seconds)
         if seconds < 0:
             raise ValueError(f"time does not go backwards: {seconds!r}")
@@ -54,6 +54,6 @@ class ManualClock(Clock):
             callback()
 
     def on_move(self, callback: Callable[[], None]) -> None:
-        """Calls `callback` after each `advance`. Holds it weakly."""
+        """Registers a bound method to be called after each `advance`. The clock keeps only a weak reference to it."""
         with self._mutex:
             self._callbacks.append(weakref.WeakMethod(callback))

@@ -29,7 +29,7 @@ SETTINGS: Final = "settings"
 
 
 class isolate(ContextDecorator):  # noqa: N801 -- reads as a verb wherever it is used
-    """Replaces every alias by an empty backend of its own, and restores the previous ones at the end::
+    """Gives a test empty backends, and restores the real ones afterwards. Use it as a context manager or a decorator::
 
         visits = Counter("visits")
         with isolate():  # also inside TestCase, and in coroutines
@@ -39,14 +39,14 @@ class isolate(ContextDecorator):  # noqa: N801 -- reads as a verb wherever it is
         @isolate()  # functions, coroutine functions, test classes
         class VisitsTests(TestCase): ...
 
-    - `backend`: "memory"; "settings" for the backend of the settings under a unique key prefix, which is cleaned
-      afterwards; or any value of DREF_BACKEND.
-    - `clock`: a `ManualClock`, so that values and leases expire without sleeping. Default: real time.
+    - `backend`: "memory", "settings", or any value that `DREF_BACKEND` accepts. "settings" uses your configured backend
+      with a unique key prefix, and deletes the test's data afterwards.
+    - `clock`: a `ManualClock`, to expire values and locks without sleeping. By default, real time is used.
 
-    TIMEOUT, CODEC and the other common settings of each alias stay as they are. Registered callbacks move
-    to the isolated backends and back; open streams end. Refs and locks belong to the process, not to a
-    thread: two isolated tests at once need two processes. On a class it wraps each test, including setUp and
-    tearDown, but not setUpClass or setUpTestData.
+    Settings such as `TIMEOUT` and `CODEC` still apply. Registered callbacks keep working, but open streams end.
+
+    Isolation applies to the whole process, so parallel tests need separate processes, not threads. On a class, it wraps
+    each test with its `setUp` and `tearDown`, but not `setUpClass` or `setUpTestData`.
     """
 
     def __init__(self, backend: BackendSetting = "memory", *, clock: Clock | None = None) -> None:

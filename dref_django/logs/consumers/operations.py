@@ -1,7 +1,9 @@
-"""What an operator can do to a consumer, from any process, also one that does not declare it.
+"""Functions that manage a log's consumers. They work from any process, even one that doesn't declare the consumer.
 
-Each function returns whether it has changed anything. It raises LookupError for a consumer that is neither declared nor
-stored, and ValueError if it refuses. A running consumer notices the change within a second. `actor` is for the log.
+Each takes the log and the consumer's `name`. Those that make a change return whether anything changed, and write a log
+message that names `actor` as the person responsible. A running consumer notices the change within a second.
+
+They raise LookupError for an unknown consumer, and ValueError if the change isn't possible.
 """
 
 from __future__ import annotations
@@ -25,7 +27,11 @@ from .states import counted
 
 
 def skip(log: Log[Any], name: str, position: Position | str | None = None, *, actor: str = "") -> bool:
-    """Sets the event aside that fails or is running. With `position`, only if that is still the one."""
+    """Makes the consumer `name` skip the event that is failing or still being handled. Returns whether it did.
+
+    The event is dead-lettered, so you can `retry` or `discard` it later. If you pass `position`, the event is skipped
+    only if it has that position.
+    """
     wanted = None if position is None else position_in(log.name, position)
     stored = _stored(log, name)
     if (checkpoint := stored.read()) is None:
@@ -43,9 +49,11 @@ def skip(log: Log[Any], name: str, position: Position | str | None = None, *, ac
 
 
 def seek(log: Log[Any], name: str, to: Start | Position | str, *, actor: str = "") -> bool:
-    """Lets the consumer go on with the "oldest" event, after the "newest", or after a position.
+    """Moves the consumer `name` to another position in the log. Returns whether anything changed.
 
-    The events between are left out, or handled again. It also starts a new consumer, and replaces a damaged checkpoint.
+    With `to="oldest"` it continues at the oldest event, with "newest" after the newest event, and with a `Position`
+    after that position. Moving forward skips events, and moving back handles them again. This also works if the
+    consumer has never run, or if its stored position is damaged.
     """
     stored, position = _stored(log, name), _position_of(log, to)
     try:
@@ -64,9 +72,10 @@ def seek(log: Log[Any], name: str, to: Start | Position | str, *, actor: str = "
 
 
 def accept_gap(log: Log[Any], name: str, *, actor: str = "") -> bool:
-    """Lets a consumer that has stopped at a gap go on with the oldest event that the log has then.
+    """Resumes the consumer `name` after it has stopped because events are missing from the log.
 
-    If the backend was set back, it goes on from the checkpoint that the backend had then.
+    It continues with the oldest event that the log still has. If the backend was rolled back to an earlier state, it
+    continues from the position that it had in that state. Returns whether anything changed.
     """
     stored = _stored(log, name)
 
@@ -81,13 +90,16 @@ def accept_gap(log: Log[Any], name: str, *, actor: str = "") -> bool:
 
 
 def set_aside(log: Log[Any], name: str) -> list[DeadLetter]:
-    """The events that were set aside and still wait, in that order."""
+    """Returns the events that the consumer `name` has dead-lettered, and that are waiting for `retry` or `discard`."""
     checkpoint = _stored(log, name).read()
     return [] if checkpoint is None else dead_letters.read(log, checkpoint, checkpoint.aside)
 
 
 def retry(log: Log[Any], name: str, positions: Iterable[Position | str] | None = None, *, actor: str = "") -> bool:
-    """Lets the consumer try the events once more that were set aside: all, or those with these `event.position`."""
+    """Asks the consumer `name` to handle its dead-lettered events again. Returns whether anything changed.
+
+    To retry only some of the events, pass their `event.position` values as `positions`.
+    """
     stored = _stored(log, name)
     places = _places(stored, positions)
 
@@ -99,7 +111,10 @@ def retry(log: Log[Any], name: str, positions: Iterable[Position | str] | None =
 
 
 def discard(log: Log[Any], name: str, positions: Iterable[Position | str] | None = None, *, actor: str = "") -> bool:
-    """Gives up the events that were set aside: all, or those with these `event.position`."""
+    """Discards the dead-lettered events of the consumer `name` without handling them. Returns whether there were any.
+
+    To discard only some of the events, pass their `event.position` values as `positions`.
+    """
     stored = _stored(log, name)
     places = _places(stored, positions)
     new = stored.change(lambda now: None if places.isdisjoint(now.aside) else now.without(list(places)))
@@ -107,7 +122,10 @@ def discard(log: Log[Any], name: str, positions: Iterable[Position | str] | None
 
 
 def forget(log: Log[Any], name: str, *, actor: str = "") -> bool:
-    """Deletes what is stored of a consumer that is no longer declared."""
+    """Deletes the stored state of a consumer that you have removed from your code. Returns whether there was any.
+
+    Raises ValueError if the consumer is still declared, is still running, or has dead-lettered events.
+    """
     if any(name in each.names for each in consumers_of(log).values()):
         raise ValueError(f"the consumer {name!r} of {log.name!r} is still declared")
     stored = _stored(log, name)

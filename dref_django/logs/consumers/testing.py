@@ -18,11 +18,14 @@ from .runner import ConsumerRunner, StepOutcome
 
 
 def consume(what: Log[Any] | Callable[..., Any], *, raise_errors: bool = True) -> int:
-    """Handles the pending events of a handler's consumer, or of all consumers of a log. Returns how many.
+    """Runs consumers in a test until they have handled all pending events. Returns the number of events handled.
 
-    A new consumer begins with the oldest event, whatever its `start`. A handler's exception is recorded as in
-    production and then raised, and the next call tries the event again. A gap raises AssertionError. With
-    `raise_errors=False` nothing is raised, and the next try of an event is due when the clock has moved on.
+    Pass a log to run all of its consumers, or a handler function to run only that one. A new consumer begins with the
+    oldest event, regardless of its `start` option.
+
+    If a handler raises an exception, the failure is recorded as in production and the exception is re-raised. The next
+    call retries that event. Missing events (a gap) raise AssertionError. With `raise_errors=False`, neither is raised,
+    and a failed event is retried only after its `backoff` has passed.
     """
     if isinstance(what, Log):
         found = list(consumers_of(what).values())
@@ -35,7 +38,7 @@ def consume(what: Log[Any] | Callable[..., Any], *, raise_errors: bool = True) -
 
 
 async def aconsume(what: Log[Any] | Callable[..., Any], *, raise_errors: bool = True) -> int:
-    """For async tests. Async handlers run on the test's event loop."""
+    """The async version of `consume`. Async handlers run on the test's event loop."""
     return await sync_to_async(consume)(what, raise_errors=raise_errors)
 
 

@@ -25,7 +25,7 @@ from dref_django.rollouts.flag import Flag, flag_for, running_rollout
 from . import flags, rights
 from .audit import NothingDone
 from .editor import Sheet
-from .history import changes_of, last_changes
+from .history import SUPERSEDED, changes_of, last_changes
 from .inputs import MOST_ROWS, refuse_other_kind
 from .labels import setting_labels
 from .layout import Layout
@@ -50,6 +50,8 @@ def one(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
     sheet = None if is_whole else _sheet(layout, name)
     if request.method == "POST":
         rights.demand(rights.may_change(request, layout.entry))
+        if refusal := _refuse_revert(layout, request, name, ref):
+            return refusal
         if sheet is None:
             return _change(layout, request, name, ref)
         if sheet.save(request):
@@ -140,6 +142,20 @@ def _seen_version(request: HttpRequest) -> int:
     return int(seen)
 
 
+def _refuse_revert(
+    layout: Layout, request: HttpRequest, name: str, ref: catalog.StoredRef | None
+) -> HttpResponse | None:
+    """Returns the page with an error if the request is a Revert that would also undo later changes."""
+    if "revert" not in request.POST:
+        return None
+    for change in changes_of(name, layout.using):
+        if change["record"].when.isoformat() == request.POST["revert"] and not change["obstacle"]:
+            return None
+    response = _show(layout, ref, name, sheet=_sheet(layout, name), refused=SUPERSEDED)
+    response.status_code = HTTPStatus.CONFLICT
+    return response
+
+
 def _change(layout: Layout, request: HttpRequest, name: str, before: catalog.StoredRef | None) -> HttpResponse:
     """Saves a whole value, only if the version is unchanged."""
     entered = request.POST.get("value", "")
@@ -202,6 +218,8 @@ def remove(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse
             pretty = flags.Switch(layout, request, flag, {}).words
         context = {"ref": ref, "pretty": pretty, "resets": resets, "back": page}
         return layout.render("remove.html", {"title": question % {"name": title}, **context})
+    if refusal := _refuse_revert(layout, request, name, ref):
+        return refusal
     seen = _seen_version(request)
     message = "Reset to its default" if resets else "Deleted"
     try:

@@ -1,0 +1,135 @@
+"""Revert never undoes more than its row shows."""
+
+from dataclasses import dataclass
+
+import pytest
+
+from dref_django import Counter, DRef, Flag
+from dref_django.admin import flags
+from dref_django.testing import isolate
+from tests.admin.conftest import change_url
+from tests.management.conftest import dref
+
+pytestmark = pytest.mark.django_db
+REASON = "Cannot be reverted, because later changes would be lost."
+
+
+@dataclass
+class Sale:
+    percent: int = 0
+    code: str = ""
+
+
+@pytest.fixture(autouse=True)
+def _empty_store():
+    with isolate():
+        yield
+
+
+def offers(page):
+    """For each row of the history, the newest first: whether its button is enabled. The others must say why not."""
+    rows = page.text.partition('class="dref-history"')[2].split("<tr>")[2:]
+    assert all((REASON in row) == (" disabled>Revert" in row) for row in rows)
+    return [REASON not in row for row in rows]
+
+
+def revert(client, page, row):
+    """Sends what the row's button sends, even if it is disabled."""
+    change = page.context["changes"][row]
+    data = {"revert": change["record"].when.isoformat()}
+    if "switch" in page.context:
+        return client.post(page.request["PATH_INFO"], data | {"seen": page.context["switch"].seen}, follow=True)
+    data["version"] = page.context["version"]
+    if change["resets"]:
+        return client.post(page.context["removal"], data, follow=True)
+    return client.post(page.context["here"], data | {"value": change["revert"]}, follow=True)
+
+
+@pytest.mark.parametrize("row", [0, 1], ids=["addition", "first value"])
+def test_what_was_counted_since_is_kept(superuser, row):
+    vouchers = Counter("vouchers")
+    dref("set", "vouchers", "90")
+    dref("add", "vouchers", "500")
+    before = superuser.get(change_url("vouchers"))
+    vouchers.decrement(80)
+    after = superuser.get(change_url("vouchers"))
+    assert (offers(before), offers(after)) == ([True, False], [False, False])
+    for page in (before, after):
+        answer = revert(superuser, page, row)
+        assert answer.status_code == 409
+        assert f'"errornote">{REASON}' in answer.text
+    assert vouchers.get() == 510
+
+
+def test_undeclared_integer_may_be_a_counter(superuser):
+    for value in (1, 2, 3):
+        Counter("elsewhere", history=5).set(value)
+    page = superuser.get(change_url("elsewhere"))
+    assert revert(superuser, page, 1).status_code == 409
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        (Sale(10), Sale(90), Sale(90, "XMAS")),
+        ({"a": 1}, {"a": 2}, {"a": 2, "b": 3}),
+        (["ada"], ["ada", "bo"], ["ada", "bo", "cy"]),
+    ],
+    ids=["record", "dict", "list"],
+)
+def test_changes_of_parts_are_reverted_from_the_newest_on(superuser, values):
+    ref = DRef("parts", values[0], history=10)
+    for value in values:
+        ref.set(value)
+    page = superuser.get(change_url("parts"))
+    assert offers(page) == [True, False, False]
+    revert(superuser, page, 1)
+    assert ref.get() == values[2]
+    page = revert(superuser, page, 0)
+    assert offers(page) == [True, False, True, False]
+    revert(superuser, page, 2)
+    assert ref.get() == values[0]
+
+
+def test_simple_value_can_go_back_to_any_row(superuser):
+    fee = DRef("fee", 5, history=10)
+    for value in (6, 7, 8):
+        fee.set(value)
+    page = superuser.get(change_url("fee"))
+    assert offers(page) == [True, True, True]
+    revert(superuser, page, 1)
+    assert fee.get() == 6
+
+
+def test_newest_change_can_be_reverted_although_its_result_was_too_large_to_record(superuser):
+    names = DRef("names", ["ada"], history=10)
+    names.set(["bo"])
+    names.set(["x" * 5000])
+    revert(superuser, superuser.get(change_url("names")), 0)
+    assert names.get() == ["bo"]
+
+
+def test_later_exclusion_is_kept(superuser):
+    checkout = Flag("checkout")
+    checkout.roll_out(percent=10)
+    checkout.roll_out(percent=90)
+    checkout.roll_out(exclude_users=[7])
+    page = superuser.get(change_url("checkout"))
+    assert offers(page) == [True, False, False]
+    assert [str(each) for each in revert(superuser, page, 1).context["messages"]] == [REASON]
+    assert checkout.state() == "on for 90 %, not user 7"
+
+
+def test_rules_that_change_during_the_request_are_kept(superuser, monkeypatch):
+    checkout = Flag("checkout")
+    checkout.roll_out(percent=10)
+    page = superuser.get(change_url("checkout"))
+    changing = flags.Layout.changing
+
+    def after_another_writer(*arguments):
+        checkout.roll_out(exclude_users=[7])
+        return changing(*arguments)
+
+    monkeypatch.setattr(flags.Layout, "changing", after_another_writer)
+    assert "Somebody else has changed this" in revert(superuser, page, 0).text
+    assert checkout.state() == "on for 10 %, not user 7"

@@ -105,7 +105,7 @@ class TestOnMemory:
         dref("set", "fees.token", "two")
         assert "No user was recorded" in words(owner.get(FORM))
         dref("delete", "fees.token")
-        assert changes(Fees.token) == [(None, "old")]
+        assert changes(Fees.token) == []
 
     @pytest.mark.parametrize("options", [{}, {"flush_interval": 60}])
     def test_add_and_delete_are_recorded(self, options):

@@ -9,7 +9,7 @@ from datetime import datetime
 from itertools import islice
 from typing import Any, Final
 
-from django.core.management.base import BaseCommand, CommandError, CommandParser
+from django.core.management.base import BaseCommand, CommandError, CommandParser, OutputWrapper
 
 from dref_django.core.commands import ABSENT, check_name
 from dref_django.exceptions import CounterOverflow, DRefError, InvalidName, InvalidValue, NotFound, ValueTooLarge
@@ -135,6 +135,17 @@ class GetCommand(BaseCommand):
             self.stderr.write(one_line(f"That is the flag's global value. The flag is {state}."))
 
 
+def erase_history(name: str, using: str, stderr: OutputWrapper) -> bool:
+    """Call it after a change. If the ref has `history=0` and earlier records, erases them and says so."""
+    was_erased = catalog.erase_unwanted_history(name, using=using)
+    if was_erased:
+        stderr.write(
+            f"Erased the history of {catalog.label(name)!r}, because it is declared with history=0. "
+            "Earlier backups still contain it."
+        )
+    return was_erased
+
+
 class SetCommand(BaseCommand):
     help = "Sets the value of a ref, optionally only if a given version is stored."
 
@@ -161,6 +172,7 @@ class SetCommand(BaseCommand):
         with acting(f"{user_name()} (shell)"):
             other = catalog.put(name, data, expect=expect, ttl=options["ttl"], using=using)
         if other is None:
+            erase_history(name, using, self.stderr)
             return
         if options["json"]:
             write_json(self.stdout, ref_record(other))
@@ -181,6 +193,7 @@ class AddCommand(BaseCommand):
         name = confirmed_name(options, self.stderr)
         with acting(f"{user_name()} (shell)"):
             total = catalog.add(name, options["amount"], using=options["using"])
+        erase_history(name, options["using"], self.stderr)
         if options["json"]:
             write_json(self.stdout, {"name": options["name"], "group": options["group"], "value": total})
         else:
@@ -200,7 +213,8 @@ class DeleteCommand(BaseCommand):
         (ref,) = catalog.find_all([name], using=using)
         rules = flag_for(name, using).rollout
         has_rules = catalog.find(rules.name, using=using) is not None
-        if ref.version == ABSENT and not has_rules:
+        # The history outlives a value that has expired or was deleted.
+        if ref.version == ABSENT and not has_rules and not erase_history(name, using, self.stderr):
             if catalog.find(name, using=using) is None:
                 raise CommandError(why_unknown("ref", name, using, declared_refs), returncode=exits.USAGE)
             raise CommandError(f"{ref.label!r} has no stored value. Nothing was deleted.", returncode=exits.NO)
@@ -218,6 +232,7 @@ class DeleteCommand(BaseCommand):
             if ref.version != ABSENT and not catalog.remove(name, expect=ref.version, using=using):
                 message = f"{ref.label!r} has just been changed, so its value was not deleted. Is it still in use?"
                 raise CommandError(message, returncode=exits.NO)
+        erase_history(name, using, self.stderr)
 
         if options["json"]:
             write_json(self.stdout, record)

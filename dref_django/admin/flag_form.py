@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Any, Final, cast
 
@@ -23,7 +24,8 @@ USER_RULES: Final = ("users", "exclude_users")
 CONDITIONS: Final = ("where", "exclude_where")
 
 
-def _text(label: Any, help_text: Any, *, lines: bool = False) -> forms.CharField:
+def _text(label: Any, help_text: Any, *, lines: bool = True) -> forms.CharField:
+    """A list needs a text area: in a one-line input, browsers join the cells of a pasted column with spaces."""
     attrs: dict[str, Any] = {"class": "vTextField"}
     widget = forms.Textarea(attrs | {"rows": 2}) if lines else forms.TextInput(attrs)
     return forms.CharField(label=label, help_text=help_text, widget=widget, required=False)
@@ -44,18 +46,17 @@ class RulesForm(forms.Form):
     where = _text(
         _("Among visitors with"),
         _("The percentage applies only to these visitors. One condition per line, such as: country = at, de"),
-        lines=True,
     )
     percent_by = _text(
         _("Percentage by attribute"),
         _("For example, with “company” all visitors from one company get the same result."),
+        lines=False,
     )
     exclude_groups = _text(_("Excluded groups"), _("Their members never get it, whatever the other rules say."))
     exclude_users = _text(_("Excluded users"), _("They never get it. Separate usernames or IDs with commas."))
     exclude_where = _text(
         _("Excluded visitors with"),
         _("One condition per line, such as: company = 7. A single match is enough."),
-        lines=True,
     )
 
     def common(self) -> list[forms.BoundField]:
@@ -135,12 +136,31 @@ def _conditions(text: str, before: tuple[Condition, ...]) -> dict[str, list[str]
     """One condition per line. A line that was not edited keeps its exact values."""
     known = {_line(each): {each.attribute: each.values} for each in before}
     conditions: dict[str, list[str]] = {}
-    for line in filter(str.strip, text.splitlines()):
+    for line in _join_columns(text):
         try:
             found = known.get(line) or read_conditions([line])
         except InvalidValue as error:
             message = _("“%(line)s” is not a condition. Enter an attribute and its values, such as: country = at, de")
-            raise InvalidValue(message % {"line": line}) from error
+            hint = _("To paste a column, end the line after the equals sign, and paste below it.")
+            raise InvalidValue(f"{message % {'line': line}}. {hint}") from error
         for attribute, values in found.items():
             conditions.setdefault(attribute, []).extend(values)
     return conditions
+
+
+def _join_columns(text: str) -> list[str]:
+    """Returns one line per condition. The cells of a pasted column are values of the condition above them."""
+    conditions: list[list[str]] = []
+    for line in filter(str.strip, text.splitlines()):
+        if conditions and _is_value(line, conditions[-1][0]):
+            conditions[-1].append(line)
+        else:
+            conditions.append([line])
+    return ["\t".join(lines) for lines in conditions]
+
+
+def _is_value(line: str, first_line: str) -> bool:
+    """A line such as "country de" may be a mistyped condition, so it is a value only below a line that ends in "="."""
+    if first_line.rstrip().endswith("="):
+        return "=" not in line
+    return "=" in first_line and re.search(r"[\s=:<>]", line.strip()) is None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from contextlib import suppress
-from typing import Any, Final, get_args, get_origin
+from typing import Any, Final, get_origin
 
 from django import forms
 from django.core.exceptions import ValidationError
@@ -14,7 +14,7 @@ from django.utils.translation import pgettext
 
 from dref_django.exceptions import InvalidValue
 
-from .reader import read_json
+from .reader import cells, item_of, read_json
 from .records import without_none
 from .scalars import Choice, Scalar, scalar_for, with_plain_lines
 
@@ -81,7 +81,8 @@ class Lines(Scalar):
                 return read_json(pgettext("dref", "Value"), self.kind, text)
         except InvalidValue as error:
             raise ValidationError(str(error), code="invalid") from error
-        return self._container(self._item.read(line) for line in _lines(text))
+        items = _lines(text) if self.has_checkboxes else cells(text)
+        return self._container(self._item.read(item) for item in items)
 
     def _ordered(self, value: Any) -> list[Any]:
         """A set has no order, but its text must be the same in every process."""
@@ -95,11 +96,9 @@ class Lines(Scalar):
 def input_for(type_: Any) -> Scalar | None:
     """How a form shows a value of this type. None for a type that is typed as JSON."""
     kind, nullable = without_none(type_)
-    origin, args = get_origin(kind), get_args(kind)
-    if (origin in (list, set, frozenset) and args) or (origin is tuple and args[1:] == (...,)):
-        item = scalar_for(args[0])
-        if item is not None and not item.nullable and (item.kind is str or isinstance(item, Choice)):
-            return Lines(kind, item, nullable=nullable)
+    item = item_of(kind)
+    if item is not None and (item.kind is str or isinstance(item, Choice)):
+        return Lines(kind, item, nullable=nullable)
     return scalar_for(type_)
 
 

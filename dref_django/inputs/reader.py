@@ -7,8 +7,9 @@ Decimal and "02:00:00" a duration. For a simple type, text that is no JSON goes 
 from __future__ import annotations
 
 import json
+import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
 from decimal import Decimal
@@ -63,10 +64,43 @@ def read_text(name: str, type_: Any, text: str, like: Any = None) -> Any:
 
 
 def read_json(name: str, type_: Any, text: str, like: Any = None) -> Any:
-    """Like `read_text` for text that must be JSON. Its numbers mean the same in every language."""
-    value = _read_json(name, type_, text.removeprefix("\N{BYTE ORDER MARK}"))
+    """Like `read_text` for text that must be JSON. Its numbers mean the same in every language.
+
+    A list of simple values may also be a row or column from a spreadsheet.
+    """
+    text = text.removeprefix("\N{BYTE ORDER MARK}")
+    value = _read_cells(name, type_, text, like)
+    if value is None:
+        value = _read_json(name, type_, text)
     with refusals_of(name):
         return value if type_ is None or has_naive_time(like) else with_zones(value)
+
+
+def cells(text: str) -> list[str]:
+    """Splits at line ends and tabs, which a spreadsheet puts between the cells that are copied."""
+    return [cell for part in re.split(r"[\t\r\n]", text) if (cell := part.strip())]
+
+
+def item_of(kind: Any) -> Scalar | None:
+    """How one item of a list, set or tuple of any length is read. None if its items are not simple values."""
+    origin, args = get_origin(kind), get_args(kind)
+    if (origin in (list, set, frozenset) and args) or (origin is tuple and args[1:] == (...,)):
+        item = scalar_for(args[0])
+        if item is not None and not item.nullable:
+            return item
+    return None
+
+
+def _read_cells(name: str, type_: Any, text: str, like: Any) -> Any:
+    """Returns None unless the text is several cells, and the type can hold them."""
+    if type_ is None or text.lstrip().startswith(("[", "{")):
+        return None
+    kind = without_none(type_)[0]
+    item = item_of(kind)
+    if item is None or len(found := cells(text)) < 2:
+        return None
+    example = next(iter(like), None) if isinstance(like, Iterable) else None
+    return get_origin(kind)(_read_scalar(f"{name}[{place}]", item, cell, example) for place, cell in enumerate(found))
 
 
 def _read_json(name: str, type_: Any, text: str) -> Any:

@@ -1,0 +1,103 @@
+"""Checks the arguments of `dref_block`. A wrong guess gets a message that says what to write."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from django.apps import apps
+from django.core.paginator import Page
+from django.db.models import Manager, Model, QuerySet
+from django.template import TemplateSyntaxError
+from django.template.base import FilterExpression
+
+from dref_django.core.clock import seconds
+from dref_django.core.durations import microseconds_of
+from dref_django.logs.log import Log
+from dref_django.logs.pages import open_name
+from dref_django.refs.base import undeclared
+from dref_django.refs.declared import known_ref
+from dref_django.refs.ref import DRef
+
+from .columns import Column
+from .elements import as_ref
+from .mistakes import warn_once
+
+DEFAULT_INTERVAL: Final = 5.0
+"""Seconds between the refreshes of a block without refs."""
+SHORTEST_INTERVAL: Final = 1.0
+
+
+def watched_ref(given: object) -> DRef[Any]:
+    """Returns the ref that a block follows for one of its arguments."""
+    if isinstance(given, Log):
+        # To a block, a log is its open page, which gets a new version with each event.
+        return undeclared(DRef[Any](using=given.using), open_name(given.name))
+    if isinstance(given, Model | QuerySet | Manager | Page | list):
+        raise TemplateSyntaxError(f"dref_block cannot follow a queryset, a list or a row. {_advice(_model_of(given))}")
+    if isinstance(given, str) and known_ref(given) is None:
+        _warn_about_guess(given)
+
+    try:
+        ref = as_ref(given)
+    except TemplateSyntaxError as error:
+        raise TemplateSyntaxError(f"{error} {_advice()}") from None
+    if isinstance(ref, Column) and not ref.name:
+        raise TemplateSyntaxError("dref_block cannot follow a column of a row that is not saved.")
+    if not ref.name:
+        raise TemplateSyntaxError(
+            f"dref_block got an empty name. Is its variable missing from the context? {_advice()}"
+        )
+    if ref.name.endswith("*"):
+        warn_once(f"dref_block takes no prefix: it follows only the ref with the exact name {ref.name!r}")
+    return ref
+
+
+def checked_url(url: object) -> str:
+    if not isinstance(url, str) or not url.startswith("/"):
+        raise TemplateSyntaxError(f"dref_block: url must be a path of this site, such as '/orders/': {url!r}.")
+    return url
+
+
+def checked_interval(every: object, written: FilterExpression) -> float:
+    try:
+        return seconds("every", every, SHORTEST_INTERVAL)
+    except ValueError:
+        raise TemplateSyntaxError(
+            f"dref_block: every={written} gives {every!r}, which is not an interval of one second or more. "
+            'Write a number of seconds or a duration in quotes, such as every=30 or every="2m".'
+        ) from None
+
+
+def _model_of(rows: Any) -> type[Model] | None:
+    if isinstance(rows, Page):
+        rows = rows.object_list
+    if isinstance(rows, list) and rows:
+        rows = rows[0]
+    if isinstance(rows, Model):
+        return rows.__class__
+    return getattr(rows, "model", None)
+
+
+def _warn_about_guess(name: str) -> None:
+    """Only a warning, because another process may write a ref of any name. The counters of `track()` are declared."""
+    if microseconds_of(name) is not None:
+        warn_once(f'dref_block treats {name!r} as the name of a ref. For an interval, write every="{name}"')
+        return
+
+    label = name.removesuffix(".changes")
+    try:
+        model = apps.get_model(label)
+    except (LookupError, ValueError):
+        model = None
+    looks_like_counter = label != name and label.count(".") == 1
+    if model is not None or looks_like_counter:
+        warn_once(f"dref_block follows {name!r}, which is not the counter of a tracked model. {_advice(model)}")
+
+
+def _advice(model: type[Model] | None = None) -> str:
+    class_name = model.__name__ if model else "Order"
+    label = model._meta.label_lower if model else "shop.order"
+    return (
+        "Write {% dref_block %} without arguments to refresh it every five seconds. To refresh it after each change, "
+        f'call track({class_name}) in refs.py and write {{% dref_block "{label}.changes" every=60 %}}.'
+    )

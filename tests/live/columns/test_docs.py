@@ -28,13 +28,19 @@ def test_new_project_polls_under_runserver_and_then_gets_a_websocket(reader):  #
     imports, create, sell = re.findall(r"^>>> (.*)", (ROOT / "docs/guide/live.md").read_text(), re.MULTILINE)
     reader.follow_section()  # step 1
     (server,) = reader.servers
+    server.stop()
+    for _ in ("step 2", "step 3"):
+        reader.follow_section()
+    server.start()
     in_the_shell(create)
     page = server.page()
     in_the_shell(imports, sell)
     assert polled(server, page) == "49"
 
     server.stop()
-    for _ in ("a backend", "middleware", "step 2", "step 3"):
+    reader.follow_section()  # a shared value
+    reader.open("../operations/live_pages.md")
+    for _ in ("middleware", "beside gunicorn", "the whole site"):
         reader.follow_section()
     server = reader.servers[1]
     assert "DRefElement" in get(server.url + "static/dref_django/dref.js")

@@ -98,7 +98,7 @@ class _Options(Options):  # type: ignore[type-arg]  # generic only in the stubs
 
 
 class FencedModel(models.Model):
-    """A model whose rows remember the highest fencing token that changed them. Abstract; see `fence`::
+    """An abstract model whose rows reject late writes from a process that has lost its lock. Use it with `fence`::
 
         class Account(FencedModel):
             balance = models.IntegerField(default=0)
@@ -107,7 +107,8 @@ class FencedModel(models.Model):
             account = Account.objects.create(balance=100)
         assert account.fence_token == held.token
 
-    Build a custom manager from `FencedQuerySet`, or derive it from `FencedManager`.
+    It adds the column `fence_token`, which stores the token of the newest lock holder that has changed the row. A
+    custom manager must use `FencedQuerySet`, or subclass `FencedManager`.
     """
 
     fence_token = FenceTokenField(default=0, editable=False)
@@ -125,7 +126,7 @@ class FencedModel(models.Model):
         using: str | None = None,
         update_fields: Iterable[str] | None = None,
     ) -> None:
-        """Saves the row. Inside `fence`, raises `LockLost` if a newer token has changed it."""
+        """Saves the row. Inside `fence`, raises `LockLost` if a later holder of the lock has changed the row."""
 
         def save() -> None:
             super(FencedModel, self).save_base(raw, force_insert, force_update, using, update_fields)
@@ -133,7 +134,7 @@ class FencedModel(models.Model):
         self._fenced(using, save)
 
     def delete(self, using: str | None = None, keep_parents: bool = False) -> tuple[int, dict[str, int]]:
-        """Deletes the row. Inside `fence`, raises `LockLost` if a newer token has changed it."""
+        """Deletes the row. Inside `fence`, raises `LockLost` if a later holder of the lock has changed the row."""
         return self._fenced(using, lambda: super(FencedModel, self).delete(using, keep_parents))
 
     delete.alters_data = True  # type: ignore[attr-defined]

@@ -27,7 +27,7 @@ _current: Final[ContextVar[Fencing | int | None]] = ContextVar("dref_fence", def
 
 @contextmanager
 def fence(held: Fencing | int) -> Iterator[None]:
-    """Within the block every change of a `FencedModel` is made under the token of `held`::
+    """A context manager that stops a process whose lock has expired from overwriting the next holder's changes::
 
         class Invoice(FencedModel):
             paid = models.BooleanField(default=False)
@@ -37,13 +37,16 @@ def fence(held: Fencing | int) -> Iterator[None]:
             invoice.paid = True
             invoice.save()
 
-    Changing rows (save, delete, update, bulk_update, update_or_create ...) checks the lock, then stores the token in
-    the rows. If any row was changed under a newer token, no row is changed, and `LockLost` is raised. Tokens of
-    different locks are not comparable, so protect each row with one lock name. In nested blocks the innermost fence
-    applies. The fence extends into `await` and `sync_to_async`, but not into threads that the code starts itself.
+    Inside the block, each write to a `FencedModel` stores the lock's fencing token, a number that is higher for each
+    new holder. If the lock is lost, or a row already has a higher token, the write raises `LockLost` and changes
+    nothing. This covers `save()`, `delete()` and queryset methods such as `update()`.
 
-    `held` may be a plain token from another process; then only the rows' tokens are checked. Raises `LockLost` at once
-    when `held` is lost.
+    `held` is the lock's handle. If it is already lost, entering the block raises `LockLost`. You can also pass a token
+    from another process, in which case only the rows' tokens are checked.
+
+    Always protect a row with the same lock name, because tokens of different locks can't be compared. If blocks are
+    nested, the innermost applies. A fence extends into `await` and `sync_to_async`, but not into threads that you
+    start.
     """
     if not isinstance(held if isinstance(held, int) else getattr(held, "token", None), int):
         raise TypeError(f"fence() takes the handle of a single lock, or its token, not {held!r}")

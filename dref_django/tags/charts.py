@@ -22,12 +22,15 @@ _OF_SERIES: Final = ("kind", "of", "step")
 
 
 def dref_chart(ref: DRef[Any] | Series | str, *more: Any, **options: Any) -> SafeString:
-    """A chart of one or several series, or of a ref.
+    """Draws a chart of one or more `Series`, or of a ref, and keeps it up to date: `{% dref_chart revenue %}`.
 
-    Of series it shows the last `window` ("24h") from the start, as `kind="lines"` or `"bars"`; `of` and `step` are as
-    in `Series.points`. The line of a ref starts when the page opens, and takes `field` and `window` ("60s").
+    For a series, it shows the last `window` (default "24h"), with `kind="lines"` or `kind="bars"`. `of` and `step` work
+    as in `Series.points`.
 
-    `label` names the chart. Without JavaScript the tag shows the totals of the series, or the ref's value.
+    For a ref, the chart starts empty when the page is opened, and shows the last `window` (default "60s"). `field` is a
+    dotted path to a number within the value.
+
+    `label` is the chart's title. Without JavaScript, the tag shows the total of each series, or the ref's value.
     """
     using = options.get("using", conf.DEFAULT_ALIAS)
     first = series_or_same(ref, using)

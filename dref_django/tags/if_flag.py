@@ -30,9 +30,14 @@ class _IfFlag(template.Node):
 
 
 def if_flag(parser: Parser, token: Token) -> _IfFlag:
-    """Shows one of two contents, by whether the flag is on for the visitor. The other one is not sent.
+    """Renders its content if a flag is on for the visitor::
 
-    Without a request in the context the visitor is unknown: a rule that needs one is reported, and gives off.
+        {% if_flag "new-checkout" %}...{% else %}...{% endif_flag %}
+
+    Unlike `dref_flag`, it is evaluated only when the template is rendered, and the other branch is never sent.
+
+    Rollout rules need `request` in the context. Without it, a flag that depends on the visitor is off, and the problem
+    is logged.
     """
     name, *arguments = token.split_contents()
     if len(arguments) != 1:

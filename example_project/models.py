@@ -1,4 +1,4 @@
-"""What lies in the database; what is shared and live lies in the refs of its rows."""
+"""The shop's models. The values of their ref fields are stored in the backend, not in the database."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@ from django.template import TemplateSyntaxError
 
 from dref_django import DRef, track
 from tests.live.columns.models import Agent, Ticket
-from tests.live.columns.pages import render
+from tests.live.columns.pages import render, run, watching
 from tests.live.columns.test_tags import saved
 
 EXTRA = {"message": "payroll.total", "steps": [{"done": 3}]}
@@ -95,3 +95,32 @@ def test_maximum_that_is_not_a_live_column_is_fixed(maximum):
     element = render(f"{{% dref_progress t.stock max={maximum} %}}", t=saved(), **context)
     assert element.attributes["max"] == "7"
     assert "data-live-max" not in element.attributes
+
+
+@pytest.mark.parametrize(
+    ("source", "text"),
+    [
+        ("t.extra.later|truncatechars:40", ""),
+        ("t.extra.later|join:', '", ""),
+        ("t.extra.later|last", ""),
+        ("t.extra.later|divisibleby:2", ""),
+        ("t.extra|upper field='later'", ""),
+        ("ref|upper field='later'", ""),
+        ("t.extra.later|upper empty='soon'", "soon"),
+        ("t.extra.later|upper|default:'soon'", "soon"),
+        ("t.extra.later|default_if_none:'soon'", "soon"),
+        ("t.extra.later|yesno", "maybe"),
+        ("t.extra.null|upper", "NONE"),
+    ],
+)
+def test_filters_get_an_empty_string_for_a_missing_key(source, text):
+    assert render(f"{{% dref {source} %}}", t=saved(extra={"null": None}), ref=DRef("job", {})).text == text
+
+
+async def test_filtered_key_becomes_empty_when_it_is_removed(database):
+    ticket = await run(Ticket.objects.create, extra={"lines": ["a", "b"]})
+    element = render("{% dref t.extra.lines|last %}", t=ticket)
+    async with watching(element) as client:
+        await client.until(element.key, "b")
+        await run(Ticket.objects.update, extra={})
+        await client.until(element.key, "")

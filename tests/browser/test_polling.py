@@ -236,6 +236,50 @@ def test_block_obeys_retry_after(page, site):
     page.wait_for(f"pauses.some((ms) => ms > 800000) && {STATE}.drefStatus === 'stale'")
 
 
+SHOW = "delete document.hidden; document.dispatchEvent(new Event('visibilitychange'))"
+
+
+def test_tab_that_is_shown_again_tries_once_despite_a_long_retry_after(page, site):
+    open_live(page, site.url + "column")
+    page.evaluate("intercept = () => new Response('', { status: 503, headers: { 'Retry-After': '3600' } })")
+    page.wait_for("pauses.at(-1) > 3000000")
+    page.evaluate(f"polls = 0; {SHOW}")
+    page.wait_for("polls === 1 && pauses.at(-1) > 3000000")
+    page.evaluate(f"intercept = (response) => response; {SHOW}")
+    page.wait_for_text("dref-status", "live")
+
+
+def test_block_tries_again_when_its_tab_is_shown(page, site):
+    open_live(page, site.url + "cell")
+    page.evaluate("document.cookie = 'throttled=1'")
+    site.get("change/12")
+    page.wait_for("pauses.some((ms) => ms > 800000)")
+    page.evaluate(f"document.cookie = 'throttled=; max-age=0'; {SHOW}")
+    page.wait_for_text("#cell", "team 12")
+
+
+def test_poll_has_the_headers_of_an_ajax_request(page, site):
+    open_live(page, site.url + "column")
+    headers = page.evaluate("""new Promise((done) => {
+        window.fetch = (url, options) => (done(options.headers), realFetch(url, options));
+    })""")
+    assert headers.items() >= {"Accept": "application/json", "X-Requested-With": "XMLHttpRequest"}.items()
+
+
+def test_values_are_as_of_the_last_answered_poll(page, site):
+    open_live(page, site.url + "column")
+    since = page.evaluate("""new Promise((done) => {
+        document.addEventListener("dref:status", ({ detail }) => done(detail.since));
+        intercept = (response) => {
+            Date.now = () => 1e12;
+            intercept = () => ((Date.now = () => 2e12), new Response("", { status: 502 }));
+            return response;
+        };
+    })""")
+    assert since == 1e12
+    assert "2001" in page.text("dref-status")
+
+
 def test_what_needs_a_websocket_says_so(page, site):
     open_live(page, site.url + "column")
     page.evaluate("""import("./static/dref_django/dref.js").then((dref) => {
@@ -250,7 +294,7 @@ def test_what_needs_a_websocket_says_so(page, site):
 
 
 def test_page_polls_while_the_asgi_process_of_the_guide_is_down(page, database, redis):
-    (locations,) = re.findall(r"```nginx\n(.*?)```", (ROOT / "docs/guide/live.md").read_text(), re.DOTALL)
+    (locations,) = re.findall(r"```nginx\n(.*?)```", (ROOT / "docs/operations/live_pages.md").read_text(), re.DOTALL)
     with ExitStack() as stack:
         wsgi = stack.enter_context(Site("gunicorn", database, lacks="", DREF_BACKEND=redis))
         asgi = stack.enter_context(Site("uvicorn", database, DREF_BACKEND=redis))

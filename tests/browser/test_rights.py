@@ -8,7 +8,7 @@ from django.test import override_settings
 from dref_django import Counter, DRef, Flag, Series
 from dref_django.live.policy import AsRendered
 from dref_django.testing import isolate
-from tests.browser.site import serving
+from tests.browser.site import AllButSecrets, serving
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
@@ -82,6 +82,46 @@ def test_page_stays_stale_when_its_view_refuses(site, chrome, now):
         site.context["changed"].increment()
         wait_until(lambda: len(site.refreshes) > 1, "the page to ask again", PATIENCE)
         assert page.evaluate("[n.textContent, n.dataset.drefStale]") == ["0", "forbidden"]
+
+
+def open_by_post(page, site):
+    """Leaves the page on the response to a POST. It collects its warnings in `warned`."""
+    page.call("Page.addScriptToEvaluateOnNewDocument", source="warned = ''; console.warn = (text) => (warned += text)")
+    site.body = "{% if request.POST %}" + site.body + "{% else %}<form method=post action=/>{% csrf_token %}{% endif %}"
+    page.open(site.address + "form/")
+    page.evaluate("document.forms[0].submit()")
+    page.wait_for(LIVE)
+
+
+def test_response_to_a_post_renews_only_the_tokens_of_other_views(site, chrome, now):
+    site.body = '{% dref changed id="own" %}'
+    site.before = fragment
+    with chrome.page() as page:
+        open_by_post(page, site)
+        page.evaluate(ADD_FRAGMENT)
+        now[0] += AsRendered.max_age + 1
+        wait_until(lambda: "/fragment/" in site.refreshes, "the page to ask for new tokens", PATIENCE)
+        assert set(site.refreshes) == {"/fragment/"}
+        page.wait_for("warned.includes('response to a POST') && own.dataset.drefStale === 'forbidden'")
+
+
+@pytest.mark.parametrize("path", ["/", "/fragment/"], ids=["same URL", "rendered without the request"])
+@pytest.mark.parametrize("option", ["", 'url="/"'])
+def test_block_loaded_into_the_response_to_a_post_requests_it_only_by_url(site, chrome, path, option):
+    source = f"{{% load dref %}}<div>{{% dref_block 'n' {option} %}}<p id=n>{{{{ n }}}}</p>{{% enddref_block %}}</div>"
+    template = engines["django"].from_string(source)
+    site.body = "{% dref changed %}"
+    with override_settings(DREF_POLICY=AllButSecrets), chrome.page() as page:
+        open_by_post(page, site)
+        counter = Counter("n")
+        site.before = lambda request: HttpResponse(template.render({"n": counter}, request if path == "/" else None))
+        page.evaluate(ADD_FRAGMENT.replace("/fragment/", path))
+        counter.set(7)
+        if option:
+            page.wait_for_text("#n", "7")
+        else:
+            page.wait_for("n.dataset.drefStale === 'posted'")
+            assert not site.refreshes
 
 
 def test_console_says_why_a_page_gets_no_connection(site, chrome):

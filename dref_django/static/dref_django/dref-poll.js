@@ -12,6 +12,8 @@ const SLOWER = 2.5; // times the interval, on a quiet page
 const LOAD = 10; // the pause is at least this many times as long as a response takes
 const IN_HEADER = 1500; // characters; uWSGI allows 4 KB for all headers. A larger poll is a POST
 const SOCKET_STEPS = [2, 5, 10, 15, 30, 30, 60]; // seconds before each try of the websocket
+// Middleware tells an Ajax request from a page by the last two.
+const HEADERS = { "DRef-Refresh": "poll", Accept: "application/json", "X-Requested-With": "XMLHttpRequest" };
 const NEEDS_SOCKET = "prefixes, logs, joining rooms and changing refs need a websocket, and this page polls";
 
 let notBefore = 0; // from Retry-After, as performance.now(). It also binds the next connection
@@ -45,7 +47,9 @@ export class Polls {
     if (page.dial) this.planUpgrade();
   }
 
-  handleEvent() {
+  handleEvent({ type }) {
+    // Maintenance often ends long before its Retry-After, so a tab that is shown again tries once.
+    if (type === "visibilitychange" && !document.hidden && notBefore > performance.now() + LONGEST_PAUSE) notBefore = 0;
     this.changedAt = performance.now();
     this.plan(0);
   }
@@ -121,7 +125,7 @@ export class Polls {
     // Service workers ignore no-store, so the URL is unique. fetch() rejects a relative URL on a page with a password.
     const response = await fetch(`${location.origin}${this.url}?dref=${id}`, {
       ...(!isGet && { method: "POST", body: text }),
-      headers: { "DRef-Refresh": "poll", ...(isGet ? { "DRef-Poll": text } : { "Content-Type": "application/json" }) },
+      headers: { ...HEADERS, ...(isGet ? { "DRef-Poll": text } : { "Content-Type": "application/json" }) },
       cache: "no-store",
       redirect: "manual",
       signal: AbortSignal.timeout(TIMEOUT),

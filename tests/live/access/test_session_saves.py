@@ -1,5 +1,6 @@
 """What a background request stores if the project calls `save()` itself, and what it logs about replaced entries."""
 
+import html
 import re
 import secrets
 import time
@@ -121,7 +122,8 @@ def test_new_entries_times_and_polls_are_not_logged(client, install, caplog):
 
 
 def test_block_with_a_url_leaves_the_entry_of_its_page_alone(client, caplog):
-    (url,) = re.findall('"url":"(.*?)"', client.get("/pair/", {"options": 'url="/badge/"'}).text)
+    page = client.get("/pair/", {"options": 'url="/badge/"'}).text
+    (url,) = re.findall('"url":"(.*?)"', html.unescape(page))
     before = stored()
     assert client.get(url, headers=REFRESH).status_code == 200
     assert stored() == before

@@ -1,0 +1,144 @@
+"""Calls a policy's method, and finds out whether its answer could depend on the project's middleware.
+
+A middleware may set a current tenant, without which a manager returns the rows of all tenants. But a pass through the
+middleware costs a thread and a database connection. So a socket first tries the policy outside it, without queries.
+"""
+
+from __future__ import annotations
+
+import copy
+import inspect
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, replace
+from typing import Any, Final, TypeAlias
+
+from asgiref.sync import async_to_sync, sync_to_async
+from django.db import connections
+
+from .sync_calls import in_thread, on_request_thread
+
+
+class _QueryStopped(BaseException):
+    """Not an `Exception`, so that a policy does not handle it as a failure of the database."""
+
+
+@dataclass
+class _Attempt:
+    has_queried: bool = False
+    has_ended: bool = False
+    """A task that the policy has started keeps the attempt in its context."""
+
+
+_attempt: Final[ContextVar[_Attempt | None]] = ContextVar("dref_django.attempt", default=None)
+
+
+@dataclass(frozen=True)
+class Question:
+    """Several calls of `method(user, *arguments)`. Each answer is a result, or the exception that was raised."""
+
+    method: Callable[..., Any]
+    user: Any
+    calls: Sequence[tuple[str, ...]]
+    is_permission: bool = False
+    """Whether any answer other than True denies something."""
+    may_need_middleware: bool = True
+    """False for our own methods, and for names with a watch token, whose view has passed the middleware."""
+
+    @property
+    def is_async(self) -> bool:
+        return inspect.iscoroutinefunction(self.method)
+
+    async def ask(self) -> list[Any]:
+        if self.is_async:
+            return await self._await_each()
+        return await in_thread(self._call_each)
+
+    async def ask_about_copy_of_user(self) -> list[Any]:
+        """What the policy caches on the user without a tenant must not answer a later question."""
+        return await replace(self, user=copy.copy(self.user)).ask()
+
+    def ask_in_view(self) -> list[Any]:
+        if not self.is_async:
+            return self._call_each()
+        with on_request_thread():
+            return async_to_sync(self._await_each)()
+
+    async def try_without_queries(self) -> list[Any] | None:
+        """Returns None if the method starts a query, raises or denies. With a tenant, it might answer differently.
+
+        The query does not run, because the policy could cache its result.
+        """
+        attempt = _Attempt()
+        before = _attempt.set(attempt)
+        try:
+            if self.is_async:
+                await sync_to_async(_add_wrapper)()  # in the thread that runs this task's queries
+            answers = await self.ask()
+        finally:
+            attempt.has_ended = True
+            _attempt.reset(before)
+        if attempt.has_queried or any(isinstance(answer, Exception) for answer in answers):
+            return None
+        if self.is_permission and any(answer is not True for answer in answers):
+            return None
+        return answers
+
+    def _call_each(self) -> list[Any]:
+        if _attempt.get() is not None:
+            _add_wrapper()
+        answers = []
+        with _until_stopped():
+            for arguments in self.calls:
+                try:
+                    answers.append(self.method(self.user, *arguments))
+                except Exception as error:
+                    answers.append(error)
+        return answers
+
+    async def _await_each(self) -> list[Any]:
+        answers = []
+        with _until_stopped():
+            for arguments in self.calls:
+                try:
+                    answers.append(await self.method(self.user, *arguments))
+                except Exception as error:
+                    answers.append(error)
+        return answers
+
+
+Asker: TypeAlias = Callable[[Question], Awaitable[list[Any]]]
+asker: Final[ContextVar[Asker]] = ContextVar("dref_django.asker", default=Question.ask)
+"""How this task asks the policy. A view is inside the middleware already; a connection sets its `Login.ask`."""
+
+
+@contextmanager
+def queries_allowed() -> Iterator[None]:
+    before = _attempt.set(None)
+    try:
+        yield
+    finally:
+        _attempt.reset(before)
+
+
+@contextmanager
+def _until_stopped() -> Iterator[None]:
+    try:
+        yield
+    except* _QueryStopped:  # a TaskGroup raises it in a group
+        pass
+
+
+def _add_wrapper() -> None:
+    for connection in connections.all():
+        if _stop_in_attempt not in connection.execute_wrappers:
+            connection.execute_wrappers.insert(0, _stop_in_attempt)  # `execute_wrapper()` pops the last one
+
+
+def _stop_in_attempt(execute: Callable[..., Any], *args: Any) -> Any:
+    attempt = _attempt.get()
+    if attempt is None or attempt.has_ended:
+        return execute(*args)
+    attempt.has_queried = True
+    raise _QueryStopped

@@ -1,4 +1,4 @@
-"""What the pages share."""
+"""The refs that the demo's pages show."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who is here: everybody with the dashboard open is in one room, over all processes."""
+"""Lists the visitors who have the dashboard open, across all processes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What happens at fixed times, in whichever process of the demo is there."""
+"""The demo's periodic jobs."""
 
 from __future__ import annotations
 

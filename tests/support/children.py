@@ -111,9 +111,11 @@ class Conversation:
 
 
 class Child(Conversation):
-    """Runs `program` on `backend`."""
+    """Runs `program` on `backend`, with the package in `tree`."""
 
-    def __init__(self, program: str, backend: Backend, environment: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self, program: str, backend: Backend, environment: Mapping[str, str] | None = None, tree: Path = ROOT
+    ) -> None:
         kind, params = type(backend), backend.params
         given = {
             "path": f"{kind.__module__}.{kind.__qualname__}",
@@ -122,7 +124,14 @@ class Child(Conversation):
             "options": dict(params.options),
         }
         env = {**os.environ, BACKEND: json.dumps(given), **(environment or {})}
-        super().__init__(Python(PREAMBLE + program, env=env))
+        if tree == ROOT:
+            super().__init__(Python(PREAMBLE + program, env=env))
+            return
+        # A fork would have this checkout's package imported already.
+        env["PYTHONPATH"] = str(ROOT)
+        command = [sys.executable, "-c", PREAMBLE + program]
+        pipe = subprocess.PIPE
+        super().__init__(subprocess.Popen(command, cwd=tree, env=env, stdin=pipe, stdout=pipe, text=True))
 
 
 # --- in the child -------------------------------------------------------------------------------------------------

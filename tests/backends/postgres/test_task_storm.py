@@ -1,4 +1,4 @@
-"""Two processes with 100 tasks each use the same names in opposite order, through cancellations, cuts and a restart."""
+"""Two processes with 150 tasks each use the same names in opposite order, through cancellations, cuts and a restart."""
 
 import itertools
 from contextlib import ExitStack
@@ -10,7 +10,8 @@ from dref_django.backends.base import Params
 from dref_django.backends.postgres import PostgresBackend
 from example_project.servers.pgbouncer import PgBouncer
 from tests.faults.labs import PostgresLab
-from tests.support.children import Child
+from tests.releases.stores import unpack
+from tests.support.children import ROOT, Child
 from tests.support.effort import repeats
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
@@ -20,11 +21,15 @@ from tests.support.servers import PostgresServer
 pytestmark = pytest.mark.trial
 
 TASKS = 100
+LOCK_TASKS = 50
+RELEASE_0_5 = "628449ce"
 SITE = f"""
 import asyncio, contextlib, random, time
+import dref_django
 
-direction = int(next(orders()))
-dice = random.Random(direction)
+say("package", dref_django.__path__[0])
+direction, seed = map(int, next(orders()).split())
+dice = random.Random(2 * seed + direction)
 sums = [[] for _ in range({TASKS})]
 doubtful = [0] * {TASKS}
 holds, calls = [], dict()
@@ -46,25 +51,39 @@ async def count_with_lock(number):
         ended = time.monotonic()
     holds.append((number, held.token, began, ended))
 
+async def hold_any_lock(_):
+    # The names are mostly free, so that statements are shared. Both processes move on to new ones as they work.
+    number = {TASKS} + len(holds) // 10 + dice.randrange(2 * {TASKS})
+    async with lock(f"l{{number}}", ttl={FOR_EVER}) as held:
+        began = time.monotonic()
+        await asyncio.sleep(dice.random() / 200)
+        ended = time.monotonic()
+    holds.append((number, held.token, began, ended))
+
 async def work(number, stop):
     operation = count if number % 10 else count_with_lock
+    if number >= {TASKS}:
+        operation = hold_any_lock
     while not stop.is_set():
         calls[number] = asyncio.create_task(operation(number))
         with contextlib.suppress(asyncio.CancelledError, Unavailable, OutcomeUnknown, LockLost, LockTimeout):
             await calls[number]
 
+def successes():
+    return sum(map(len, sums)) + len(holds)
+
 async def cancel_some():
     # Paced by the calls that succeed, so that a slow machine sees the same mix.
-    for _ in range({repeats(250)} // 10):
-        goal = sum(map(len, sums)) + 15
-        while sum(map(len, sums)) < goal:
+    for _ in range({repeats(17)}):
+        goal = successes() + 15
+        while successes() < goal:
             await asyncio.sleep(dice.random() / 200)
-        for number in dice.sample(range({TASKS}), 10):
+        for number in dice.sample(range({TASKS + LOCK_TASKS}), 15):
             calls[number].cancel()
 
 async def main():
     stop = asyncio.Event()
-    workers = [asyncio.create_task(work(number, stop)) for number in range({TASKS})[::direction]]
+    workers = [asyncio.create_task(work(number, stop)) for number in range({TASKS + LOCK_TASKS})[::direction]]
     while await asyncio.to_thread(next, orders()) == "go on":
         await cancel_some()
         say("cancelled")
@@ -94,8 +113,8 @@ def query(server, sql, *params):
         return connection.execute(sql, params).fetchall()
 
 
-@pytest.mark.parametrize("way", ["direct", "pgbouncer"])
-def test_no_wrong_sum_deadlock_second_holder_or_leaked_lease(server, way, monkeypatch):
+@pytest.mark.parametrize("way", ["direct", "pgbouncer", "beside-0.5.0"])
+def test_no_wrong_sum_deadlock_second_holder_or_leaked_lease(server, way, monkeypatch, tmp_path, pytestconfig):
     with ExitStack() as stack:
         port = server.port
         if way == "pgbouncer":
@@ -103,9 +122,13 @@ def test_no_wrong_sum_deadlock_second_holder_or_leaked_lease(server, way, monkey
         proxy = stack.enter_context(TcpProxy("127.0.0.1", port))
         monkeypatch.setenv("DREF_TEST_POSTGRES_URL", proxy.through(server.url))
         backend = PostgresBackend(Params(key_prefix=way, timeout=PATIENCE, options={"DATABASE_ALIAS": "postgres"}))
-        sites = [stack.enter_context(Child(SITE, backend)) for _ in range(2)]
-        sites[0].tell("1")
-        sites[1].tell("-1")
+        trees = [ROOT, ROOT]
+        if way == "beside-0.5.0":
+            trees[1] = unpack(RELEASE_0_5, "package", tmp_path)
+        sites = [stack.enter_context(Child(SITE, backend, tree=tree)) for tree in trees]
+        for site, tree, direction in zip(sites, trees, (1, -1), strict=True):
+            assert site.hears("package") == [str(tree / "dref_django")]
+            site.tell(f"{direction} {pytestconfig.getoption('randomly_seed')}")
 
         def ask(order, answer):
             for site in sites:
@@ -125,6 +148,8 @@ def test_no_wrong_sum_deadlock_second_holder_or_leaked_lease(server, way, monkey
         assert len(set(acknowledged)) == len(acknowledged)
         assert 0 <= stored.get(f"n{number}", 0) - len(acknowledged) <= doubtful[0][number] + doubtful[1][number]
     assert holds[0] + holds[1]
-    for (name, _, _, ended), (next_name, _, began, _) in itertools.pairwise(sorted(holds[0] + holds[1])):
-        assert name != next_name or ended < began
+    for (name, token, _, ended), (next_name, next_token, began, _) in itertools.pairwise(sorted(holds[0] + holds[1])):
+        assert name != next_name or (token < next_token and ended < began)
+    # The leases of one statement begin in the same microsecond, which is also their token.
+    assert len({token for _, token, _, _ in holds[0]}) < len(holds[0])
     assert query(server, "SELECT sum(deadlocks) FROM pg_stat_database") == [(0,)]

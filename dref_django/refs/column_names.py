@@ -11,7 +11,10 @@ from .declared import known_ref
 
 PREFIX: Final = "dref.column:"
 NAME: Final = re.compile(
-    r"(?:(?P<alias>[\w%~-]*)(?:@(?P<schema>[\w%~-]+))?/)?(?P<label>\w+\.\w+)\.(?P<pk>.*)\.(?P<column>\w+)", re.DOTALL
+    # The groups are atomic, because anybody may send thousands of long names that almost match.
+    r"(?:(?P<alias>(?>[\w%~-]*))(?:@(?P<schema>(?>[\w%~-]+)))?/)?"
+    r"(?P<label>(?>\w+)\.(?>\w+))\.(?>(?P<pk>.*)\.)(?P<column>(?>\w+))",
+    re.DOTALL,
 )
 """What follows the prefix, such as "shop.ticket.7.status"."""
 

@@ -102,12 +102,20 @@ class Binding {
       }
     } else if (attribute === "style") {
       element.style.cssText = text ?? ""; // a Content-Security-Policy may block setAttribute()
-    } else if (text === null) {
-      element.removeAttribute(attribute);
     } else {
-      element.setAttribute(attribute, text);
+      setAttribute(element, attribute, text);
     }
   }
+}
+
+/** Once the visitor has used a control, `checked`, `selected` and `value` are only its default. So its state is set too. */
+function setAttribute(element, name, text) {
+  const hasText = name === "value" && element.matches("input:not([type=checkbox], [type=radio], [type=file])");
+  const isUnedited = hasText && element.value === element.defaultValue;
+  if (text === null) element.removeAttribute(name);
+  else element.setAttribute(name, text);
+  if (isUnedited && element.value !== element.defaultValue) element.value = element.defaultValue;
+  if ((name === "checked" || name === "selected") && element.matches("input, option")) element[name] = text !== null;
 }
 
 const classesOf = (text) => text?.match(/\S+/g) ?? [];

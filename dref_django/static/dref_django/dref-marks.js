@@ -6,6 +6,7 @@ const MARK = "data-dref-stale";
 const RULES = `@layer dref {
   [${MARK}] { text-decoration: underline dotted; }
   [${MARK}]:not(:has([aria-modal=true])) { filter: grayscale(1); } /* a filter would put a modal behind its backdrop */
+  [data-dref-held] { outline: 1px dashed gray; outline-offset: -1px; } /* set by dref-block.js */
 }`;
 
 /** `elements()` are those that may need a mark, and `why(element)` is its text. `soon()` brings all up to date. */

@@ -1,0 +1,246 @@
+/* dref-controls.js: finds each form control of a block in the block's new HTML. dref-morph.js loads it. Apache-2.0.
+ *
+ * A control's position does not say which row it is for, and neither does its id: Django repeats `id_text` in each
+ * form, and numbers the forms of a formset. So two controls match only if they have the same *address*, which is
+ * everything that can tell the server the row:
+ *   field    its name and type, and the value of a checkbox or radio button
+ *   ids      its own, and those around it
+ *   target   the attributes on it and around it that say where it is sent
+ *   keys     the hidden fields and the buttons that are sent with it
+ * Controls that share an address are told apart by the content of their rows.
+ */
+
+const BUTTONS = "button, [type=submit], [type=button], [type=reset], [type=image]";
+export const CONTROLS = `input:not([type=hidden], ${BUTTONS}), textarea, select`;
+const INCLUDING = "[hx-include], [data-hx-include]";
+const KEYS = `input[type=hidden], ${BUTTONS}, a:is(${INCLUDING})`;
+const ROWS = "tr, li, article";
+
+const TARGET_ATTRIBUTES = [
+  /^(action|formaction|form)$/,
+  /^(data-)?hx-(get|post|put|patch|delete|action|vals)\b/,
+  /^data-(?!dref-|select2-)(.+-)?(pk|id|key|url)$/,
+  /^(on|@|x-on:)(click|change|input|blur|submit)/,
+];
+const FORM_PREFIX = /^(.+)-\d+-/; // "form-3-" in a formset
+const BOOKKEEPING = /^csrfmiddlewaretoken$|^initial-|-(TOTAL|INITIAL|MIN_NUM|MAX_NUM)_FORMS$/;
+const CSRF_TOKEN = /\b(?![0-9a-f]{64})[a-zA-Z0-9]{64}\b/g; // differs in each response, unlike a hexadecimal digest
+
+/**
+ * Returns a match for each control in the nodes `old`, which are children of `parent`:
+ *   control
+ *   heir         the control in `fresh` that has its address, if any
+ *   candidates   without an heir: the unmatched fresh controls that may be for the same row
+ *   namesake     the fresh control of the same field, if the field occurs once before and after
+ *   isAmbiguous  whether several controls have its address
+ *   isNumbered   whether its name has a form's number, as in a formset
+ *   part         the element that must stay as it is for the control to keep its address; null for the whole block
+ */
+export function match(old, fresh, parent, changes) {
+  const isInForm = Boolean(parent.closest?.("form"));
+  const before = new Rendering(old, isInForm, changes);
+  const after = new Rendering(fresh, isInForm, changes);
+  const ambiguous = new Set([...before.repeatedAddresses(), ...after.repeatedAddresses()]);
+  before.tellApart(ambiguous);
+  after.tellApart(ambiguous);
+
+  const heirs = new Map(after.places.map(({ address, control }) => [address, control]));
+  const taken = new Set(before.places.map(({ address }) => address));
+  const unmatched = after.places.filter(({ address }) => !taken.has(address));
+  return before.places.map((place) => ({
+    control: place.control,
+    heir: heirs.get(place.address),
+    isAmbiguous: place.isAmbiguous,
+    isNumbered: Boolean(place.prefix),
+    // Getters, because these search the whole block, and only the few controls with an entry need them.
+    get candidates() {
+      if (this.heir) return [];
+      return before.similarTo(place, unmatched).map(({ control }) => control);
+    },
+    get namesake() {
+      return before.only(place.field) && after.only(place.field);
+    },
+    get part() {
+      return before.partOf(place);
+    },
+  }));
+}
+
+/** The old or the new content of a block. A "place" is one of its controls, with the parts of its address. */
+class Rendering {
+  constructor(nodes, isInForm, { servedAttributes }) {
+    this.nodes = new Set(nodes);
+    this.isInForm = isInForm;
+    this.servedAttributes = servedAttributes;
+    this.forms = new Set(select(nodes, "form"));
+    this.formsById = groupBy(this.forms, (form) => form.getAttribute("id"));
+    this.keys = new Map(); // by form, by scope, by label: the values. A scope is an element, a form prefix, or `this`.
+    const controls = select(nodes, CONTROLS);
+    if (controls.length) for (const key of select(nodes, KEYS)) this.addKey(key);
+    this.places = controls.map((control) => this.placeOf(control));
+  }
+
+  placeOf(control) {
+    const { name, type } = control;
+    const path = this.pathOf(control);
+    const form = this.formOf(control);
+    const [prefix, formset] = name.match(FORM_PREFIX) ?? [];
+    const isCheckable = type === "checkbox" || type === "radio";
+    const field = JSON.stringify([name.replace(FORM_PREFIX, "$1-"), type, isCheckable && control.value]);
+    const ids = String(path.map((each) => this.served(each, "id")).filter((id) => id && !isDerived(id, control)));
+    const target = JSON.stringify([...new Set([...path, form ?? control])].flatMap((each) => this.targetOf(each)));
+    const keys = JSON.stringify(this.nearestKeys(form, [prefix, ...path, this]));
+    const address = [prefix, field, ids, target, keys].join("\n");
+    // In a formset without hidden keys, the address is only a position.
+    const isFormset = prefix && document.getElementsByName(`${formset}-TOTAL_FORMS`).length > 0;
+    const isAmbiguous = Boolean(isFormset) && !this.keys.get(form)?.has(prefix);
+    return { control, path, form, prefix, field, ids, target, keys, address, isAmbiguous };
+  }
+
+  /** The element and its ancestors in the block, from the inside. */
+  pathOf(element) {
+    return this.nodes.has(element) ? [element] : [element, ...this.pathOf(element.parentNode)];
+  }
+
+  /** Null for a form around the block, which the response of a `url=` need not have. */
+  formOf(element) {
+    if (element.hasAttribute("form")) return this.formsById.get(element.getAttribute("form"))?.[0] ?? null;
+    const form = element.form ?? element.closest("form");
+    return this.forms.has(form) ? form : null;
+  }
+
+  /** An attribute as the server has rendered it, even if a script has changed it since. */
+  served(element, name) {
+    const served = this.servedAttributes.get(element);
+    return served?.has(name) ? served.get(name) : element.getAttribute(name);
+  }
+
+  /** The attributes that say where an element sends its values, as [name, value]. */
+  targetOf(element) {
+    const names = element.getAttributeNames().filter((name) => TARGET_ATTRIBUTES.some((each) => each.test(name)));
+    const pairs = names.sort().map((name) => [name, this.served(element, name)?.replace(CSRF_TOKEN, "")]);
+    return pairs.filter(([, value]) => value);
+  }
+
+  // --- keys ---
+
+  addKey(key) {
+    const name = key.getAttribute("name") ?? "";
+    if (BOOKKEEPING.test(name)) return;
+    const pairs = this.targetOf(key);
+    if (name) pairs.push([name.replace(/\d+/g, ""), `${name}=${this.served(key, "value") ?? ""}`]);
+    const ofForm = setDefault(this.keys, this.formOf(key), new Map());
+    for (const scope of this.scopesOf(key)) {
+      for (const [label, value] of pairs) setDefault(setDefault(ofForm, scope, new Map()), label, []).push(value);
+    }
+  }
+
+  /** Where the controls are with which a key may be sent. */
+  scopesOf(key) {
+    const prefix = key.name?.match(FORM_PREFIX)?.[0];
+    if (prefix) return [prefix]; // wherever it stands: the admin puts these in front of its table
+    const path = this.pathOf(key);
+    const hasForm = this.isInForm || this.formOf(key) || key.hasAttribute("form");
+    const isSubmitted = hasForm && key.matches("[name], [formaction]");
+    const row = path.findIndex((each) => each.matches(ROWS));
+    if (row >= 0 && !isSubmitted) return path.slice(0, row + 1);
+    return hasForm || key.matches(`[type=hidden], ${INCLUDING}`) ? [...path, this] : [];
+  }
+
+  /** If rows share a form, each may have a field "pk". So of the keys with one label, only the nearest count. */
+  nearestKeys(form, scopes) {
+    const nearest = new Map();
+    for (const scope of scopes) {
+      for (const [label, values] of this.keys.get(form)?.get(scope) ?? []) setDefault(nearest, label, values);
+    }
+    return [...nearest].sort();
+  }
+
+  // --- controls that share an address ---
+
+  repeatedAddresses() {
+    const groups = groupBy(this.places, ({ address }) => address);
+    return [...groups.keys()].filter((address) => groups.get(address).length > 1);
+  }
+
+  /** Makes the addresses unique. Position counts only among controls whose rows look the same, while none comes or goes. */
+  tellApart(ambiguous) {
+    const places = this.places.filter((place) => place.isAmbiguous || ambiguous.has(place.address));
+    for (const namesakes of groupBy(places, ({ field }) => field).values()) {
+      const inside = groupBy(namesakes.flatMap(({ path }) => path), (element) => element);
+      for (const place of namesakes) {
+        const widest = place.path.findLast((each) => inside.get(each).length === 1);
+        const row = place.path.find((each) => each.matches(ROWS)) ?? widest;
+        const hasOwnId = row.matches(ROWS) && row.id && !place.prefix; // in a formset, it may be a position
+        if (!hasOwnId) place.address += this.contentAround(row);
+        place.isAmbiguous = true;
+      }
+    }
+    for (const twins of groupBy(places, ({ address }) => address).values()) {
+      for (const [at, place] of twins.entries()) place.address += `\n${at} of ${twins.length}`;
+    }
+  }
+
+  /** The content of the nearest element that has any. */
+  contentAround(element) {
+    for (const each of this.pathOf(element)) {
+      const content = contentOf(each);
+      if (content) return content;
+    }
+    return (this.content ??= [...this.nodes].map(contentOf).join(""));
+  }
+
+  // --- controls without an heir ---
+
+  only(field) {
+    const places = this.places.filter((each) => each.field === field);
+    return places.length === 1 ? places[0].control : undefined;
+  }
+
+  /** The `others` that differ from a place only in their keys, or only in ids that are not needed to tell its row. */
+  similarTo(place, others) {
+    const isAlike = (other) => other.field === place.field && other.target === place.target;
+    const namesakes = this.places.filter(({ control }) => control.name === place.control.name);
+    const twins = namesakes.filter((each) => isAlike(each) && each.keys === place.keys);
+    const needsIds = namesakes.length === 1 || twins.length > 1;
+    return others.filter(isAlike).filter(({ ids, keys }) => ids === place.ids || (!needsIds && keys === place.keys));
+  }
+
+  partOf({ control, path, form, isAmbiguous }) {
+    if (isAmbiguous || (control.form && !path.includes(form))) return null;
+    const row = path.slice(path.indexOf(form) + 1).find((each) => each.matches(ROWS));
+    const hasKeysAround = !form && this.keys.get(null)?.has(this);
+    if (hasKeysAround) return null;
+    return path.findLast((each) => each === form || each === row || this.targetOf(each).length) ?? control;
+  }
+}
+
+/** Whether Django has made the id from the control's name. That of a choice ends in its position. */
+function isDerived(id, control) {
+  const isChoice = control.matches("[type=checkbox][value], [type=radio]");
+  return id === `id_${control.name}` || (isChoice && id.startsWith(`id_${control.name}_`)) || id === `div_id_${control.name}`;
+}
+
+/** The text, links and images by which a visitor recognizes a row. */
+function contentOf(node) {
+  if (node.nodeType === Node.TEXT_NODE) return node.data.trim();
+  if (node.nodeType !== Node.ELEMENT_NODE || node.matches("select, textarea, script, noscript, dref-value")) return "";
+  return [node.getAttribute("href"), node.getAttribute("src"), ...[...node.childNodes].map(contentOf)].join("");
+}
+
+function select(nodes, selector) {
+  const roots = nodes.filter((node) => node.nodeType === Node.ELEMENT_NODE);
+  return roots.flatMap((root) => [...(root.matches(selector) ? [root] : []), ...root.querySelectorAll(selector)]);
+}
+
+function setDefault(map, key, value) {
+  if (!map.has(key)) map.set(key, value);
+  return map.get(key);
+}
+
+/** Map.groupBy() needs Safari 17.4. */
+function groupBy(items, keyOf) {
+  const groups = new Map();
+  for (const item of items) setDefault(groups, keyOf(item), []).push(item);
+  return groups;
+}

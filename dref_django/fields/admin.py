@@ -1,16 +1,25 @@
-"""`DRefAdminMixin`: lists of the admin that read their refs in one round trip."""
+"""`DRefAdminMixin`: makes ref fields look like columns in the admin."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cache, partial
-from typing import TYPE_CHECKING, Any
+from contextlib import suppress
+from datetime import datetime
+from functools import cache, partial, wraps
+from typing import TYPE_CHECKING, Any, Final
 
 from django.contrib import admin
+from django.core.validators import EMPTY_VALUES
 from django.db import models
 from django.http import HttpRequest
+from django.utils import timezone
+from django.utils.formats import localize
+from django.utils.safestring import mark_safe
+from django.utils.translation import gettext as _
 
-from .definitions import DRefField, DRefFlagField
+from dref_django.exceptions import Unavailable
+
+from .definitions import DRefField
 from .forms import RefFormField
 from .querysets import prefetch_refs
 from .registry import ref_fields
@@ -23,12 +32,17 @@ if TYPE_CHECKING:
 else:
     _Admin = object
 
+UNREADABLE: Final = "_dref_unreadable"
+"""An attribute of the rows of a list whose values could not be read, so that each cell does not wait again."""
+
 
 class _RefColumns(_Admin):
-    """`class ArticleAdmin(DRefAdminMixin, admin.ModelAdmin)`, for ref fields in `list_display`.
+    """Makes ref fields look like normal fields in a `ModelAdmin` or an inline.
 
-    They cost one round trip per page, look as Django's own fields do, and offer sorting only where they have a column.
-    In forms they get the widgets that the admin's theme has for columns.
+    Put it first among the base classes, as in `class ArticleAdmin(DRefAdminMixin, admin.ModelAdmin)`.
+
+    The ref fields in `list_display` are read in one round trip per page, and mirrored ones can be sorted. In forms,
+    ref fields get the widgets of the admin's theme, and read-only ones show a choice's label or a flag's icon.
     """
 
     def get_list_display(self, request: HttpRequest) -> Any:
@@ -44,6 +58,45 @@ class _RefColumns(_Admin):
         without_column = {field.name for field in ref_fields(self.model) if field.columns is None}
         return [item for item in super().get_sortable_by(request) if item not in without_column]
 
+    def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> Any:
+        """Adds the functions that `get_fieldsets` puts in place of read-only ref fields."""
+        names = super().get_readonly_fields(request, obj)
+        functions = self._read_only_functions(request, obj).values()
+        if not functions:
+            return names
+        return [*names, *functions] if isinstance(names, list) else (*names, *functions)
+
+    def get_fields(self, request: HttpRequest, obj: Any = None) -> Any:
+        """Django appends all read-only fields, which would show those ref fields twice."""
+        fields = super().get_fields(request, obj)
+        names = [item for item in fields if not hasattr(item, "ref_field")]
+        return fields if len(names) == len(fields) else names
+
+    def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:
+        fieldsets = super().get_fieldsets(request, obj)
+        functions = self._read_only_functions(request, obj)
+        if not functions:
+            return fieldsets
+
+        def replaced(item: Any) -> Any:
+            if isinstance(item, list | tuple):
+                return [replaced(each) for each in item if not hasattr(each, "ref_field")]
+            return functions.get(item, item)
+
+        return [(title, {**options, "fields": replaced(options["fields"])}) for title, options in fieldsets]
+
+    def _read_only_functions(self, request: HttpRequest, obj: Any) -> dict[str, Any]:
+        """Returns nothing if the project overrides a method in which it may expect only names."""
+        overriders = [base for base in type(self).__mro__ if _overrides_readonly_fields(base)]
+        if overriders or type(self).get_fieldsets is not _RefColumns.get_fieldsets:
+            return {}
+        # An inline is left out, because a user who may not change its rows may still add some.
+        is_change_form = obj is not None and isinstance(self, admin.ModelAdmin) and hasattr(request, "user")
+        may_only_view = is_change_form and not self.has_change_permission(request, obj)
+        fields = [field for field in ref_fields(self.model) if may_only_view or field.name in self.readonly_fields]
+        empty = mark_safe(getattr(self, "empty_value_display", self.admin_site.empty_value_display))  # noqa: S308
+        return {field.name: _read_only(field, empty) for field in fields}
+
     def formfield_for_dbfield(self, db_field: Any, request: HttpRequest, **kwargs: Any) -> Any:
         field = super().formfield_for_dbfield(db_field, request, **kwargs)
         if isinstance(field, RefFormField) and "widget" not in kwargs:
@@ -55,25 +108,62 @@ class _RefColumns(_Admin):
         listed = {getattr(item, "__name__", item) for item in changes.list_display}
         if shown := [field.name for field in ref_fields(self.model) if field.name in listed]:
             rows: models.QuerySet[Any] | list[Any] = changes.result_list
-            prefetch_refs(rows, *shown)
+            try:
+                prefetch_refs(rows, *shown)
+            except Unavailable:
+                for row in rows:
+                    setattr(row, UNREADABLE, True)
         return changes
+
+
+def _overrides_readonly_fields(base: type) -> bool:
+    known = (None, _RefColumns.get_readonly_fields, admin.ModelAdmin.get_readonly_fields)
+    return vars(base).get("get_readonly_fields") not in known
 
 
 @cache
 def _column(field: DRefField[Any]) -> Callable[[models.Model], Any]:
     """Returns a function for `list_display`. Given the field itself, the admin would compare its ref with values."""
 
+    has_icon = field.value_type is bool and field.choices is None
+
     def show(row: models.Model) -> Any:
-        value = field.value_from_object(row)
-        return value if field.choices is None else dict(field.flatchoices).get(value, value)
+        ref = getattr(row, field.name)
+        if ref.is_loaded or not hasattr(row, UNREADABLE):
+            with suppress(Unavailable):
+                value = field.value_from_object(row)
+                return value if field.choices is None else dict(field.flatchoices).get(value, value)
+        return None if has_icon else _("(unavailable)")
 
     show.__name__ = field.name
     options = {
         "short_description": field.verbose_name,
-        "boolean": isinstance(field, DRefFlagField),
+        "boolean": has_icon,
         "admin_order_field": None if field.columns is None else field.name,
     }
     vars(show).update(options)
+    return show
+
+
+@cache
+def _read_only(field: DRefField[Any], empty: str) -> Callable[[models.Model], Any]:
+    """Returns a function for `readonly_fields`. Unlike a list, a form does not format what a function returns."""
+    column: Any = _column(field)
+
+    @wraps(column)
+    def show(row: models.Model) -> Any:
+        value = column(row)
+        if column.boolean:
+            return value
+        if value in EMPTY_VALUES:
+            return empty
+        if isinstance(value, list | tuple):
+            return ", ".join(map(str, value))
+        if isinstance(value, datetime) and timezone.is_aware(value):
+            value = timezone.localtime(value)
+        return localize(value)
+
+    vars(show)["ref_field"] = field
     return show
 
 

@@ -1,0 +1,122 @@
+"""What rows do while their backend is down."""
+
+from contextlib import suppress
+
+import pytest
+from asgiref.sync import async_to_sync
+from django.contrib import admin
+from django.template import Context, Template
+from django.urls import path
+from rest_framework import serializers
+
+from dref_django import Unavailable
+from dref_django.fields.admin import DRefAdminMixin
+from dref_django.streams import downtime
+from dref_django.streams.hub import get_hub
+from tests.fields.shop.models import Article
+from tests.support.kinds import installed, make
+from tests.support.patience import FOR_EVER, PATIENCE
+from tests.support.processes import wait_until
+from tests.support.servers import RedisServer
+
+pytestmark = [pytest.mark.django_db, pytest.mark.urls(__name__)]
+KNOWN = "has not responded for"
+site = admin.AdminSite()
+
+
+@admin.register(Article, site=site)
+class ArticleAdmin(DRefAdminMixin, admin.ModelAdmin):
+    list_display = ("title", "views", "featured")
+
+
+class ArticleSerializer(serializers.ModelSerializer):
+    class Meta:
+        model = Article
+        fields = ("title", "views")
+
+
+urlpatterns = [path("admin/", site.urls)]
+
+
+@pytest.fixture
+def server(request):
+    """It has the values of two rows, and is stopped."""
+    with RedisServer() as server:
+        with installed(make("redis", request, options={"URL": server.url})) as backend:
+            Article.objects.bulk_create(Article(title="Mug", views=n, score=n, hot=True) for n in (5, 6))
+        server.key_prefix = backend.params.key_prefix
+        server.stop()
+        yield server
+
+
+def new_worker(request, server, timeout):
+    return installed(make("redis", request, options={"URL": server.url}, prefix=server.key_prefix, timeout=timeout))
+
+
+def serialized():
+    return [row["views"] for row in ArticleSerializer(Article.objects.order_by("pk"), many=True).data]
+
+
+def give_up(backend):
+    """What a page does after its first second."""
+    get_hub(backend).give_up(Article.objects.first().views.name, Unavailable("down"))
+
+
+def test_only_the_first_read_waits(request, server):
+    with new_worker(request, server, timeout=0.1):
+        with pytest.raises(Unavailable) as first:
+            serialized()
+        assert KNOWN not in str(first.value)
+        ref = Article.objects.first().views
+        for read in (serialized, lambda: ref.loaded, async_to_sync(ref.aloaded), Article.objects.with_refs().first):
+            with pytest.raises(Unavailable, match=KNOWN):
+                read()
+
+
+def test_read_waits_through_a_failover_that_a_page_has_given_up_on(request, server, monkeypatch):
+    with new_worker(request, server, timeout=PATIENCE) as backend:
+        give_up(backend)
+        execute = backend.execute
+
+        def execute_after_failover(*arguments, **options):
+            monkeypatch.undo()
+            server.start()
+            return execute(*arguments, **options)
+
+        monkeypatch.setattr(backend, "execute", execute_after_failover)
+        assert serialized() == [5, 6]
+
+
+def test_outage_that_a_page_has_noticed_becomes_known_and_ends(request, server, monkeypatch):
+    def has_recovered():
+        with suppress(Unavailable):
+            return serialized() == [5, 6]
+
+    with new_worker(request, server, timeout=PATIENCE) as backend:
+        give_up(backend)
+        later = downtime.clock() + FOR_EVER
+        monkeypatch.setattr(downtime, "clock", lambda: later)
+        with pytest.raises(Unavailable, match=KNOWN):
+            serialized()
+        server.start()
+        wait_until(has_recovered, "the values", PATIENCE)
+
+
+def test_admin_list_marks_what_it_cannot_read(request, server, admin_client):
+    with new_worker(request, server, timeout=0.1):
+        page = admin_client.get("/admin/shop/article/").text
+    assert page.count('<td class="field-views">(unavailable)</td>') == page.count("icon-unknown.svg") == 2
+
+
+def test_page_prefers_the_mirrored_column_to_the_default(request, server, django_assert_num_queries):
+    def shown(rows):
+        text = "{% for row in rows %}{{ row.score }}/{{ row.hot }}/{{ row.views }} {% endfor %}"
+        return Template(text).render(Context({"rows": rows})).split()
+
+    rows = Article.objects.order_by("pk")
+    with new_worker(request, server, timeout=0.1):
+        assert shown(rows.all()) == ["5/True/0", "6/True/0"]
+        assert shown([rows.first()]) == ["5/True/0"]
+        assert ">5<" in Template("{% load dref %}{% dref row.score %}").render(Context({"row": rows.first()}))
+        with django_assert_num_queries(1):
+            assert shown(rows.only("title")) == ["1/False/0"] * 2

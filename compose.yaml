@@ -5,7 +5,6 @@
 # `docker compose ps` shows at which ports of this machine they are, from 8000 on. See docs/operations/raft.md.
 
 x-example: &example
-  image: dref-example
   build: .
 
 services:
@@ -15,6 +14,8 @@ services:
     command: ["python", "-m", "django", "migrate", "--verbosity", "0"]
     environment:
       DREF_DEMO_DIR: /data/database
+      # Creates admin, owner and other staff with the password "demo". Keep the ports below on 127.0.0.1.
+      DREF_DEMO_USERS: "yes"
     volumes:
       - database:/data/database
 

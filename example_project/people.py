@@ -1,7 +1,6 @@
 """Sets up the database of a demo: its tables, and staff whose password everybody knows.
 
-Only `example_project.demo` runs this. Its database is new, its servers listen on 127.0.0.1, and all of it goes when the
-demo ends. No migration and no other command makes these users.
+Only `example_project.demo` and compose.yaml create these users. Both serve on 127.0.0.1 alone.
 """
 
 from __future__ import annotations
@@ -18,23 +17,28 @@ OWNER: Final = "owner"
 PASSWORD: Final = "demo"
 
 
-def main() -> None:
-    import django
-
-    django.setup()
+def create() -> None:
+    """Creates the users that are missing. An existing user keeps its password and permissions."""
     from django.contrib.auth.hashers import make_password
     from django.contrib.auth.models import Permission, User
+
+    staff = {"password": make_password(PASSWORD), "is_staff": True}
+    User.objects.get_or_create(username=SUPERUSER, defaults={**staff, "is_superuser": True})
+    permissions = Permission.objects.filter(content_type__app_label="dref_django")
+    codenames = {name: [right] for name, right in RIGHTS.items()} | {OWNER: ["change_setting", "change_flag"]}
+    for name, granted in codenames.items():
+        user, is_new = User.objects.get_or_create(username=name, defaults=staff)
+        if is_new:
+            user.user_permissions.set([permissions.get(codename=codename) for codename in granted])
+
+
+def main() -> None:
+    import django
     from django.core.management import call_command
 
+    django.setup()
     call_command("migrate", verbosity=0)
-    staff = {"password": make_password(PASSWORD), "is_staff": True}
-    User.objects.create(username=SUPERUSER, is_superuser=True, **staff)
-    for name, right in RIGHTS.items():
-        permission = Permission.objects.get(content_type__app_label="dref_django", codename=right)
-        User.objects.create(username=name, **staff).user_permissions.add(permission)
-    rights = Permission.objects.filter(content_type__app_label="dref_django")
-    owner = User.objects.create(username=OWNER, **staff)
-    owner.user_permissions.add(rights.get(codename="change_setting"), rights.get(codename="change_flag"))
+    create()
 
 
 if __name__ == "__main__":

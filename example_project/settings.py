@@ -4,6 +4,7 @@
 - `DREF_DEMO_URL`: where that server is;
 - `DREF_DEMO_PORTS`: where the demo's processes listen, "8000,8001";
 - `DREF_DEMO_PORT`: where this one does, its name on the pages; without it that is the host's (in a container its id);
+- `DREF_DEMO_USERS`: if "yes", `migrate` creates the users of `people.py`;
 - `DREF_DEMO_DIR`: the directory of the SQLite database (users and sessions, except on postgres).
 """
 
@@ -23,6 +24,7 @@ URL = os.environ.get("DREF_DEMO_URL", "")
 PORTS = [port for port in os.environ.get("DREF_DEMO_PORTS", "").split(",") if port]
 NAME = os.environ.get("DREF_DEMO_PORT") or socket.gethostname()
 DIRECTORY = Path(os.environ.get("DREF_DEMO_DIR", tempfile.gettempdir()))
+CREATE_DEMO_USERS = os.environ.get("DREF_DEMO_USERS") == "yes"
 
 # The processes of one demo share it; the next demo has another.
 SECRET_KEY = os.environ.get("DREF_DEMO_SECRET") or secrets.token_urlsafe(32)

@@ -95,3 +95,19 @@ def test_folder_that_a_worker_cannot_use_is_named_with_the_remedy(project: Path)
     directory.mkdir(mode=0o500)
     said = as_worker(f"try:\n HostLock.take(Path({str(directory)!r}))\nexcept PermissionError as error:\n print(error)")
     assert f"chown -R USER {directory}" in said
+
+
+def test_folder_that_a_worker_cannot_create_is_not_to_be_chowned(project: Path) -> None:
+    (project / "code").mkdir(mode=0o555)
+    directory = project / "code" / "dref-data"
+    said = as_worker(f"try:\n HostLock.take(Path({str(directory)!r}))\nexcept PermissionError as error:\n print(error)")
+    assert f"Create {directory} for the workers' user" in said
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can make a folder for another user")
+def test_second_user_is_told_to_run_as_the_owner(project: Path) -> None:
+    directory = project / "dref-data"
+    directory.mkdir(mode=0o700)
+    os.chown(directory, WORKER - 1, -1)
+    said = as_worker(f"try:\n HostLock.take(Path({str(directory)!r}))\nexcept PermissionError as error:\n print(error)")
+    assert f"Run this as its owner, user {WORKER - 1}." in said

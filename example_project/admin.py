@@ -1,4 +1,4 @@
-"""The articles in Django's admin: counts that move by themselves, rows sorted by the mirrored score.
+"""The demo's admin: a live list of orders, and articles with live counts that are sorted by their mirrored score.
 
 The pages of refs, locks and elections need no line here: they come with `dref_django` in INSTALLED_APPS.
 """
@@ -16,9 +16,10 @@ from django.http import HttpRequest
 from django.utils.safestring import SafeString
 
 from dref_django import DRefError
+from dref_django.admin import LiveListMixin
 from dref_django.templatetags.dref import dref
 
-from .models import Article
+from .models import Article, Order
 from .work import proofread
 
 logger = logging.getLogger(__name__)
@@ -26,8 +27,26 @@ logger = logging.getLogger(__name__)
 if TYPE_CHECKING:
     ArticleBase = admin.ModelAdmin[Article]
     EntryBase = admin.ModelAdmin[LogEntry]
+    OrderBase = admin.ModelAdmin[Order]
 else:
-    ArticleBase = EntryBase = admin.ModelAdmin
+    ArticleBase = EntryBase = OrderBase = admin.ModelAdmin
+
+
+@admin.register(Order)
+class OrderAdmin(LiveListMixin, OrderBase):
+    """Keep this list open while you place orders in the shop."""
+
+    list_display = ("__str__", "placed", "customer", "item", "total", "status")
+    list_filter = ("status",)
+    list_per_page = 10
+    ordering = ("-placed", "-pk")
+    search_fields = ("customer", "item")
+    actions = ("ship",)
+
+    @admin.action(description="Ship selected orders", permissions=["change"])
+    def ship(self, request: HttpRequest, orders: QuerySet[Order]) -> None:
+        count = orders.update(status=Order.Status.SHIPPED)
+        messages.success(request, f"Orders shipped: {count}.")
 
 
 @admin.register(Article)

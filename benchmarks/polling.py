@@ -45,11 +45,18 @@ HEAD: Final = (
 class Site:
     """One server process, which serves only one kind of page, so that all its processor time is theirs."""
 
-    def __init__(self, server: str, middleware: str, servers: harness.Servers, stack: ExitStack) -> None:
+    def __init__(
+        self,
+        server: str,
+        middleware: str,
+        servers: harness.Servers,
+        stack: ExitStack,
+        module: str = polling_site.__name__,
+    ) -> None:
         listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         self.port = listener.getsockname()[1]
         number = listener.fileno()
-        factory = f"{polling_site.__name__}:application"
+        factory = f"{module}:application"
         arguments = {
             "gunicorn": ["--bind", f"fd://{number}", "--no-control-socket", f"{factory}()"],
             "uvicorn": ["--fd", str(number), "--lifespan", "off", "--factory", factory],

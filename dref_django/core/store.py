@@ -189,7 +189,13 @@ class Store:
 
     def extend_leases(self, before: int, now: int) -> None:
         """Extends all leases after an outage that began at `before`; see `Lease.extended`."""
-        self._leases = {name: lease.extended(before, now) for name, lease in self._leases.items()}
+        for name, lease in self._leases.items():
+            if lease.queue or lease.deadline > before:  # most are released, and only wait for garbage collection
+                self._leases[name] = lease.extended(before, now)
+
+    def leases_in_use(self, now: int) -> list[Lease]:
+        """The leases that have a holder or a queue."""
+        return [lease for lease in self._leases.values() if lease.queue or (lease.owner and lease.deadline > now)]
 
     def unrenewed(self, since: int, now: int) -> list[Lease]:
         """See `Lease.is_unrenewed`."""

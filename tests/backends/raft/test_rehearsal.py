@@ -16,6 +16,7 @@ from dref_django.backends.raft.client.caller import Caller, PendingBatch
 from dref_django.backends.raft.core.leader import LeaderRole
 from dref_django.backends.raft.encoding import decode_commands
 from dref_django.backends.raft.node import relay
+from dref_django.backends.raft.node.downtime import Downtime
 from dref_django.backends.raft.node.sessions import ClientSession
 from dref_django.backends.raft.node.state_machine import CannotApply, StateMachine
 from dref_django.backends.raft.node.versions import Versions
@@ -23,7 +24,7 @@ from dref_django.core.store import Store
 from tests.support.effort import IN_CI
 
 from .rehearsal.run import rehearse, rehearse_deploy
-from .rehearsal.stage import FAULTS, Stage
+from .rehearsal.stage import FAULTS, TAKEOVERS, Stage
 
 # Minutes of computing on a busy machine, and never a wait.
 pytestmark = [pytest.mark.trial, pytest.mark.timeout(1200)]
@@ -93,6 +94,11 @@ def test_nothing_is_lost_while_two_releases_run_side_by_side() -> None:
         except Exception as error:
             raise AssertionError(f"python -m tests.backends.raft.rehearsal --deploy --seed {seed}") from error
     assert not lacking()
+
+
+@pytest.mark.parametrize("seed", SEEDS[:3])
+def test_single_node_keeps_its_promises_while_clocks_step_both_ways(seed: int) -> None:
+    assert rehearse(seed, TAKEOVERS, sizes=(1,))["renewals"] > 20
 
 
 def test_a_seed_replays_its_run() -> None:
@@ -168,6 +174,17 @@ def test_the_checks_catch_that(mistake: Callable[[], AbstractContextManager[Any]
 def test_the_checks_catch_in_a_deploy_that(mistake: Callable[[], AbstractContextManager[Any]]) -> None:
     with mistake():
         assert any(is_caught(seed, rehearse_deploy) for seed in range(CAUGHT_WITHIN))
+
+
+def test_the_checks_catch_downtime_that_is_counted_by_the_wall_clock() -> None:
+    measure = Downtime.measure
+
+    def by_the_wall_clock(self: Downtime, machine: StateMachine, wall: int) -> int:
+        return max(measure(self, machine, wall) or machine.now, wall)
+
+    play = partial(rehearse, faults=TAKEOVERS, sizes=(1,))
+    with patch.object(Downtime, "measure", by_the_wall_clock):
+        assert any(is_caught(seed, play) for seed in range(CAUGHT_WITHIN))
 
 
 def is_caught(seed: int, play: Callable[[int], object] = rehearse) -> bool:

@@ -29,6 +29,7 @@ from dref_django.backends.raft.feeds import Notifier
 from dref_django.backends.raft.requests import Answer, Answered, BatchRequest, ignore
 
 from .clock import TOLERANCE, ClockEstimate, LeaderClock, WallClocks
+from .downtime import NOTE, Downtime
 from .inherited_leases import first_entries
 from .proposals import Proposal, entry_of, grouped
 from .reads import PendingRead, Reads, Witness
@@ -42,6 +43,10 @@ SNAPSHOT_REQUESTS: Final = 20_000
 SNAPSHOT_BYTES: Final = 64 << 20
 """A snapshot is due after this many requests, or this many bytes of entries (at least the last snapshot's size). A
 request counts once per change that it makes, because a node that starts applies them all again."""
+SNAPSHOT_REQUESTS_ALONE: Final = 1000
+SNAPSHOT_BYTES_PER_REQUEST: Final = 2000
+"""A single node makes snapshots sooner, because all calls wait while its next process applies the log. It waits for one
+request per so many bytes of the last snapshot, so that large values are not written over and over."""
 SNAPSHOT_SHARE: Final = 10
 """A large store waits for more requests: one per SNAPSHOT_SHARE of its refs."""
 KEPT_SHARE: Final = 4
@@ -53,14 +58,17 @@ SNAPSHOT_REST: Final = 0.001
 class Driver:
     """Runs on one event loop."""
 
-    def __init__(self, raft: Raft, storage: Storage, disk: Disk, machine: StateMachine) -> None:
-        """`machine` must hold the state of the storage's snapshot."""
+    def __init__(
+        self, raft: Raft, storage: Storage, disk: Disk, machine: StateMachine, downtime: Downtime | None = None
+    ) -> None:
+        """`machine` must hold the state of the storage's snapshot. Only a cluster's sole voter has a `downtime`."""
         self.raft = raft
         self.notifier = Notifier()
         self.machine = machine
         self.applied = raft.status().snapshot_index
         self._since_snapshot = self._bytes_since = 0  # requests (any other entry counts as one), and their bytes
-        self._snapshot_bytes = 0  # size of the last snapshot
+        snapshot = storage.snapshot()
+        self._snapshot_bytes = len(snapshot.data) if snapshot else 0  # size of the last snapshot
         self.role, self.term, self.leader = Role.FOLLOWER, 0, ""
         self.on_change: Callable[[], None] = lambda: None
         """Called when the role, term, leader or cluster id has changed."""
@@ -76,6 +84,7 @@ class Driver:
         self._clock = LeaderClock()
         self._is_time_agreed = True  # False: the clock was started at a time that no majority showed
         self._has_inherited = False  # whether leases may be left that `first_entries` has shortened
+        self._downtime = downtime  # None after the first attempt to lead
         self._leads = False  # True once this leader's LEAD entry is applied
         self._loop = asyncio.get_running_loop()
         self._failure: asyncio.Future[NoReturn] = self._loop.create_future()
@@ -85,7 +94,7 @@ class Driver:
         self._proposals: list[Proposal] = []
         self._proposed_bytes = 0
         self._queued = 0  # number of proposals in `_proposals` and `_waiting`
-        self._reads = Reads(partial(self.plain, Kind.TIME))
+        self._reads = Reads(partial(self.plain, Kind.TIME), downtime)
         self._waiting: dict[int, tuple[int, list[Proposal]]] = {}  # by index: the entry's term and its proposals
 
     # --- called by the node -------------------------------------------------------------------------------------
@@ -184,15 +193,18 @@ class Driver:
     def _start_clock(self, last_index: int) -> None:
         if self.applied < last_index or (verdict := self._verdict()) is None:
             return
-        now = max(verdict.now, self.machine.now)
-        entries = first_entries(self.machine, last_index + 1, now)
+        downtime, self._downtime = self._downtime, None
+        reached = downtime.measure(self.machine, verdict.now) if downtime else None
+        now = max(verdict.now, reached or self.machine.now)
+        entries = first_entries(self.machine, last_index + 1, now, reached)
         try:
             term, index = self.raft.propose(entries)
         except NotLeader:  # it hands over; if that fails, a later tick gets here again
             return
         self._clock.start(now)
-        self._is_time_agreed, self._has_inherited = verdict.is_agreed, len(entries) > 1
-        self._waiting[index + len(entries) - 1] = term, [Proposal(self._on_lead_entry)]
+        self._is_time_agreed = verdict.is_agreed
+        self._has_inherited = reached is None and len(entries) > 1
+        self._waiting[index + len(entries) - 1] = term, [Proposal(partial(self._on_lead_entry, downtime))]
         self._queued += 1
 
     def _stop_clock(self) -> None:
@@ -222,6 +234,10 @@ class Driver:
     def _fail(self, error: BaseException) -> None:
         if not self._failure.done():
             self._failure.set_exception(error)
+
+    def _fail_on_error(self, work: asyncio.Future[None]) -> None:
+        if not work.cancelled() and (error := work.exception()) is not None:
+            self._fail(error)
 
     def _submit(self) -> None:
         if (self._proposals or (self.role is Role.LEADER and not self._clock.runs)) and self._is_ready():
@@ -328,9 +344,12 @@ class Driver:
             self._schedule()
         self.on_change()
 
-    def _on_lead_entry(self, answer: Answer, body: bytes) -> None:
+    def _on_lead_entry(self, downtime: Downtime | None, answer: Answer, body: bytes) -> None:
         if answer is Answer.DONE and self.role is Role.LEADER:
             self._leads = True
+            if downtime is not None:  # not sooner: until LEAD is saved, the leases are on the previous clock
+                record = downtime.finish(self.machine, self.term, self._clock.now())
+                self._disk.run(self._storage.note, NOTE, record).add_done_callback(self._fail_on_error)
             self.raise_version()
             self._schedule()
 
@@ -381,9 +400,15 @@ class Driver:
 
     def _is_snapshot_due(self) -> bool:
         requests = self._since_snapshot
-        if requests >= SNAPSHOT_REQUESTS and requests >= self.machine.size() // SNAPSHOT_SHARE:
+        early = max(SNAPSHOT_REQUESTS_ALONE, self._snapshot_bytes // SNAPSHOT_BYTES_PER_REQUEST)
+        has_enough = requests >= SNAPSHOT_REQUESTS or (requests >= early and self._is_alone())
+        if has_enough and requests >= self.machine.size() // SNAPSHOT_SHARE:
             return True
         return self._bytes_since >= max(SNAPSHOT_BYTES, self._snapshot_bytes)
+
+    def _is_alone(self) -> bool:
+        members = self.raft.members
+        return len(members.voters) == 1 and not members.learners
 
     async def _compact(self) -> None:
         """Makes a snapshot in small steps, so that this node keeps committing and serving meanwhile."""
@@ -402,8 +427,12 @@ class Driver:
 
     def _compacted(self, task: asyncio.Task[None]) -> None:
         self._snapshotting = None
-        if not task.cancelled() and (error := task.exception()) is not None:
-            self._fail(error)
+        self._fail_on_error(task)
+
+    async def finish_snapshot(self, timeout: float) -> None:
+        """Waits for a snapshot that is under way. A node that only short commands run would otherwise never get one."""
+        if self._snapshotting is not None and self._is_alone():
+            await asyncio.wait([self._snapshotting], timeout=timeout)
 
     def close(self) -> None:
         """Call this after `run` was cancelled."""

@@ -5,6 +5,9 @@ holder's lease would last for as long as leaders change more often than `ttl`. S
 last leader is first renewed, without moving the time, for just what it has left. That is then the `ttl` which LEAD
 gives it. Thus it ends once its time has passed on the monotonic clocks of leaders, never sooner.
 
+A cluster's only voter can usually still read the previous leader's clock (`downtime.py`). Every lease then keeps
+exactly what it has left on that clock, as if the node had never stopped.
+
 This uses only entries that every release applies in the same way: a new rule for LEAD would need a new version of the
 cluster, after which no host could go back to the previous release.
 """
@@ -17,6 +20,7 @@ from typing import Final
 from dref_django.backends.raft.encoding import encode_commands
 from dref_django.backends.raft.requests import BatchRequest
 from dref_django.core.commands import Renew
+from dref_django.core.leases import Lease
 
 from .state_machine import Kind, StateMachine, batch_entry, plain_entry
 
@@ -24,17 +28,32 @@ RENEWALS: Final = 100
 """Maximum renewals in one entry."""
 
 
-def first_entries(machine: StateMachine, index: int, now: int) -> list[bytes]:
+def first_entries(machine: StateMachine, index: int, now: int, reached: int | None = None) -> list[bytes]:
     """The entries, from `index` on, with which a leader starts its clock at `now`. The last one is LEAD.
 
-    `machine` must have applied all entries before `index`.
+    `machine` must have applied all entries before `index`. `reached` is the previous leader's clock, if it is known.
     """
+    if reached is None:
+        entries = _renewals(machine.unrenewed(), index, machine.now)
+    else:
+        held: dict[str, list[Lease]] = {}
+        for space, lease in machine.held_leases():
+            if lease.deadline > reached:
+                held.setdefault(space, []).append(lease)
+        entries = _renewals(held, index, reached)
+        if reached > machine.now:  # LEAD extends neither the holders nor the waiters that have expired by then
+            entries.append(plain_entry(Kind.TIME, reached))
+    return [*entries, plain_entry(Kind.LEAD, now, secrets.token_hex(8))]
+
+
+def _renewals(spaces: dict[str, list[Lease]], index: int, now: int) -> list[bytes]:
+    """The entries, from `index` on, that renew these leases for what they have left at `now`."""
     entries: list[bytes] = []
-    for space, leases in machine.unrenewed().items():
-        renewals = [Renew(each.name, each.owner, each.token, each.deadline - machine.now) for each in leases]
+    for space, leases in spaces.items():
+        renewals = [Renew(each.name, each.owner, each.token, each.deadline - now) for each in leases]
         for start in range(0, len(renewals), RENEWALS):
             number, commands = len(entries) + 1, encode_commands(renewals[start : start + RENEWALS])
-            entries.append(batch_entry(machine.now, [BatchRequest(index, number, number, space, commands)]))
+            entries.append(batch_entry(now, [BatchRequest(index, number, number, space, commands)]))
     if entries:  # the session is left to expire: CLOSE would release these leases
-        entries.insert(0, plain_entry(Kind.OPEN, machine.now))
-    return [*entries, plain_entry(Kind.LEAD, now, secrets.token_hex(8))]
+        entries.insert(0, plain_entry(Kind.OPEN, now))
+    return entries

@@ -14,6 +14,7 @@ from dref_django.backends.raft.encoding import MAX_BATCH, encode_replies
 from dref_django.backends.raft.requests import Answer, Answered
 from dref_django.core.commands import Command
 
+from .downtime import Downtime
 from .state_machine import StateMachine
 
 Witness: TypeAlias = tuple[str, int]
@@ -32,11 +33,12 @@ class PendingRead:
 class Reads:
     """The reads under way. Each is answered once, even if the core hands it back after it was given up."""
 
-    def __init__(self, move_time: Callable[[Answered], None]) -> None:
+    def __init__(self, move_time: Callable[[Answered], None], downtime: Downtime | None) -> None:
         """`move_time` proposes a TIME entry."""
         self.queued: list[PendingRead] = []
         """Not yet given to the core."""
         self._move_time = move_time
+        self._downtime = downtime
         self._open: dict[PendingRead, None] = {}  # an ordered set
 
     def submit(self, raft: Raft) -> None:
@@ -60,6 +62,8 @@ class Reads:
         except ValueError as error:
             self._answer(query, Answer.REFUSED, str(error).encode())
             return
+        if self._downtime is not None:
+            replies = [self._downtime.mark_inherited(query.space, reply, at) for reply in replies]
         size = sum(len(reply.data) for reply in replies if isinstance(reply.data, bytes))
         result = encode_replies(replies) if size <= MAX_BATCH else b""
         if result and len(result) <= MAX_BATCH:

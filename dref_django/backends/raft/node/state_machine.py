@@ -270,6 +270,13 @@ class StateMachine:
         names = (command.name for command in commands if not isinstance(command, (Scan, ScanLeases)))
         return store is not None and store.expires_between(names, self.now, now)
 
+    def leases_in_use(self) -> list[tuple[str, Lease]]:
+        """The leases that have a holder or a queue, each with its space."""
+        return [(space, lease) for space, store in self._spaces.items() for lease in store.leases_in_use(self.now)]
+
+    def held_leases(self) -> list[tuple[str, Lease]]:
+        return [(space, lease) for space, lease in self.leases_in_use() if lease.owner and lease.deadline > self.now]
+
     def unrenewed(self) -> dict[str, list[Lease]]:
         """By space, the held leases that were not renewed since the last LEAD."""
         found = {space: store.unrenewed(self._led_at, self.now) for space, store in self._spaces.items()}

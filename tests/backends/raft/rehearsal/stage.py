@@ -20,6 +20,7 @@ from dref_django.backends.raft.core.ready import Config
 from dref_django.backends.raft.disk.disk_thread import Disk
 from dref_django.backends.raft.disk.storage import Storage
 from dref_django.backends.raft.encoding import decode_replies
+from dref_django.backends.raft.node.downtime import NOTE, Downtime
 from dref_django.backends.raft.node.driver import Driver
 from dref_django.backends.raft.node.host import close_session
 from dref_django.backends.raft.node.node import ELECTION_TICKS, Node
@@ -213,6 +214,9 @@ class Machine:
         self._left: set[int] = set()
         self.version = VERSION
         """Of the rules: the latest one that the release knows which is installed now."""
+        self.clock_id = "first boot"
+        self.counts_downtime = True
+        """False: its node behaves as those of 0.5.0 do."""
         self._was_upgraded = False
         self._task: asyncio.Task[None] | None = None
 
@@ -242,7 +246,10 @@ class Machine:
                 machine = StateMachine(self.version)
             else:
                 machine = StateMachine.restore(snapshot.data, self.version)
-            driver = Driver(raft, cast(Storage, storage), cast(Disk, self.disk), machine)
+            downtime = None
+            if self.counts_downtime and raft.members.voters == {self.name}:
+                downtime = Downtime(self.clock_id, storage.noted(NOTE), raft.status().last_term)
+            driver = Driver(raft, cast(Storage, storage), cast(Disk, self.disk), machine, downtime)
             node = self.node = Node(driver, cast(Network, self.wires), stage.options, founded=True)
             self.host = stage.process(self)
             if self.client is None:
@@ -418,6 +425,18 @@ class Stage:
             machine.crash()
             self.loop.call_later(self.random.uniform(0.1, 2.0), machine.start)
 
+    def _recycle(self) -> None:
+        """Another process takes the node over within a lease: at another time of day, and perhaps with another
+        monotonic clock or release."""
+        victim = self._victim()
+        victim.crash()
+        victim.machinery.wall_error = self.random.uniform(-STEP, STEP)
+        victim.counts_downtime = self.random.random() < 0.7
+        if self.random.random() < 0.3:
+            victim.machinery.monotonic_shift = self.random.uniform(0, STEP)
+            victim.clock_id = f"shifted by {victim.machinery.monotonic_shift}"
+        self.loop.call_later(self.random.uniform(0.0, 0.2), victim.start)
+
     def _kill_client(self) -> None:
         self._victim().kill_client()
 
@@ -508,5 +527,7 @@ FAULTS: Sequence[Fault] = (
     Stage._transfer,
     Stage._remove,
 )
+TAKEOVERS: Sequence[Fault] = (*[Stage._recycle] * 6, Stage._crash, Stage._stall)
+"""For a single node."""
 DEPLOYS: Sequence[Fault] = (*(fault for fault in FAULTS if fault is not Stage._remove), *[Stage._deploy] * 6)
 """While two releases run side by side. (Who is no member is not waited for, so nobody is removed here.)"""

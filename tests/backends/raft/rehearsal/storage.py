@@ -19,6 +19,7 @@ class MemoryStorage:
 
     def __init__(self) -> None:
         self._contents = Contents()
+        self._notes: dict[str, bytes] = {}
 
     @property
     def hard_state(self) -> HardState:
@@ -44,6 +45,12 @@ class MemoryStorage:
         there = self._contents.snapshot
         if there is None or there.index < snapshot.index:
             self._contents.apply(Write(snapshot=snapshot, keep=keep))
+
+    def note(self, key: str, value: bytes) -> None:
+        self._notes[key] = value
+
+    def noted(self, key: str) -> bytes | None:
+        return self._notes.get(key)
 
     def close(self) -> None:
         pass

@@ -32,6 +32,8 @@ class Machinery:
         self.is_still = False
         self.wall_error = 0.0
         """Seconds by which its wall clock is ahead."""
+        self.monotonic_shift = 0.0
+        """Seconds that are added to its monotonic clock, as its node reads it."""
         self._due: list[asyncio.Handle] = []
 
     def puts_off(self, handle: asyncio.Handle) -> bool:
@@ -121,7 +123,8 @@ class Clock:
         return self._loop.time() * RATE.get()
 
     def monotonic_ns(self) -> int:
-        return int(self.monotonic() * 1e9)
+        machinery = MACHINERY.get()
+        return int((self.monotonic() + (machinery.monotonic_shift if machinery else 0)) * 1e9)
 
     def sleep(self, seconds: float) -> None:
         """What rests lets other threads run; here are none."""

@@ -1,0 +1,58 @@
+"""Tells whether two processes that ran a node one after the other can compare their monotonic clocks.
+
+On Linux, that clock counts from the boot, and setting the time does not move it. A wrong "no" keeps a dead holder's
+lease for longer, but a wrong "yes" could end the lease of a live one. So every doubt is a "no".
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from dref_django.backends.raft.disk.directory import give_to_owner
+
+from . import clock
+from .host_lock import boot_id
+
+STAMP_FILE: Final = "node.stamp"
+PROC: Final = Path("/proc")
+
+
+def clock_id(database: Path) -> str:
+    """Identifies this process's monotonic clock, as used with this very file. Empty if the system cannot tell."""
+    boot = boot_id()
+    if not boot:
+        return ""
+    try:
+        return f"{boot} {_namespace_offsets()} {_shift()} {_file_id(database)}"
+    except (OSError, ValueError):
+        return ""
+
+
+def _namespace_offsets() -> str:
+    """A container with a time namespace has the host's boot id, but its clock may be shifted."""
+    try:
+        offsets = (PROC / "self/timens_offsets").read_text()
+    except FileNotFoundError:  # this kernel has no time namespaces
+        return ""
+    if (PROC / "self/ns/time").readlink() != (PROC / "self/ns/time_for_children").readlink():
+        raise ValueError("the offsets are those of this process's children")
+    return " ".join(offsets.split())
+
+
+def _shift() -> int:
+    """Seconds by which a library such as libfaketime has moved this process's clock away from the kernel's."""
+    uptime, _ = (PROC / "uptime").read_text().split()
+    return round(clock.monotonic() / 1e6 - float(uptime))
+
+
+def _file_id(database: Path) -> str:
+    """Differs in a copy of the folder, which lacks the renewals that the original has received since.
+
+    Inode numbers are reused, so this also has the change time of an empty file, which no copy can preserve.
+    """
+    stamp = database.with_name(STAMP_FILE)
+    if not stamp.exists():
+        stamp.touch(0o600, exist_ok=False)
+        give_to_owner(stamp.parent)  # now, because it sets the change time
+    return f"{database.stat().st_ino} {stamp.stat().st_ctime_ns}"

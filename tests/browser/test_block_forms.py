@@ -97,8 +97,8 @@ def test_changed_hidden_field_or_missing_option_holds_only_its_form_until_the_en
         <form id="assign"><select name="to">{% for n in rows %}<option>{{ n }}{% endfor %}</select><button></button>
         </form></div>"""
     page = visit(STEP + block(content))
+    page.evaluate("assign.to.value = '1'; assign.to.dispatchEvent(new Event('input'))")
     write(page, "[name=text]", "draft")
-    page.evaluate("document.forms.assign.to.value = '1'")
     refresh(desk, page, rows="32")
     assert (page.text("p"), page.evaluate(HELD)) == ("32", ["comment", "assign"])
     page.evaluate("for (const form of document.forms) form.reset()")
@@ -116,6 +116,13 @@ def test_sent_entry_does_not_go_to_the_next_item_and_box_that_saves_itself_lets_
     refresh(desk, page, rows="421")
     assert page.evaluate(f"[{HELD}, {ROWS}, document.querySelectorAll(':checked').length]") == [[], "421", 0]
     assert page.evaluate("[reason.value, document.activeElement === reason]") == ["", True]
+
+
+def test_value_that_a_script_has_set_does_not_hold_a_deleted_row(desk, visit):
+    page = visit(STEP + table("<td><form><input name='price' value='5'><button>Save</button></form></td>"))
+    page.evaluate("for (const form of document.forms) form.price.value = '5.00'")
+    refresh(desk, page, rows="31")
+    assert page.evaluate(f"[{ROWS}, document.forms[0].price.value]") == ["31", "5.00"]
 
 
 def test_entry_counts_as_sent_when_htmx_4_reports_success(desk, visit):

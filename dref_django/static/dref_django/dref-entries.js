@@ -63,7 +63,8 @@ export class Entries {
     }
     this.partners.set(control, null);
     const mayBeLost = () => candidates.some((each) => !isSame(stateOf(each), stateOf(control)));
-    const isNeeded = () => control.isConnected && (isInUse(control) || (isUnsent() && (mayBeLost() || awaitsSubmit(control))));
+    const isPending = () => isUnsent() && (mayBeLost() || awaitsSubmit(control, this.changes));
+    const isNeeded = () => control.isConnected && (isInUse(control) || isPending());
     if (isNeeded()) this.holds.push({ part: match.part, isNeeded });
   }
 
@@ -89,7 +90,7 @@ export class Entries {
     if (!isEdited(select)) return;
     const staying = [...select.options].filter((each) => !old.some((node) => node.contains(each)));
     const isOffered = () => offers([...staying, ...options], stateOf(select));
-    const isNeeded = () => !isOffered() && !this.changes.isSent(select) && awaitsSubmit(select);
+    const isNeeded = () => !isOffered() && !this.changes.isSent(select) && awaitsSubmit(select, this.changes);
     if (isOffered()) this.kept.set(select, stateOf(select));
     if (isNeeded()) this.holds.push({ part: null, isNeeded });
   }
@@ -120,8 +121,9 @@ export class Entries {
  * Whether the visitor can still submit an entry whose row is gone. Without a button, the control probably saves
  * itself. Its row may have gone for that very reason, and would be held forever.
  */
-function awaitsSubmit(control) {
-  if (!control.form || control.value === "") return false;
+function awaitsSubmit(control, { usedForms }) {
+  if (!usedForms.has(control.form)) return false; // a script has set the value, as an input mask does
+  if (control.value === "") return false;
   return [...control.form.elements].some((each) => each.type === "submit" && isVisible(each));
 }
 

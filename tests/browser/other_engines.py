@@ -1,0 +1,26 @@
+"""The tests of forms in blocks, in Firefox and WebKit. pytest collects this file only if it is named."""
+
+import pytest
+
+from tests.browser.engines import Firefox, WebKit
+from tests.browser.test_block_forms import *  # noqa: F403 -- its tests and fixtures
+from tests.browser.test_block_forms_random import test_no_entry_moves_is_lost_or_stays_held  # noqa: F401
+from tests.browser.test_blocks import LIVE
+
+
+@pytest.fixture(scope="module", params=[Firefox, WebKit])
+def window(request):
+    with request.param() as driver, driver.window() as opened:
+        yield opened
+
+
+@pytest.fixture
+def visit(site, window):
+    def opened(body):
+        site.body = body
+        window.open(site.address)
+        window.wait_for(LIVE)
+        return window
+
+    yield opened
+    window.open("about:blank")

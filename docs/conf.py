@@ -15,7 +15,10 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path.append(str(ROOT / "docs"))  # for the extension `generated`
 
 # The reference is generated from the docstrings, and importing the models needs Django to be set up.
-settings.configure(INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes", "dref_django"], USE_TZ=True)
+settings.configure(
+    INSTALLED_APPS=["django.contrib.admin", "django.contrib.auth", "django.contrib.contenttypes", "dref_django"],
+    USE_TZ=True,
+)
 django.setup()
 
 project = "dref_django"

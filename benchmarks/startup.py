@@ -1,6 +1,7 @@
 """What does the app add to a project's start, to a template and to a request?
 
-valgrind counts the instructions, so a busy machine does not disturb the figures. The project has the admin.
+valgrind counts the instructions, so a busy machine does not disturb the figures. The project has the admin,
+and Django's default middleware.
 """
 
 from __future__ import annotations
@@ -30,6 +31,16 @@ apps = [f"django.contrib.{name}" for name in ("admin", "auth", "contenttypes", "
 settings.configure(
     INSTALLED_APPS=apps if uses == "nothing" else [*apps, "dref_django"],
     DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
+    MIDDLEWARE=[
+        "django.middleware.security.SecurityMiddleware",
+        "django.contrib.sessions.middleware.SessionMiddleware",
+        "django.middleware.common.CommonMiddleware",
+        "django.middleware.csrf.CsrfViewMiddleware",
+        "django.contrib.auth.middleware.AuthenticationMiddleware",
+        "django.contrib.messages.middleware.MessageMiddleware",
+        "django.middleware.clickjacking.XFrameOptionsMiddleware",
+    ],
+    SECRET_KEY="only-for-the-benchmark",
     ROOT_URLCONF="__main__",
     ALLOWED_HOSTS=["*"],
     DREF_BACKEND="memory",

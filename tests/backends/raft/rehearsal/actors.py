@@ -134,11 +134,15 @@ class Play:
     def check(self) -> None:
         """What can only be seen at the end."""
         assert max(self._totals) <= len(self._totals) + self._doubtful, "more was counted than was asked for"
+        self.check_holders()
+        self.seen["terms"] += sum(map(len, self.terms.values()))
+
+    def check_holders(self) -> None:
+        """Of the terms that have ended so far."""
         for name, terms in self.terms.items():
             for one, next_one in itertools.pairwise(sorted(terms)):
                 assert one.token < next_one.token, f"{name}: {one} and {next_one} have one token"
                 assert one.end <= next_one.begin, f"{name} had two holders: {one} and {next_one}"
-            self.seen["terms"] += len(terms)
 
 
 class _Holder:

@@ -23,7 +23,7 @@ def rehearse(seed: int, faults: Sequence[Fault] = FAULTS, sizes: Sequence[int] =
     with virtual_time(lambda name: VirtualDisk(random, SYNC)) as (loop, clock):
         stage = Stage(seed, loop, clock, random.choice(sizes), play.live, faults)
         stage.start()
-        loop.run_until_complete(stage.suffer(FAULTY))
+        loop.run_until_complete(stage.suffer(FAULTY, play.check_holders))
         acknowledged = play.acknowledged
         loop.run_until_complete(stage.rest(REST))
         assert play.acknowledged > acknowledged, "nothing was done any more when all faults were over"

@@ -364,13 +364,15 @@ class Stage:
         for machine in self.machines.values():
             machine.start()
 
-    async def suffer(self, seconds: float) -> None:
+    async def suffer(self, seconds: float, check: Callable[[], None]) -> None:
+        """Calls `check` after each fault, so that a run that has gone wrong ends early."""
         end = self.loop.time() + seconds
         while self.loop.time() < end:
             await asyncio.sleep(self._fate.uniform(0.2, 3.0))
             self._set_clocks()
             self._fate.choice(self._faults)(self)
             self.check()
+            check()
 
     async def rest(self, seconds: float) -> None:
         """Everything works again; a deploy has come to its end."""

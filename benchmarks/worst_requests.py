@@ -20,7 +20,7 @@ from benchmarks import harness
 
 POLL: Final = 2 * 2**20
 MESSAGE: Final = 64 * 2**10
-ROUNDS: Final = 6
+ROUNDS: Final = 2
 """Random patterns for each place."""
 PIECES: Final = (*"%,.:|?~/@&=+-_0a9 é٣", "%2E", "%FF", "1s", "e9", "dref.part:", "dref.changed:")
 PLACES: Final = (
@@ -59,7 +59,7 @@ def known(size: int) -> dict[str, str]:
         "spellings of a 50 KB value": filled(size, "dref.part:,{n}:menu"),
         "different parts of that value": filled(size, "dref.part:{n}:menu"),
         "spellings of a chart of 1,440 points": filled(size, "dref.series:sales?window=1d&step=1m&n={n}"),
-        "columns of unknown tenants": filled(size, "dref.column:@{text}/auth.group.{n}.name", "%" * 290),
+        "columns of unknown tenants": filled(size, "dref.column:@{text}/auth.group.{n}.name", "%FF" * 96),
         "columns with escaped keys": filled(size, "dref.column:auth.group.{n}{text}.name", "%2E;" * 160),
         "forged tokens and tickets": filled(size, "{text}{n}", "a" * 150, "s:1:" + "a" * 43),
         "nested lists": '{"names":[' + ",".join(["[" * 100 + "]" * 100] * (size // 202)) + "]}",
@@ -124,12 +124,11 @@ def seconds(send: Callable[[str], object], body: str) -> float:
 
 
 def worst(send: Callable[[str], object], bodies: list[str]) -> str:
-    """The CPU time of the slowest request (best of three runs), and the most memory that one of the slowest takes."""
-    slowest = sorted(bodies, key=partial(seconds, send))[-3:]
-    cpu = max(min(seconds(send, body) for _ in range(3)) for body in slowest)
+    """The CPU time of the slowest request (best of two runs), and its peak memory."""
+    slowest = max(bodies, key=partial(seconds, send))
+    cpu = min(seconds(send, slowest) for _ in range(2))
     tracemalloc.start()
-    for body in slowest:
-        send(body)
+    send(slowest)
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
     return f"{cpu * 1000:,.0f} ms, {peak / 1e6:.0f} MB"

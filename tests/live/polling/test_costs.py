@@ -1,5 +1,6 @@
 """What a request costs is bounded by its size. `benchmarks/worst_requests.py` measures the time."""
 
+import itertools
 import json
 import random
 from dataclasses import dataclass
@@ -15,6 +16,7 @@ from dref_django.live.access import signed_rights
 from dref_django.live.policy import AsRendered
 from dref_django.live.sse import events
 from tests.live.client import Client
+from tests.live.columns.models import Ticket
 from tests.live.columns.pages import render
 from tests.live.polling.client import Poller
 from tests.live.polling.test_both_transports import next_of, watching  # noqa: F401
@@ -110,6 +112,21 @@ def test_many_paths_are_not_decoded(settings, policy):
     settings.DREF_POLICY = policy
     page = Poller(*(f"dref.part:{'%,' * 990}:ref{number}" for number in range(200)))
     assert function_calls(page.request) < 200 * 990
+
+
+@pytest.mark.parametrize(
+    ("policy", "name"),
+    [(None, "{label}.{number}" + "%2E;" * 290), (Open, "@" + "%" * 290 + "/{label}.{number}")],
+    ids=["key without a token", "malformed schema"],
+)
+def test_escapes_in_denied_columns_are_not_decoded(settings, policy, name):
+    def request():
+        names = [name.format(label=Ticket._meta.label_lower, number=next(numbers)) for _ in range(100)]
+        Poller(*(f"dref.column:{each}.stock" for each in names)).request()
+
+    settings.DREF_POLICY = policy
+    numbers = itertools.count()  # parsed names are cached
+    assert function_calls(request) < 100 * 290
 
 
 @pytest.mark.parametrize("fields", [{"unused": [[]] * 100_000}, {"rights": dict.fromkeys(range(10_001), "")}])

@@ -91,7 +91,7 @@ class _RefColumns(_Admin):
         if overriders or type(self).get_fieldsets is not _RefColumns.get_fieldsets:
             return {}
         # An inline is left out, because a user who may not change its rows may still add some.
-        is_change_form = obj is not None and isinstance(self, admin.ModelAdmin) and hasattr(request, "user")
+        is_change_form = obj is not None and hasattr(request, "user") and isinstance(self, admin.ModelAdmin)
         may_only_view = is_change_form and not self.has_change_permission(request, obj)
         fields = [field for field in ref_fields(self.model) if may_only_view or field.name in self.readonly_fields]
         empty = mark_safe(getattr(self, "empty_value_display", self.admin_site.empty_value_display))  # noqa: S308

@@ -67,6 +67,16 @@ def test_row_of_a_formset_that_is_open_and_deleted_holds_the_other_rows_too(desk
     page.wait_for(f"{ROWS} === '31' && {LIVE}")
 
 
+def test_radio_buttons_of_a_renumbered_formset_stay_checked(desk, visit):
+    cell = """<td><input type="hidden" name="form-{{ forloop.counter0 }}-id" value="{{ n }}">
+        <input type="radio" name="form-{{ forloop.counter0 }}-state" value="open" checked></td>"""
+    rows = "{% for n in rows %}<tr id='t{{ n }}'>" + cell + "</tr>{% endfor %}"
+    desk.context["rows"] = "12534"
+    page = visit(f"{STEP}<form>{block(f'<table>{rows}</table>')}</form>")
+    refresh(desk, page, rows="123645")
+    assert page.evaluate("document.querySelectorAll(':checked').length") == 6
+
+
 def test_ordinary_forms_keep_their_entries_and_hold_nothing(desk, visit):
     buttons = "{% for n in rows %}<div><button hx-post='/close/{{ n }}'>{{ n }}</button></div>{% endfor %}"
     bodies = [
@@ -135,6 +145,20 @@ def test_entry_counts_as_sent_when_htmx_4_reports_success(desk, visit):
         page.wait_for("!document.querySelector('.htmx-request')")
         refresh(desk, page, rows="31")
         assert page.evaluate(ROWS) == shown
+
+
+def test_rejected_form_keeps_its_errors_while_its_row_updates_and_goes_when_it_is_sent(desk, visit):
+    form = '<form hx-post="/part/save" hx-swap="outerHTML">%s<button>Save</button></form>'
+    desk.parts["save"] = form % '<p class="errorlist">Too short.</p><input name="note" value="a">'
+    page = visit(HTMX_4 + STEP + table("<td><b>{{ text }}</b>" + form % '<input name="note">' + "</td>"))
+    page.click("#t2 button")
+    page.wait_for_text(".errorlist", "Too short.")
+    refresh(desk, page, text="second")
+    assert (page.text("#t2 b"), page.text(".errorlist"), page.evaluate(HELD)) == ("second", "Too short.", ["form"])
+    refresh(desk, page, rows="")
+    desk.parts["save"] = form % '<input name="note">'
+    page.click("#t2 button")
+    page.wait_for(f"{ROWS} === '' && {LIVE}")
 
 
 def test_server_may_correct_an_entry_that_was_sent_but_not_one_that_was_changed_since(desk, visit):

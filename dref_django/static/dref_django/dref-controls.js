@@ -202,7 +202,8 @@ class Rendering {
     const isAlike = (other) => other.field === place.field && other.target === place.target;
     const namesakes = this.places.filter(({ control }) => control.name === place.control.name);
     const twins = namesakes.filter((each) => isAlike(each) && each.keys === place.keys);
-    const needsIds = namesakes.length === 1 || twins.length > 1;
+    const hasOnlyIds = place.target === "[]" && place.keys === "[]";
+    const needsIds = twins.length > 1 || (namesakes.length === 1 && hasOnlyIds);
     return others.filter(isAlike).filter(({ ids, keys }) => ids === place.ids || (!needsIds && keys === place.keys));
   }
 

@@ -103,15 +103,20 @@ export class Entries {
     return element.localName === "textarea" || (this.kept.has(element) && !isCheckable(element));
   }
 
-  /** `updated` are the controls that the refresh has updated. `successorOf(control)` is what a control has become. */
-  restore(updated, successorOf) {
+  /** `updated` are the controls that the refresh has updated or added. Partners still have the same id. */
+  restore(updated) {
+    const byId = new Map(updated.map((each) => [each.id, each]));
     const entries = new Map();
     for (const [control, state] of this.kept) {
-      const successor = successorOf(control);
+      // A control that has moved to another outermost element is a copy.
+      const successor = control.isConnected ? control : byId.get(control.id);
+      if (!successor) continue;
       const served = this.partners.get(control)?.defaultValue;
-      if (updated.has(successor) && successor.defaultValue !== served) successor.defaultValue = served;
-      if (successor) entries.set(successor, state);
+      const isUpdated = byId.get(control.id) === successor;
+      if (isUpdated && successor.defaultValue !== served) successor.defaultValue = served;
+      entries.set(successor, state);
     }
+    // Also new controls: while a formset is renumbered, the radio buttons of two rows are one group for a moment.
     for (const control of updated) if (!entries.has(control)) setState(control, defaultOf(control));
     for (const [control, state] of entries) setState(control, state); // last, since a radio button unchecks others
   }

@@ -11,7 +11,7 @@ from dref_django.backends.postgres import sharing, statements
 from dref_django.backends.postgres.connections import Prepared
 from dref_django.core.commands import Acquire, Inspect, Release, Status, Wake
 from tests.backends.postgres.test_leases import TTL, ask, number_of, owner, take
-from tests.backends.postgres.test_shared_statements import NAMES, holding, start
+from tests.backends.postgres.test_shared_statements import NAMES, add, holding, start
 from tests.support.kinds import installed
 from tests.support.listening import until
 from tests.support.patience import FOR_EVER, PATIENCE
@@ -202,3 +202,15 @@ async def test_lock_is_freed_if_the_release_of_a_cancelled_caller_overtakes_its_
         await asyncio.gather(*tasks[count:])
         released = "SELECT count(*) FROM dref_lease WHERE space = %s AND deadline = 0"
         await until(lambda: database.sql(released, backend.params.key_prefix) == [(len(NAMES),)])
+
+
+def test_small_statements_are_not_planned_for_each_call(make_backend):
+    backend = make_backend()
+    place = backend.pool.take(time.monotonic() + PATIENCE)
+    for command in [Acquire("a", "owner/1", TTL), Release("a", "owner/1", 1), add("a")]:
+        sql, params = statements.shared_statement(backend.params.key_prefix, [command], 0)
+        for _ in range(6):  # PostgreSQL considers reusing a plan after five calls
+            place.connection.wait(place.statements.execute(sql, params))
+    reused = "SELECT generic_plans FROM pg_prepared_statements WHERE statement LIKE '--%unnest%'"
+    assert place.connection.wait(place.statements.execute(reused, ())) == [(1,)] * 3
+    backend.pool.give(place)

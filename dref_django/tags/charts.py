@@ -24,8 +24,9 @@ _OF_SERIES: Final = ("kind", "of", "step")
 def dref_chart(ref: DRef[Any] | Series | str, *more: Any, **options: Any) -> SafeString:
     """Draws a chart of one or more `Series`, or of a ref, and keeps it up to date: `{% dref_chart revenue %}`.
 
-    For a series, it shows the last `window` (default "24h"), with `kind="lines"` or `kind="bars"`. `of` and `step` work
-    as in `Series.points`.
+    For a series, it shows the last `window` (default "24h"), with `kind="lines"` or `kind="bars"`. `of` is the
+    statistic: "sum" (the default), "count", "mean", "min" or "max". `step` is the interval of each point, such as "1h".
+    By default, it is chosen to give at most 300 points or 60 bars.
 
     For a ref, the chart starts empty when the page is opened, and shows the last `window` (default "60s"). `field` is a
     dotted path to a number within the value.

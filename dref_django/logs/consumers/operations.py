@@ -1,7 +1,6 @@
 """Functions that manage a log's consumers. They work from any process, even one that doesn't declare the consumer.
 
-Each takes the log and the consumer's `name`. Those that make a change return whether anything changed, and write a log
-message that names `actor` as the person responsible. A running consumer notices the change within a second.
+Each takes the log and the consumer's `name`. A running consumer notices a change within a second.
 
 They raise LookupError for an unknown consumer, and ValueError if the change isn't possible.
 """
@@ -30,7 +29,7 @@ def skip(log: Log[Any], name: str, position: Position | str | None = None, *, ac
     """Makes the consumer `name` skip the event that is failing or still being handled. Returns whether it did.
 
     The event is dead-lettered, so you can `retry` or `discard` it later. If you pass `position`, the event is skipped
-    only if it has that position.
+    only if it has that position. `actor` is the person whom the logged warning names as responsible.
     """
     wanted = None if position is None else position_in(log.name, position)
     stored = _stored(log, name)
@@ -54,6 +53,8 @@ def seek(log: Log[Any], name: str, to: Start | Position | str, *, actor: str = "
     With `to="oldest"` it continues at the oldest event, with "newest" after the newest event, and with a `Position`
     after that position. Moving forward skips events, and moving back handles them again. This also works if the
     consumer has never run, or if its stored position is damaged.
+
+    `actor` is the person whom the logged warning names as responsible.
     """
     stored, position = _stored(log, name), _position_of(log, to)
     try:
@@ -76,6 +77,8 @@ def accept_gap(log: Log[Any], name: str, *, actor: str = "") -> bool:
 
     It continues with the oldest event that the log still has. If the backend was rolled back to an earlier state, it
     continues from the position that it had in that state. Returns whether anything changed.
+
+    `actor` is the person whom the logged warning names as responsible.
     """
     stored = _stored(log, name)
 
@@ -98,7 +101,8 @@ def set_aside(log: Log[Any], name: str) -> list[DeadLetter]:
 def retry(log: Log[Any], name: str, positions: Iterable[Position | str] | None = None, *, actor: str = "") -> bool:
     """Asks the consumer `name` to handle its dead-lettered events again. Returns whether anything changed.
 
-    To retry only some of the events, pass their `event.position` values as `positions`.
+    To retry only some of the events, pass their `event.position` values as `positions`. `actor` is the person whom the
+    logged warning names as responsible.
     """
     stored = _stored(log, name)
     places = _places(stored, positions)
@@ -113,7 +117,8 @@ def retry(log: Log[Any], name: str, positions: Iterable[Position | str] | None =
 def discard(log: Log[Any], name: str, positions: Iterable[Position | str] | None = None, *, actor: str = "") -> bool:
     """Discards the dead-lettered events of the consumer `name` without handling them. Returns whether there were any.
 
-    To discard only some of the events, pass their `event.position` values as `positions`.
+    To discard only some of the events, pass their `event.position` values as `positions`. `actor` is the person whom
+    the logged warning names as responsible.
     """
     stored = _stored(log, name)
     places = _places(stored, positions)
@@ -123,6 +128,8 @@ def discard(log: Log[Any], name: str, positions: Iterable[Position | str] | None
 
 def forget(log: Log[Any], name: str, *, actor: str = "") -> bool:
     """Deletes the stored state of a consumer that you have removed from your code. Returns whether there was any.
+
+    `actor` is the person whom the logged warning names as responsible.
 
     Raises ValueError if the consumer is still declared, is still running, or has dead-lettered events.
     """

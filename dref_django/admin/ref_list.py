@@ -87,7 +87,9 @@ def _filters(layout: Layout, prefix: str) -> dict[str, str]:
 
 
 def _rows(layout: Layout, request: HttpRequest, found: list[catalog.StoredRef]) -> list[dict[str, Any]]:
-    with showing(Context({"request": request})):  # signs a watch token for each value
+    context = Context({"request": request})
+    context.render_context.push()  # as a template does, so that the visitor is identified once for all rows
+    with showing(context):  # signs a watch token for each value
         return [_row(layout, ref) for ref in found]
 
 

@@ -1,4 +1,4 @@
-"""What do async calls cost with 1, 50 and 500 tasks, beside redis.asyncio and psycopg's async pool?
+"""What do async calls cost with 1 to 500 tasks, beside redis.asyncio and psycopg's async pool?
 
 Each task has a name of its own, except in the rows of one shared counter. The peers have as many connections as our
 defaults allow. They notify nobody, and the advisory lock keeps its connection while it is held.
@@ -15,7 +15,7 @@ from typing import Any, Final, TypeAlias
 
 from benchmarks import harness
 
-TASKS: Final = (1, 50, 500)
+TASKS: Final = (1, 5, 50, 500)
 CALLS: Final = 200
 """In one turn, of all tasks together. With more tasks than that, each makes one."""
 SHARED: Final = "increment, one shared counter"
@@ -45,8 +45,8 @@ def main(kinds: Sequence[str] = ("redis", "postgres")) -> None:
             rows = []
             for operation, ours in our_calls(kind).items():
                 for tasks in TASKS:
-                    if operation == SHARED and tasks == 1:
-                        continue  # the same as the row of "increment"
+                    if operation == SHARED and tasks < 50:
+                        continue  # these rows are about a crowd
                     turns = {name: partial(turn, theirs[operation], tasks), "dref_django": partial(turn, ours, tasks)}
                     rows += harness.costs((operation, str(tasks)), turns)
             runner.run(peer.__aexit__(None, None, None))

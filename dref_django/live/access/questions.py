@@ -32,6 +32,8 @@ class _Attempt:
 
 
 _attempt: Final[ContextVar[_Attempt | None]] = ContextVar("dref_django.attempt", default=None)
+_querying_rules: Final[set[object]] = set()
+"""Rules for writes that are not tried again. Before its query, such a rule may charge a rate limit."""
 
 
 @dataclass(frozen=True)
@@ -45,6 +47,8 @@ class Question:
     """Whether any answer other than True denies something."""
     may_need_middleware: bool = True
     """False for our own methods, and for names with a watch token, whose view has passed the middleware."""
+    write_rule: object = None
+    """Identifies the policy's rule, if the question is about a write."""
 
     @property
     def is_async(self) -> bool:
@@ -66,10 +70,12 @@ class Question:
             return async_to_sync(self._await_each)()
 
     async def try_without_queries(self) -> list[Any] | None:
-        """Returns None if the method starts a query, raises or denies. With a tenant, it might answer differently.
+        """Returns None if the method starts a query or raises. With a tenant, it might answer differently.
 
         The query does not run, because the policy could cache its result.
         """
+        if self.write_rule in _querying_rules:
+            return None
         attempt = _Attempt()
         before = _attempt.set(attempt)
         try:
@@ -79,9 +85,9 @@ class Question:
         finally:
             attempt.has_ended = True
             _attempt.reset(before)
+        if attempt.has_queried and self.write_rule is not None:
+            _querying_rules.add(self.write_rule)
         if attempt.has_queried or any(isinstance(answer, Exception) for answer in answers):
-            return None
-        if self.is_permission and any(answer is not True for answer in answers):
             return None
         return answers
 

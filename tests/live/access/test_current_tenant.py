@@ -189,6 +189,48 @@ async def test_socket_is_closed_if_the_middleware_no_longer_finds_its_user(ann, 
     assert await Counter(OTHER).aget() == 0
 
 
+@pytest.mark.parametrize("policy", [DeniesWithoutTenant])
+async def test_denial_without_a_query_closes_no_socket(ann, install):
+    async with socket(ann) as client:
+        install(reject)
+        await client.say("watch", names=[OTHER])
+        await client.expect("error", code="forbidden")
+
+
+async def test_remedy_for_a_middleware_that_admits_a_handshake_only_once(ann, install, settings, caplog):
+    class ByUser(AsRendered):
+        def allows(self, user, ref_name, action):
+            return user.groups.filter(name=ref_name).exists()
+
+    async def increment():
+        install(lambda request, get_response: get_response(request))
+        async with socket(ann) as client:
+            install(reject)
+            await client.say("increment", name=OWN)
+            return (await client.hear())["type"]
+
+    settings.DREF_POLICY = ByUser
+    assert await increment() == "error"
+    assert "needs_middleware = False" in caplog.text
+    ByUser.needs_middleware = False
+    assert await increment() == "written"
+
+
+async def test_rule_for_writes_is_called_once_after_its_first_query(ann, settings):
+    class Charges(Queries):
+        def allows(self, user, ref_name, action):
+            charges.append(action)
+            return super().allows(user, ref_name, action)
+
+    settings.DREF_POLICY = Charges
+    for expected in (2, 1):
+        charges = []
+        async with socket(ann) as client:
+            await client.say("increment", name=OWN)
+            await client.expect("written")
+        assert len(charges) == expected
+
+
 async def test_page_with_tokens_counts_as_one_view(ann, settings):
     class WithoutRooms(Queries):
         def rooms(self, user):

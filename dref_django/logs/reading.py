@@ -34,11 +34,13 @@ class Info:
     last: Position
     """The position at the end of the log. Pass it as `after=` to read only events that are appended later."""
     count: int
+    """The number of events in the log."""
     bytes: int
     """The size of the stored events in bytes, including old events that are hidden but not yet deleted."""
     changed: datetime | None
     """When the newest event was appended."""
     bounds: Bounds
+    """The retention limits `keep`, `max_bytes` and `ttl` (in microseconds). 0 means no limit."""
 
 
 class Cursor(Generic[T]):

@@ -133,7 +133,8 @@ def schedule(
     - `missed`: what to do about runs that no host started in time. "once" starts the latest, "skip" starts the latest
       only if it is within `grace`, and "all" starts up to 100, oldest first.
     - `overlap`: what to do if the previous run hasn't finished: "skip" the new run, "wait" for the previous one, or
-      "allow" both. For a task, the queue is checked only if you pass this option explicitly.
+      "allow" both. A task is enqueued even if the previous task hasn't finished, unless you pass "skip" or "wait"
+      explicitly. That requires Celery or django.tasks, with stored task results.
     - `retry`: if True, a run is restarted when its host dies, so it may happen twice. By default that run is lost.
     - `grace`: the seconds after which a run that hasn't started counts as late. If a task can't be enqueued, it is
       retried for this long.

@@ -50,6 +50,8 @@ class Change(Generic[T]):
             change = next(changes)
         assert (change.name, change.value) == ("motto", "Welcome")
 
+    Don't call the constructor. A change has these attributes:
+
     - `name`: the ref's name.
     - `value`: the new value. After a deletion it is the ref's default, or None if there is no default.
     - `version`: a number that increases with each change. It can go down after a failover that lost writes.

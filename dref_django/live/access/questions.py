@@ -70,7 +70,7 @@ class Question:
             return async_to_sync(self._await_each)()
 
     async def try_without_queries(self) -> list[Any] | None:
-        """Returns None if the method starts a query or raises. With a tenant, it might answer differently.
+        """Returns None if the method starts a query. With a tenant, it might answer differently.
 
         The query does not run, because the policy could cache its result.
         """
@@ -85,11 +85,14 @@ class Question:
         finally:
             attempt.has_ended = True
             _attempt.reset(before)
-        if attempt.has_queried and self.write_rule is not None:
+        if not attempt.has_queried:
+            return answers
+        if self.write_rule is not None:
             _querying_rules.add(self.write_rule)
-        if attempt.has_queried or any(isinstance(answer, Exception) for answer in answers):
-            return None
-        return answers
+        return None
+
+    def is_denial(self, answer: object) -> bool:
+        return isinstance(answer, Exception) or (self.is_permission and answer is not True)
 
     def _call_each(self) -> list[Any]:
         if _attempt.get() is not None:

@@ -189,7 +189,7 @@ async def test_socket_is_closed_if_the_middleware_no_longer_finds_its_user(ann, 
     assert await Counter(OTHER).aget() == 0
 
 
-@pytest.mark.parametrize("policy", [DeniesWithoutTenant])
+@pytest.mark.parametrize("policy", [DeniesWithoutTenant, RaisesWithoutTenant])
 async def test_denial_without_a_query_closes_no_socket(ann, install):
     async with socket(ann) as client:
         install(reject)

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 else:
     _Admin = object
 
+_FIELD_HOOKS: Final = ("get_fields", "get_form", "get_formset", "get_readonly_fields")
 UNREADABLE: Final = "_dref_unreadable"
 """An attribute of the rows of a list whose values could not be read, so that each cell does not wait again."""
 
@@ -86,9 +87,10 @@ class _RefColumns(_Admin):
         return [(title, {**options, "fields": replaced(options["fields"])}) for title, options in fieldsets]
 
     def _read_only_functions(self, request: HttpRequest, obj: Any) -> dict[str, Any]:
-        """Returns nothing if the project overrides a method in which it may expect only names."""
-        overriders = [base for base in type(self).__mro__ if _overrides_readonly_fields(base)]
-        if overriders or type(self).get_fieldsets is not _RefColumns.get_fieldsets:
+        """Returns nothing if the project overrides a method in which it may expect names, or change the fields."""
+        if type(self).get_fieldsets is not _RefColumns.get_fieldsets:  # one after the mixin still sees names
+            return {}
+        if any(_overrides_field_hooks(base) for base in type(self).__mro__):
             return {}
         # An inline is left out, because a user who may not change its rows may still add some.
         is_change_form = obj is not None and hasattr(request, "user") and isinstance(self, admin.ModelAdmin)
@@ -116,9 +118,10 @@ class _RefColumns(_Admin):
         return changes
 
 
-def _overrides_readonly_fields(base: type) -> bool:
-    known = (None, _RefColumns.get_readonly_fields, admin.ModelAdmin.get_readonly_fields)
-    return vars(base).get("get_readonly_fields") not in known
+def _overrides_field_hooks(base: type) -> bool:
+    if base is _RefColumns or base.__module__.startswith("django."):
+        return False
+    return any(name in vars(base) for name in _FIELD_HOOKS)
 
 
 @cache

@@ -99,3 +99,18 @@ def test_overrides_still_find_fields_by_name(rf, admin_user):
     assert Locked(Ticket, site).get_readonly_fields(request) == ("title", "state")
     assert Hiding(Ticket, site).get_fieldsets(request)[0][1]["fields"] == ["title", "priority", "tags"]
     assert Unlocking(Ticket, site).get_fieldsets(request)[0][1]["fields"] == ["title", "state", "priority", "tags"]
+
+
+def test_get_form_may_change_the_read_only_fields(rf, admin_user):
+    class Switching(Admin):
+        fields = ("title", "state")
+
+        def get_form(self, request, obj=None, **kwargs):
+            self.readonly_fields = ["state"] if obj else []
+            return super().get_form(request, obj, **kwargs)
+
+    request = rf.get("/")
+    request.user = admin_user
+    switching = Switching(Ticket, site)
+    assert 'name="state"' not in switching.change_view(request, str(Ticket.objects.create().pk)).render().text
+    assert 'name="state"' in switching.add_view(request).render().text

@@ -129,3 +129,16 @@ def test_shared_block_does_not_get_the_same_rendering_again(site, visit, monkeyp
         site.context["text"] = text
         page.wait_for_text("#timed", text)
     assert page.evaluate("frames_") == []
+
+
+def test_response_to_a_post_is_not_refreshed_but_the_next_boosted_page_is(site, open_page):
+    site.policy = ""
+    page = open_page(BARE + "<form method='post'>{% csrf_token %}</form>")
+    page.evaluate("document.forms[0].submit()")
+    page.wait_for(f"timed.textContent === 'second' && {LIVE}")
+    assert advance(page, 5) == 0
+    page.wait_for(STALE)
+
+    page.evaluate("fetch('/').then((answer) => answer.text()).then((html) => { document.body.innerHTML = html })")
+    page.wait_for(LIVE)
+    assert advance(page, 5) == 1

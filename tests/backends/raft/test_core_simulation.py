@@ -20,6 +20,18 @@ SEEDS = 2000 if IN_CI else 100
 BATCH = min(SEEDS, 250)
 CAUGHT_WITHIN = 200
 """Seeds."""
+LAST_CAUGHT = {
+    "commits an old term's entry": 17,
+    "counts acknowledgements of other terms": 114,
+    "reads without a quorum": 40,
+    "reads before its first commit": 11,
+    "snapshot chunk commits": 16,
+    "clears the log after a snapshot": 6,
+    "changes members before the last change is done": 24,
+    "commits what does not match": 6,
+    "takes one witness for a quorum": 7,
+}
+"""The seeds that are tried first. If a change of the core outdates one, the test only takes longer."""
 
 
 @pytest.mark.parametrize("first", range(0, SEEDS, BATCH))
@@ -90,6 +102,6 @@ def test_a_seed_replays_its_run() -> None:
 
 @pytest.mark.parametrize("name", MUTATIONS)
 def test_checkers_catch_a_core_that(name: str) -> None:
-    seed, violation = first_caught(name, range(CAUGHT_WITHIN))
+    seed, violation = first_caught(name, [LAST_CAUGHT.get(name, 0), *range(CAUGHT_WITHIN)])
     print(f"{name}: caught at seed {seed}: {violation}")
     focused(name, seed).run()  # without the mutation nothing is wrong

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from random import Random
@@ -246,7 +246,7 @@ def focused(name: str, seed: int) -> World:
     return World(seed, replace(Scenario.draw(Random(seed)), **MUTATIONS[name].focus))
 
 
-def first_caught(name: str, seeds: range) -> tuple[int, Violation]:
+def first_caught(name: str, seeds: Sequence[int]) -> tuple[int, Violation]:
     """The first seed at which a checker objects. Raises AssertionError when none does."""
     for seed in seeds:
         try:

@@ -109,6 +109,7 @@ def test_maximum_that_is_not_a_live_column_is_fixed(maximum):
         ("t.extra.later|upper empty='soon'", "soon"),
         ("t.extra.later|upper|default:'soon'", "soon"),
         ("t.extra.later|default_if_none:'soon'", "soon"),
+        ("t.extra.later|join:', '|default_if_none:'soon'", "soon"),
         ("t.extra.later|yesno", "maybe"),
         ("t.extra.null|upper", "NONE"),
     ],

@@ -86,6 +86,11 @@ def test_ordinary_forms_keep_their_entries_and_hold_nothing(desk, visit):
         """<form>{% for n in rows %}<p><input type="hidden" name="pk" value="{{ n }}">
             <input name="amount" {% if n == "2" %}class="entry"{% endif %}></p>{% endfor %}<button></button></form>""",
         "{% for n in rows %}<form action='/{{ n }}'><input type='range' name='r'><button></button></form>{% endfor %}",
+        """<form><input name="new" class="entry">
+            {% for n in rows %}<li>{{ n }}<button name="delete" value="{{ n }}">x</button></li>{% endfor %}</form>""",
+        "<form><input name='a'>{% if not step %}<p class='errorlist'>The import failed.</p>{% endif %}</form>",
+        "<form><input name='a' {% if step == 1 %}aria-invalid='true'{% endif %}></form>",
+        "<div><input type='checkbox' class='toggle'>{{ rows }}</div><div><input type='checkbox'>More</div>",
         """<div>{% if not step %}<input name="moving" class="entry">{% endif %}</div>
             <p>{% if step %}<input name="moving" class="entry">{% endif %}</p>""",
     ]
@@ -95,10 +100,12 @@ def test_ordinary_forms_keep_their_entries_and_hold_nothing(desk, visit):
     page = visit(STEP + "".join(map(block, [*bodies, choices])) + f"<select class='entry'>{options}</select>")
     page.evaluate("for (const each of document.querySelectorAll('.entry')) each.value = '2'")
     page.click("#id_pk_1")
+    page.click(".toggle")
     page.click("[name=search]")
     refresh(desk, page, rows="5432")
+    refresh(desk, page)
     assert page.evaluate(HELD) == []
-    assert page.evaluate("[...document.querySelectorAll('.entry, input:checked')].map((e) => e.value)") == ["2"] * 7
+    assert page.evaluate("[...document.querySelectorAll('.entry, [name]:checked')].map((e) => e.value)") == ["2"] * 8
 
 
 def test_changed_hidden_field_or_missing_option_holds_only_its_form_until_the_entry_is_undone(desk, visit):
@@ -128,6 +135,13 @@ def test_sent_entry_does_not_go_to_the_next_item_and_box_that_saves_itself_lets_
     assert page.evaluate("[reason.value, document.activeElement === reason]") == ["", True]
 
 
+def test_tick_without_a_form_holds_its_row_if_the_url_of_that_changes(desk, visit):
+    page = visit(STEP + block("<li id='row' data-url='/1/?v={{ step }}'><input type='checkbox' name='pk'></li>"))
+    page.click("input")
+    refresh(desk, page)
+    assert page.evaluate(f"[{HELD}, row.firstChild.checked]") == [["row"], True]
+
+
 def test_value_that_a_script_has_set_does_not_hold_a_deleted_row(desk, visit):
     page = visit(STEP + table("<td><form><input name='price' value='5'><button>Save</button></form></td>"))
     page.evaluate("for (const form of document.forms) form.price.value = '5.00'")
@@ -149,7 +163,7 @@ def test_entry_counts_as_sent_when_htmx_4_reports_success(desk, visit):
 
 def test_rejected_form_keeps_its_errors_while_its_row_updates_and_goes_when_it_is_sent(desk, visit):
     form = '<form hx-post="/part/save" hx-swap="outerHTML">%s<button>Save</button></form>'
-    desk.parts["save"] = form % '<p class="errorlist">Too short.</p><input name="note" value="a">'
+    desk.parts["save"] = form % '<p class="errorlist nonfield">Too short.</p><input name="note" value="a">'
     page = visit(HTMX_4 + STEP + table("<td><b>{{ text }}</b>" + form % '<input name="note">' + "</td>"))
     page.click("#t2 button")
     page.wait_for_text(".errorlist", "Too short.")

@@ -8,12 +8,12 @@
 import json
 import os
 import random
+from functools import cache
 
 import pytest
 from django import forms
 from django.http import HttpResponse
 from django.middleware.csrf import get_token
-from django.template.backends.utils import csrf_input
 
 from tests.browser.test_blocks import LIVE, change, pytestmark, site, visit  # noqa: F401
 from tests.browser.test_blocks_beside_libraries import HTMX, desk  # noqa: F401
@@ -91,6 +91,19 @@ const look = (name) => ({
 </script>"""
 
 
+@cache
+def render_form(kind, prefix, auto_id, pk, says_yes, is_rejected):
+    """The HTML of a row's hidden key and of its control."""
+    note = says_yes if kind == "checkbox" else CHOICES[says_yes][0]
+    values = {"pk": pk, "note": note}
+    data = {f"{prefix}-{name}" if prefix else name: value for name, value in values.items()}
+    form = forms.Form(data if is_rejected else None, initial=values, prefix=prefix, auto_id=auto_id)
+    form.fields = {"pk": forms.IntegerField(widget=forms.HiddenInput), "note": FIELDS[kind]}
+    if is_rejected:
+        form.add_error("note", "Try again.")
+    return {"key": str(form["pk"]), "field": f"{form['note'].errors}{form['note']}"}
+
+
 class Block:
     """A list of rows with its view. The visitor enters "yes" in the row `chosen`."""
 
@@ -117,10 +130,10 @@ class Block:
         self.history = [list(self.rows)]
         self.edits = 0
         self.saved = []
-        self.request = None
+        self.token = None
 
     def __repr__(self):
-        return repr({name: value for name, value in vars(self).items() if name not in ("random", "request")})
+        return repr({name: value for name, value in vars(self).items() if name not in ("random", "token")})
 
     def change_rows(self):
         kind = self.random.choice(["insert", "insert", "delete", "replace", "shuffle", "edit"])
@@ -136,29 +149,21 @@ class Block:
             del self.rows[1:]
         self.history.append(list(self.rows))
 
-    def form(self, at, pk, data=None):
+    def form(self, at, pk, is_rejected=False):
         prefix = None
         if "formset" in self.layout:
             prefix = f"{self.name}-{at}"
         elif self.layout == "key in the name":
             prefix = str(pk)
-        note = "yes" if pk in self.saved else "no"
-        initial = {"pk": pk, "note": pk in self.saved if self.kind == "checkbox" else note}
-        form = forms.Form(data, initial=initial, prefix=prefix, auto_id=self.auto_id)
-        form.fields = {"pk": forms.IntegerField(widget=forms.HiddenInput, required=False), "note": FIELDS[self.kind]}
-        if data and pk == self.chosen:
-            form.add_error("note", "Try again.")
-        return form
+        return render_form(self.kind, prefix, self.auto_id, pk, is_rejected or pk in self.saved, is_rejected)
 
-    def cell(self, at, pk, data=None):
-        form = self.form(at, pk, data)
+    def cell(self, at, pk, is_rejected=False):
         return LAYOUTS[self.layout].format(
             url=f"/{self.name}",
             pk=pk,
-            key=form["pk"],
-            field=f"{form['note'].errors}{form['note']}",
-            csrf=csrf_input(self.request),
-            vals=f"hx-vals='{json.dumps({'csrfmiddlewaretoken': get_token(self.request)})}'",
+            csrf=f'<input type="hidden" name="csrfmiddlewaretoken" value="{self.token}">',
+            vals=f"hx-vals='{json.dumps({'csrfmiddlewaretoken': self.token})}'",
+            **self.form(at, pk, is_rejected),
         )
 
     def content(self):
@@ -174,7 +179,7 @@ class Block:
         if "formset" in self.layout:
             html += f'<input type="hidden" name="{self.name}-TOTAL_FORMS" value="{len(self.rows)}">'
         if "apart" in self.layout:
-            html += "".join(str(self.form(at, pk)["pk"]) for at, pk in enumerate(self.rows))
+            html += "".join(self.form(at, pk)["key"] for at, pk in enumerate(self.rows))
         return html
 
     def template(self):
@@ -189,7 +194,7 @@ class Block:
         if self.rejection == "status":
             return HttpResponse(status=422)
         headers = {"HX-Retarget": f"#{self.name} .of{self.chosen}", "HX-Reswap": "innerHTML"}
-        return HttpResponse(self.cell(self.rows.index(self.chosen), self.chosen, request.POST), headers=headers)
+        return HttpResponse(self.cell(self.rows.index(self.chosen), self.chosen, is_rejected=True), headers=headers)
 
     def save(self, request):
         data = request.GET.dict() | request.POST.dict() | request.FILES.dict()
@@ -212,8 +217,9 @@ class Visit:
         self.page = visit(HTMX + VISITOR + heading + "".join(block.template() for block in self.blocks))
 
     def view(self, request):
+        token = get_token(request)
         for block in self.blocks:
-            block.request = request
+            block.token = token
         if request.method == "POST":
             return self.respond(self.site.context[request.path.strip("/")], request)
         return None
@@ -241,7 +247,7 @@ def test_no_entry_moves_is_lost_or_stays_held(desk, visit, seed):
     tab.send([block for block in tab.blocks if block.rejection], Block.reject)
 
     for block, seen in tab.refresh():
-        assert seen["is_held"] == (block.rejection == "errors"), f"held although nothing has changed: {block}"
+        assert seen["is_held"] == (block.rejection == "errors"), f"only a rejected form is held so far: {block}"
 
     for _ in range(ROUNDS):
         for block in tab.blocks:

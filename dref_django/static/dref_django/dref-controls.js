@@ -12,6 +12,7 @@
 
 const BUTTONS = "button, [type=submit], [type=button], [type=reset], [type=image]";
 export const CONTROLS = `input:not([type=hidden], ${BUTTONS}), textarea, select`;
+const CSS_TOGGLE = "[type=checkbox]:not([name], [value])"; // opens a panel, and is never sent
 const INCLUDING = "[hx-include], [data-hx-include]";
 const KEYS = `input[type=hidden], ${BUTTONS}, a:is(${INCLUDING})`;
 const ROWS = "tr, li, article";
@@ -61,7 +62,10 @@ export function match(old, fresh, parent, changes) {
       return before.only(place.field) && after.only(place.field);
     },
     get part() {
-      return before.partOf(place);
+      const part = before.partOf(place);
+      if (!part || this.heir) return part;
+      // A row that comes back with another id would be shown twice.
+      return before.similarTo(place, unmatched).some(({ ids }) => ids !== place.ids) ? null : part;
     },
   }));
 }
@@ -141,9 +145,10 @@ class Rendering {
     if (prefix) return [prefix]; // wherever it stands: the admin puts these in front of its table
     const path = this.pathOf(key);
     const hasForm = this.isInForm || this.formOf(key) || key.hasAttribute("form");
-    const isSubmitted = hasForm && key.matches("[name], [formaction]");
-    const row = path.findIndex((each) => each.matches(ROWS));
-    if (row >= 0 && !isSubmitted) return path.slice(0, row + 1);
+    const row = path.find((each) => each.matches(ROWS));
+    // A form that is laid out as a table has its hidden fields in any row, and its buttons in a row of their own.
+    const isOfWholeForm = () => key.type === "hidden" || contentOf(row) === select([row], BUTTONS).map(contentOf).join("");
+    if (row && !(hasForm && isOfWholeForm())) return path.slice(0, path.indexOf(row) + 1);
     return hasForm || key.matches(`[type=hidden], ${INCLUDING}`) ? [...path, this] : [];
   }
 
@@ -172,7 +177,8 @@ class Rendering {
         const widest = place.path.findLast((each) => inside.get(each).length === 1);
         const row = place.path.find((each) => each.matches(ROWS)) ?? widest;
         const hasOwnId = row.matches(ROWS) && row.id && !place.prefix; // in a formset, it may be a position
-        if (!hasOwnId) place.address += this.contentAround(row);
+        const isToggle = !row.matches(ROWS) && place.target === "[]" && place.control.matches(CSS_TOGGLE);
+        if (!hasOwnId && !isToggle) place.address += this.contentAround(row);
         place.isAmbiguous = true;
       }
     }
@@ -197,14 +203,18 @@ class Rendering {
     return places.length === 1 ? places[0].control : undefined;
   }
 
-  /** The `others` that differ from a place only in their keys, or only in ids that are not needed to tell its row. */
+  /** The `others` that have the same row id, or differ only in their keys, or only in ids that the place does not need. */
   similarTo(place, others) {
     const isAlike = (other) => other.field === place.field && other.target === place.target;
     const namesakes = this.places.filter(({ control }) => control.name === place.control.name);
     const twins = namesakes.filter((each) => isAlike(each) && each.keys === place.keys);
     const hasOnlyIds = place.target === "[]" && place.keys === "[]";
     const needsIds = twins.length > 1 || (namesakes.length === 1 && hasOnlyIds);
-    return others.filter(isAlike).filter(({ ids, keys }) => ids === place.ids || (!needsIds && keys === place.keys));
+    const hasRowId = Boolean(place.path.find((each) => each.matches(ROWS))?.id);
+    return others.filter((other) => {
+      if (other.ids !== place.ids) return !needsIds && isAlike(other) && other.keys === place.keys;
+      return isAlike(other) || (hasRowId && other.field === place.field);
+    });
   }
 
   partOf({ control, path, form, isAmbiguous }) {

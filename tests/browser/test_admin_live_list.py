@@ -146,6 +146,17 @@ def test_tick_during_a_request_pauses_the_list_until_it_is_removed(site, open_li
     assert (rows(page), page.evaluate(NOTE)) == (list("edcb"), "live")
 
 
+def test_back_does_not_move_a_tick_to_another_row(site, open_list):
+    page = open_list("abcd")
+    tick(page, "c")
+    assert run_action(page) == "c"
+    site.add("e")
+    page.evaluate("history.back()")
+    page.wait_for(f"document.readyState === 'complete' && {NOTE}")
+    ticked = page.evaluate("[...document.querySelectorAll('.action-select:checked')].map((box) => +box.value)")
+    assert set(ticked) <= {ord("c")}
+
+
 @pytest.mark.parametrize("first", ["", "a"])
 def test_select_all_covers_new_rows_and_new_pages(site, open_list, first):
     page = open_list(first)

@@ -138,6 +138,7 @@ def test_response_to_a_post_is_not_refreshed_but_the_next_boosted_page_is(site, 
     page.wait_for(f"timed.textContent === 'second' && {LIVE}")
     assert advance(page, 5) == 0
     page.wait_for(STALE)
+    assert page.evaluate("timed.dataset.drefStale") is None
 
     page.evaluate("fetch('/').then((answer) => answer.text()).then((html) => { document.body.innerHTML = html })")
     page.wait_for(LIVE)

@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import time
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
@@ -11,6 +12,7 @@ from django.db import connections
 
 from dref_django import backends, track
 from dref_django.live.delivery import column_queries, column_reader, fanout
+from dref_django.live.page_counts import tallies
 from dref_django.live.sources.columns import Table
 from dref_django.monitoring import probes
 from tests.live.client import Client
@@ -105,6 +107,19 @@ async def test_page_of_a_healthy_table_stays_live(database, monkeypatch, limits)
             limits(HEARTBEAT=0.3)
             async with watching(hits) as pinged:
                 await until_stale(pinged, False)
+
+
+async def test_table_stays_stale_until_it_is_well_within_the_limit(database, monkeypatch):
+    stock = render("{% dref t.stock %}", t=await run(Ticket.objects.create))
+    monkeypatch.setattr(column_reader, "LAG", 0.05)
+    async with renamed(), watching(stock) as client:
+        await until_stale(client)
+        (rows,) = tallies["default"].lagging
+        with monkeypatch.context() as patch:
+            patch.setattr(column_reader, "time", SimpleNamespace(monotonic=lambda: time.monotonic() + 6000))
+            for limit, is_lagging in [(10_000, True), (20_000, False), (10_000, False)]:
+                patch.setattr(column_reader, "LAG", limit)
+                assert rows.check_lag() == is_lagging
 
 
 async def test_rows_past_the_limit_are_refused(database, monkeypatch):

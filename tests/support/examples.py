@@ -8,6 +8,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from dref_django.streams.callbacks import Subscription
+
 ROOT: Final = Path(__file__).resolve().parents[2]
 BLOCK: Final = re.compile(r"(<!-- no test: [^>]+ -->\n)?```python\n(.*?)```", re.DOTALL)
 
@@ -24,6 +26,14 @@ def run_examples(page: str, then: Callable[[], object] = lambda: None) -> int:
             exec(compile(code, f"{page}, example {number}", "exec", dont_inherit=True), namespace)  # noqa: S102
         then()
     finally:
+        _close_subscriptions(namespace)
         namespace.clear()
         gc.collect()  # a ref is declared for as long as it exists, and later tests may use its name
     return len(blocks)
+
+
+def _close_subscriptions(namespace):
+    """A callback that stayed registered would listen on the backend of every later test."""
+    for value in namespace.values():
+        if type(value) is Subscription:  # isinstance() would evaluate a lazy object
+            value.close()

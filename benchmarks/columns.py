@@ -2,7 +2,8 @@
 
 One server process under uvicorn, with the rows in PostgreSQL and the counter in Redis. This process commits ten times a
 second, each time to another row, and holds the pages. A page shows 20 rows that all pages share, or rows of its own:
-20,000 in all. The delay runs from a commit until a page has it.
+20,000 in all. The delay runs from a commit until a page has it. It is measured for a minute, right after all pages
+have connected, as they do after a deploy.
 
 At that rate a page with a block asks its view once a second, as a page that polls does. So many requests are more than
 one process can answer, so their cores and delay are computed from the cost of a request, and leave out the sockets.
@@ -35,7 +36,8 @@ SHARED: Final = 20
 ROWS: Final = 20_000
 COMMITS: Final = 10
 """Per second."""
-SECONDS: Final = 6
+SECONDS: Final = 60
+"""One `RECHECK`. A shorter run would depend on whether it meets the heartbeats and access checks."""
 REQUESTS: Final = 200
 PATIENCE: Final = 120.0
 AT_ONCE: Final = 250

@@ -9,6 +9,7 @@ import pytest
 from dref_django import lock
 from dref_django.backends.postgres import sharing, statements
 from dref_django.backends.postgres.connections import Prepared
+from dref_django.backends.retry import NotSent
 from dref_django.core.commands import Acquire, Inspect, Release, Status, Wake
 from tests.backends.postgres.test_leases import TTL, ask, number_of, owner, take
 from tests.backends.postgres.test_shared_statements import NAMES, add, holding, start
@@ -84,6 +85,55 @@ async def test_lease_that_is_held_or_has_a_waiter_is_not_granted(backend, databa
     database.sql("UPDATE dref_lease SET deadline = 0 WHERE name = %s", NAMES[1])
     replies = await run(backend, acquisitions())
     assert [reply.status for reply in replies] == [Status.HELD] * 2 + [Status.APPLIED] * 18
+
+
+@pytest.fixture
+def arrives(backend, monkeypatch):
+    """Shared acquisitions reach the server only when this event is set."""
+    arrives = asyncio.Event()
+    aexecute = backend.pool.aexecute
+
+    async def delay(sql, *args, **kwargs):
+        if sql is statements.ACQUIRES:
+            await arrives.wait()
+        return await aexecute(sql, *args, **kwargs)
+
+    monkeypatch.setattr(backend.pool, "aexecute", delay)
+    return arrives
+
+
+@pytest.mark.parametrize(
+    "later",
+    [
+        [Acquire(LAST, "later/1", TTL)],
+        [Acquire(LAST, "later/1", TTL, wait=TTL)],
+        [Acquire(LAST, "later/1", TTL), Acquire("reader", "later/1", TTL), Release(LAST, "later/1")],
+    ],
+    ids=["attempt", "waiter", "reader"],
+)
+async def test_later_call_does_not_overtake_a_shared_acquisition(backend, sent, later):
+    earlier = start(backend, acquisitions())
+    reply, *_ = await asyncio.create_task(backend.aexecute(later))
+    assert {grant.status for grant in await asyncio.gather(*earlier)} == {Status.APPLIED}
+    assert reply.status is not Status.APPLIED
+    assert sent[0] is statements.ACQUIRES
+
+
+async def test_later_call_keeps_its_own_timeout(backend, arrives):
+    earlier = start(backend, acquisitions())
+    with pytest.raises(NotSent, match="an earlier request for the same lock"):
+        await asyncio.create_task(backend.asend([Acquire(LAST, "later/1", TTL)], None, 0.05))
+    arrives.set()
+    assert {grant.status for grant in await asyncio.gather(*earlier)} == {Status.APPLIED}
+
+
+async def test_later_call_goes_on_if_the_earlier_one_is_cancelled(backend, arrives):
+    *others, earlier, later = start(backend, [*acquisitions(), Acquire(LAST, "later/1", TTL)])
+    await asyncio.sleep(0)  # all calls have begun
+    earlier.cancel()
+    assert (await later).status is Status.APPLIED
+    arrives.set()
+    await asyncio.gather(*others)
 
 
 async def test_release_wakes_the_first_waiter(backend, monkeypatch):

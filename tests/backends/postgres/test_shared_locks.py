@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from types import SimpleNamespace
 
 import psycopg
 import pytest
@@ -42,6 +43,22 @@ def sent(backend, monkeypatch):
 
     monkeypatch.setattr(Prepared, "execute", record)
     return sent
+
+
+@pytest.fixture
+def delayed(backend, monkeypatch):
+    """Shared acquisitions reach the server only when `delayed.arrives` is set."""
+    delayed = SimpleNamespace(is_sent=asyncio.Event(), arrives=asyncio.Event())
+    aexecute = backend.pool.aexecute
+
+    async def delay(sql, *args, **kwargs):
+        if sql is statements.ACQUIRES:
+            delayed.is_sent.set()
+            await delayed.arrives.wait()
+        return await aexecute(sql, *args, **kwargs)
+
+    monkeypatch.setattr(backend.pool, "aexecute", delay)
+    return delayed
 
 
 def acquisitions(ttl=TTL):
@@ -87,21 +104,6 @@ async def test_lease_that_is_held_or_has_a_waiter_is_not_granted(backend, databa
     assert [reply.status for reply in replies] == [Status.HELD] * 2 + [Status.APPLIED] * 18
 
 
-@pytest.fixture
-def arrives(backend, monkeypatch):
-    """Shared acquisitions reach the server only when this event is set."""
-    arrives = asyncio.Event()
-    aexecute = backend.pool.aexecute
-
-    async def delay(sql, *args, **kwargs):
-        if sql is statements.ACQUIRES:
-            await arrives.wait()
-        return await aexecute(sql, *args, **kwargs)
-
-    monkeypatch.setattr(backend.pool, "aexecute", delay)
-    return arrives
-
-
 @pytest.mark.parametrize(
     "later",
     [
@@ -119,20 +121,20 @@ async def test_later_call_does_not_overtake_a_shared_acquisition(backend, sent, 
     assert sent[0] is statements.ACQUIRES
 
 
-async def test_later_call_keeps_its_own_timeout(backend, arrives):
+async def test_later_call_keeps_its_own_timeout(backend, delayed):
     earlier = start(backend, acquisitions())
     with pytest.raises(NotSent, match="an earlier request for the same lock"):
         await asyncio.create_task(backend.asend([Acquire(LAST, "later/1", TTL)], None, 0.05))
-    arrives.set()
+    delayed.arrives.set()
     assert {grant.status for grant in await asyncio.gather(*earlier)} == {Status.APPLIED}
 
 
-async def test_later_call_goes_on_if_the_earlier_one_is_cancelled(backend, arrives):
+async def test_later_call_goes_on_if_the_earlier_one_is_cancelled(backend, delayed):
     *others, earlier, later = start(backend, [*acquisitions(), Acquire(LAST, "later/1", TTL)])
     await asyncio.sleep(0)  # all calls have begun
     earlier.cancel()
     assert (await later).status is Status.APPLIED
-    arrives.set()
+    delayed.arrives.set()
     await asyncio.gather(*others)
 
 
@@ -216,19 +218,10 @@ def test_commits_are_flushed_like_those_of_lone_calls(backend, database, has_ses
 
 @pytest.mark.parametrize("count", [1, len(NAMES)], ids=["one", "all"])
 async def test_lock_is_freed_if_the_release_of_a_cancelled_caller_overtakes_its_grant(
-    backend, database, monkeypatch, count
+    backend, database, delayed, monkeypatch, count
 ):
-    is_sent = asyncio.Event()
-    arrives = asyncio.Event()
-    aexecute = backend.pool.aexecute
     execute = backend.execute
     executed = []
-
-    async def delay(sql, *args, **kwargs):
-        if sql is statements.ACQUIRES:
-            is_sent.set()
-            await arrives.wait()
-        return await aexecute(sql, *args, **kwargs)
 
     def record(commands, **kwargs):
         replies = execute(commands, **kwargs)
@@ -239,16 +232,15 @@ async def test_lock_is_freed_if_the_release_of_a_cancelled_caller_overtakes_its_
         async with lock(name, ttl=FOR_EVER):
             pass
 
-    monkeypatch.setattr(backend.pool, "aexecute", delay)
     monkeypatch.setattr(backend, "execute", record)
     monkeypatch.setattr(sharing, "AFTER_CANCELLATION", 0)
     with installed(backend):
         tasks = [asyncio.create_task(use(name)) for name in NAMES]
-        await until(is_sent.is_set)
+        await until(delayed.is_sent.is_set)
         for task in tasks[:count]:
             task.cancel()
         await until(lambda: sum(isinstance(command, Release) for command in executed) == count)
-        arrives.set()
+        delayed.arrives.set()
         await asyncio.gather(*tasks[count:])
         released = "SELECT count(*) FROM dref_lease WHERE space = %s AND deadline = 0"
         await until(lambda: database.sql(released, backend.params.key_prefix) == [(len(NAMES),)])

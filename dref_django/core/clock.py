@@ -36,7 +36,10 @@ class Clock:
         return time.monotonic() if _MONOTONIC is None else time.clock_gettime(_MONOTONIC)
 
     def on_move(self, callback: Callable[[], None]) -> None:
-        """Calls `callback` each time a test has moved this clock. Holds it weakly."""
+        """Registers a bound method to be called whenever a test advances the clock, so that waiting threads wake up.
+
+        Only `ManualClock` can be advanced, so the system's clock never calls it.
+        """
 
 
 SYSTEM: Final = Clock()

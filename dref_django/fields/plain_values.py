@@ -44,7 +44,7 @@ class PlainValues:
         return {STORED: b64encode(get_codec("msgpack").encode(data) if isinstance(data, int) else data).decode()}
 
     def of_plain(self, plain: Any) -> Any:
-        """The inverse of `to_plain`."""
+        """Converts JSON data from `to_plain` back to a value of the field's type."""
         if _is_wrapped(plain):
             return self._schema("msgpack").decode(b64decode(str(plain[STORED])))
         return self._schema("json").decode(json.dumps(plain).encode())

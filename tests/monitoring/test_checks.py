@@ -57,6 +57,17 @@ class TestSettings:
         with override_settings(DREF_BACKEND=None, DEBUG=True):
             assert ids() == []
 
+    def test_key_of_the_backend_as_a_setting_is_a_warning_that_says_what_to_write(self) -> None:
+        with override_settings(DREF_BACKEND="memory", DREF_LOCK_TIMEOUT=5):
+            (message,) = run_checks(tags=["dref"])
+        assert (message.id, message.level) == ("dref.W003", checks.WARNING)
+        assert message.hint == 'Write DREF_BACKEND = {"BACKEND": ..., "LOCK_TIMEOUT": ...}.'
+
+    def test_settings_of_the_project_itself_are_left_alone(self) -> None:
+        passed_on = {"DREF_LOCK_TIMEOUT": 5, "DREF_BACKEND": {"BACKEND": "memory", "LOCK_TIMEOUT": 5}}
+        with override_settings(DREF_URL="redis://", DREF_ENABLED=True, **passed_on):
+            assert ids() == []
+
     @pytest.mark.parametrize(
         "settings",
         [

@@ -13,8 +13,8 @@ from dref_django import backends
 from dref_django.backends import Backend
 from dref_django.backends.identity.comparison import accept
 from dref_django.exceptions import Conflict, DRefError
-from dref_django.fields.databases import ownership
 from dref_django.monitoring.health import Health, State, check_all
+from dref_django.monitoring.ref_fields import settle_owner
 from dref_django.streams.hub import FeedStatus, get_hub
 
 from . import rights
@@ -38,7 +38,7 @@ def accept_store(layout: Layout, request: HttpRequest) -> HttpResponse:
         with recorded(request, f"backend {layout.using}", "Accepted another store"):
             if accept(backends.get_backend(layout.using), request.POST.get("store", "")) is None:
                 raise NothingDone
-            ownership.settle(layout.using)
+            settle_owner(layout.using)
     except NothingDone:
         messages.info(request, _("There is nothing to accept any more."))
     except Conflict as error:

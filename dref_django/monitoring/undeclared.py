@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from django.apps import apps
-
 from dref_django.core.commands import ABSENT
-from dref_django.fields.registry import declared_fields
 from dref_django.refs import catalog
 from dref_django.refs.declared import declared_ref
 from dref_django.rollouts.flag import flags_of
+
+from .ref_fields import fields_of
 
 SCAN_SIZE: Final = 500
 MAX_SCANS: Final = 20
@@ -19,7 +18,7 @@ MAX_SCANS: Final = 20
 
 def page(prefix: str, after: str, limit: int, *, using: str) -> tuple[list[catalog.StoredRef], str]:
     """Like `catalog.page`, without declared refs and the values of rows. An empty page need not be the last one."""
-    fields = [field for field in declared_fields(tuple(apps.get_models())) if field.ref_using == using]
+    fields = fields_of(using)
 
     def is_declared(name: str) -> bool:
         if declared_ref(name, using) is not None:

@@ -1,0 +1,60 @@
+"""What health checks and the admin need from ref fields, without importing `fields` into a site that has none.
+
+A model with a ref field has imported that package at start-up, so no requests race to import it here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
+
+from django.apps import apps
+
+from dref_django.backends import Backend
+
+if TYPE_CHECKING:
+    from dref_django.fields import DRefField
+
+
+def _has_ref_fields() -> bool:
+    return any(hasattr(field, "ref_using") for model in apps.get_models() for field in model._meta.private_fields)
+
+
+def fields_of(using: str) -> list[DRefField[Any]]:
+    """The ref fields whose values are in the backend `using`."""
+    if not _has_ref_fields():
+        return []
+    from dref_django.fields.registry import declared_fields
+
+    return [field for field in declared_fields(tuple(apps.get_models())) if field.ref_using == using]
+
+
+def settle_owner(using: str) -> None:
+    if _has_ref_fields():
+        from dref_django.fields.databases import ownership
+
+        ownership.settle(using)
+
+
+def why_not_owner(backend: Backend, timeout: float) -> Iterable[str]:
+    if not _has_ref_fields():
+        return ()
+    from dref_django.fields.databases import ownership
+
+    return ownership.why_not_owner(backend, timeout)
+
+
+def reported_trouble(backend: Backend, timeout: float) -> Iterable[str]:
+    if not _has_ref_fields():
+        return ()
+    from dref_django.fields.mirror import flusher
+
+    return flusher.reported_trouble(backend, timeout)
+
+
+def why_not_flushed(backend: Backend, timeout: float) -> Iterable[str]:
+    if not _has_ref_fields():
+        return ()
+    from dref_django.fields.mirror import standby
+
+    return standby.why_not_flushed(backend, timeout)

@@ -1,35 +1,21 @@
-"""The examples of the README and of the guide to live pages work as pasted, under plain `runserver`."""
+"""The examples of the README and of the guide to live pages work as pasted into a new project."""
 
 import re
 import shlex
 
 import pytest
 
-from tests.project.test_tutorial import reader  # noqa: F401
+from tests.project.test_tutorial import log_in_to_the_admin, reader, save_in_the_admin  # noqa: F401
 from tests.support.examples import ROOT
 
 FILE = re.compile(r"^\{?# (\S+\.(?:py|html))(, at the end)?(?: #\})?\n(.*?)(?=^# |^```)", re.DOTALL | re.MULTILINE)
-EXISTING_PROJECT = """```
-# mysite/settings.py, at the end
-INSTALLED_APPS += ["desk"]
-
-# desk/models.py
-from django.db import models
-
-class Ticket(models.Model):
-    status = models.CharField(max_length=20)
-
-# mysite/urls.py
-from django.urls import path
-from django.views.generic import ListView
-from desk.models import Ticket
-
-urlpatterns = [path("", ListView.as_view(model=Ticket))]
-```"""
+FIRST_SCREEN, ADDITIONS = (ROOT / "README.md").read_text().split("\n## ")[:2]
 
 
-def section(number):
-    return (ROOT / "README.md").read_text().split("\n## ")[number]
+def quoted(section, start):
+    """The inline code of the section that begins with `start`."""
+    (code,) = re.findall(rf"`({re.escape(start)}[^`]*)`", section)
+    return code
 
 
 def paste(project, example):
@@ -41,40 +27,76 @@ def in_the_shell(project, *lines):
     project.run("python manage.py shell -c " + shlex.quote("\n".join(lines)))
 
 
+def like(project):
+    in_the_shell(project, "product = Product.objects.get()", quoted(FIRST_SCREEN, "product.likes"))
+
+
 @pytest.fixture
 def project(reader):  # noqa: F811
-    """An ordinary project to which the README's first example has been added."""
-    reader.run("django-admin startproject mysite .")
-    paste(reader, EXISTING_PROJECT)
-    paste(reader, section(0))
-    reader.run("python manage.py migrate --run-syncdb")
+    """A new project with the README's first example, and one product."""
+    reader.run(quoted(FIRST_SCREEN, "django-admin"))
+    paste(reader, FIRST_SCREEN)
+    for command in ("makemigrations", "migrate"):
+        reader.run("python manage.py " + quoted(FIRST_SCREEN, command))
+    in_the_shell(reader, quoted(FIRST_SCREEN, "product ="))
     return reader
 
 
-def test_a_row_appears_and_its_column_follows(chrome, project):
+def test_processes_share_the_ref_and_the_fields(chrome, project):
     project.run("python manage.py runserver")
     with chrome.page() as page:
         page.open(project.servers[0].url)
-        in_the_shell(project, "Ticket.objects.create(status='open')")
-        page.wait_for_text("p", "open")
-        in_the_shell(project, "Ticket.objects.update(status='done')")
-        page.wait_for_text("p", "done")
+        page.wait_for_text("p", "Tea: 0 likes")
+        like(project)
+        page.wait_for_text("p", "Tea: 1 likes")
 
-
-def test_processes_share_the_ref_and_the_fields(project):
-    example = section(1)
-    (raft,) = re.findall(r'`(\{"BACKEND": "raft".*?)`', example)
-    project.write(project.directory / "mysite/settings.py", f"DREF_BACKEND = {raft}\n", append=True)
-    paste(project, example)
-    script, model = re.findall(r"```python\n(.*?)```", example, re.DOTALL)
-
-    in_the_shell(project, script, "ticket = Ticket.objects.create()", *re.findall(r"# (ticket\..+)", model))
     in_the_shell(
         project,
-        "from dref_django import DRef",
-        "ticket = Ticket.objects.get()",
-        "assert (DRef('banner').get(), ticket.views.get(), ticket.urgent.get()) == ('Sale!', 1, True)",
+        "from concurrent.futures import ThreadPoolExecutor",
+        "from dref_django import lock",
+        "from shop.models import pick_featured",
+        "featured = Product.objects.get().featured",
+        "with lock('pick-featured'):",
+        "    ThreadPoolExecutor().submit(pick_featured).result()",
+        "assert not featured.get()",
+        "pick_featured()",
+        "assert featured.get()",
     )
+
+
+def test_a_row_appears_and_its_column_follows(chrome, project):
+    """The block needs no backend, and no URL of ours."""
+    paste(project, ADDITIONS)
+    project.write(project.directory / "shop/settings.py", "del DREF_BACKEND\n", append=True)
+    project.write(project.directory / "shop/urls.py", "urlpatterns.pop()\n", append=True)
+    template = project.directory / "shop/templates/shop/product_list.html"
+    template.write_text(template.read_text().replace("{% dref product.likes %}", ""))
+    project.run("python manage.py runserver")
+    with chrome.page() as page:
+        page.open(project.servers[0].url)
+        in_the_shell(project, "Product.objects.create(name='Coffee')")
+        page.wait_for_text("h2", "Newest: Coffee")
+        in_the_shell(project, "Product.objects.update(name='Milk')")
+        page.wait_for_text("h2", "Newest: Milk")
+        page.wait_for_text("dref-status", "live")
+
+
+def test_an_edit_in_the_admin_arrives_by_websocket(chrome, project):
+    paste(project, ADDITIONS)
+    (our_import,) = re.findall(r"^from dref_django.asgi .*", ADDITIONS, re.MULTILINE)
+    asgi = project.directory / "shop/asgi.py"
+    asgi.write_text(asgi.read_text().replace("from django.core.asgi import get_asgi_application", our_import))
+    project.run("python manage.py createsuperuser --username admin --email admin@example.com")
+    project.run(quoted(ADDITIONS, "uvicorn shop"))
+    (server,) = project.servers
+    staff = log_in_to_the_admin(server)
+    with chrome.page() as page:
+        page.open(server.url)
+        page.wait_for("document.documentElement.dataset.drefTransport === 'websocket'")
+        save_in_the_admin(staff, server, "shop/product/1/change/", {"Likes": "41"})
+        page.wait_for_text("p", "Tea: 41 likes")
+    staff.address = f"{server.url}admin/shop/product/"
+    assert re.search(r'class="field-likes">(<[^>]+>)*41<', staff.load())
 
 
 @pytest.mark.parametrize("reader", ["live.md"], indirect=True)

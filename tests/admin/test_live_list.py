@@ -7,6 +7,7 @@ import pytest
 from django.contrib import admin
 from django.contrib.auth.models import Group, Permission, User
 from django.template import engines
+from django.template.response import TemplateResponse
 from django.urls import path
 from django.utils import translation
 
@@ -77,6 +78,18 @@ def test_popups_confirmations_and_error_pages_are_not_live(register, admin_clien
     assert not intervals(admin_client.get(LIST + "?_popup=1"))
     assert not intervals(admin_client.get(LIST + "?nonsense=1&e=1"))
     assert not intervals(admin_client.post(LIST, {"action": "delete_selected", "_selected_action": group.pk}))
+
+
+def test_page_of_an_action_is_not_live_even_if_it_extends_the_list(register, admin_client):
+    def preview(model_admin, request, groups):
+        template = extending("{% block content %}{% block result_list %}Preview{% endblock %}{% endblock %}")
+        return TemplateResponse(request, template, {"cl": model_admin.get_changelist_instance(request), "opts": opts})
+
+    opts = register(actions=[preview]).opts
+    group = Group.objects.create(name="a")
+    response = admin_client.post(LIST, {"action": "preview", "_selected_action": group.pk})
+    assert "Preview" in response.text
+    assert not intervals(response)
 
 
 def test_own_template_is_kept(register, admin_client):

@@ -109,6 +109,38 @@ def test_newest_change_can_be_reverted_although_its_result_was_too_large_to_reco
     assert names.get() == ["bo"]
 
 
+def test_revert_to_off_does_not_resume_a_later_rollout(superuser):
+    checkout = Flag("checkout", history=10)
+    checkout.set(True)
+    checkout.roll_out(percent=100)
+    checkout.set(False)
+    checkout.set(True)
+    page = superuser.get(change_url("checkout"))
+    assert page.context["changes"][-1]["fields"] == [("", "Off", "On")]
+    revert(superuser, page, -1)
+    assert checkout.state() == "off for everybody; suspended: 100 %"
+
+
+def test_revert_to_for_some_is_refused_when_the_rules_are_gone(superuser):
+    checkout = Flag("checkout", history=10)
+    checkout.roll_out(percent=10)
+    checkout.set(True)
+    checkout.rollout.delete()
+    page = superuser.get(change_url("checkout"))
+    assert page.context["changes"][1]["fields"] == [("", "For some", "On")]
+    assert [str(each) for each in revert(superuser, page, 1).context["messages"]] == [REASON]
+    assert checkout.get() is True
+
+
+def test_flag_with_suspended_rules_offers_no_reset_that_would_resume_them(superuser):
+    checkout = Flag("checkout")
+    checkout.set(False)
+    assert "Reset to default" in superuser.get(change_url("checkout")).text
+    checkout.roll_out(percent=100)
+    checkout.set(False)
+    assert "Reset to default" not in superuser.get(change_url("checkout")).text
+
+
 def test_later_exclusion_is_kept(superuser):
     checkout = Flag("checkout")
     checkout.roll_out(percent=10)

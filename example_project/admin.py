@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import logging
 import threading
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from django.contrib import admin, messages
 from django.contrib.admin.models import LogEntry
 from django.db.models import QuerySet
-from django.http import HttpRequest
+from django.http import HttpRequest, HttpResponse
 from django.utils.safestring import SafeString
 
 from dref_django import DRefError
@@ -20,6 +21,7 @@ from dref_django.admin import LiveListMixin
 from dref_django.templatetags.dref import dref
 
 from .models import Article, Order
+from .trade import make_up_a_past
 from .work import proofread
 
 logger = logging.getLogger(__name__)
@@ -42,6 +44,12 @@ class OrderAdmin(LiveListMixin, OrderBase):
     ordering = ("-placed", "-pk")
     search_fields = ("customer", "item")
     actions = ("ship",)
+
+    def changelist_view(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
+        """Only for the demo, whose first visitor may come here before the shop."""
+        with suppress(DRefError):  # the list itself works while the backend is down
+            make_up_a_past()
+        return super().changelist_view(request, *args, **kwargs)
 
     @admin.action(description="Ship selected orders", permissions=["change"])
     def ship(self, request: HttpRequest, orders: QuerySet[Order]) -> None:

@@ -1,4 +1,4 @@
-"""Lets `migrate` create the demo's users, for compose.yaml."""
+"""Names the demo's app, and lets `migrate` create its users for compose.yaml."""
 
 from typing import Any
 
@@ -11,6 +11,7 @@ from . import people
 
 class ExampleConfig(AppConfig):
     name = "example_project"
+    verbose_name = "Tea shop"
 
     def ready(self) -> None:
         # Everybody knows these users' password, so a plain `migrate` must not create them.

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from example_project.demo import Visitor
+from example_project.people import PASSWORD, SUPERUSER
 from tests.example_project.containers.replicas import PATIENCE, Replica, Stage
 from tests.support.processes import wait_until
 
@@ -28,12 +30,22 @@ def reads(replica: Replica, text: str) -> bool:
     return text in replica.visitor().load("cluster/")
 
 
+def admin_orders(replica: Replica) -> str:
+    visitor = Visitor(f"http://127.0.0.1:{replica.web}/")
+    visitor.load("admin/login/")
+    visitor.post("admin/login/", username=SUPERUSER, password=PASSWORD, next="/admin/")
+    return visitor.load("admin/example_project/order/")
+
+
 def test_replicas_behind_one_name_are_one_cluster(stage: Stage) -> None:
     replicas = stage.start("127.0.0.2", "127.0.0.3", "127.0.0.4")
     founded = stage.status()
     assert len(founded["voters"]) == 3
     assert {said["leader"] for said in founded["said"].values()} == {founded["node"]}
     assert set(founded["said"]) == set(founded["voters"])
+    orders = admin_orders(replicas[1])
+    assert "Tea shop" in orders
+    assert "action-select" in orders, "the list has rows before anybody has opened the shop"
     say(replicas[0], "hello, all of you")
     assert all(reads(replica, "hello, all of you") for replica in replicas)
 

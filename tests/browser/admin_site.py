@@ -32,6 +32,7 @@ def add_views():
     from django.contrib.staticfiles.views import serve
     from django.http import HttpResponse
     from django.urls import path
+    from djangoql.admin import DjangoQLSearchMixin
 
     from dref_django.admin import LiveListMixin
 
@@ -49,15 +50,21 @@ def add_views():
         def show(self, request, groups):
             return HttpResponse(f"<p id='chosen'>{''.join(group.name for group in groups)}")
 
+    class QueryAdmin(DjangoQLSearchMixin, GroupAdmin):
+        pass
+
     def sign_in(request):
         auth.login(request, User.objects.get_or_create(username="ann", is_staff=True, is_superuser=True)[0])
         return HttpResponse()
 
     admin.site.unregister(Group)
     admin.site.register(Group, GroupAdmin)
+    with_queries = admin.AdminSite("queries")
+    with_queries.register(Group, QueryAdmin)
     urlpatterns.extend(
         [
             path("admin/", admin.site.urls),
+            path("queries/", with_queries.urls),
             path("static/<path:path>", serve),
             path("favicon.ico", lambda request: HttpResponse()),
             path("in", sign_in),
@@ -76,7 +83,7 @@ def wsgi():
         DEBUG=True,
         THEME=theme,
         SECRET_KEY="only-for-tests",
-        INSTALLED_APPS=[*themes, *(f"django.contrib.{app}" for app in CONTRIB), "dref_django"],
+        INSTALLED_APPS=[*themes, *(f"django.contrib.{app}" for app in CONTRIB), "djangoql", "dref_django"],
         DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": os.environ["SITE_DATABASE"]}},
         MIDDLEWARE=[*MIDDLEWARE, f"{__name__}.add_policy"],
         SESSION_SAVE_EVERY_REQUEST=True,

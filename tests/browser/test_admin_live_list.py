@@ -71,12 +71,12 @@ def signed_in(site, chrome):
 
 @pytest.fixture
 def open_list(site, signed_in):
-    def opened(names, query=""):
+    def opened(names, query="", admin="admin"):
         site.sql("DELETE FROM auth_group")
         site.add(names)
         signed_in.open("about:blank")
         signed_in.complaints.clear()
-        signed_in.open(f"{site.url}admin/auth/group/{query}")
+        signed_in.open(f"{site.url}{admin}/auth/group/{query}")
         signed_in.wait_for(f"{NOTE} === 'live'")
         return signed_in
 
@@ -193,11 +193,39 @@ def test_refresh_does_not_extend_the_session_even_in_a_new_worker(site, open_lis
     assert site.sql("SELECT expire_date FROM django_session") == before
 
 
+@pytest.mark.parametrize("site", ["stock"], indirect=True)
+def test_search_box_of_djangoql_stays_with_and_without_the_focus(site, open_list):
+    page = open_list("a", admin="queries")
+    page.type('name = "b"')
+    for names in ("b", "c"):
+        site.add(names)
+        advance(page, 5)
+        assert rows(page)[0] == names
+        page.click("#content h1")
+    page.click("#changelist-search [type=submit]")
+    page.wait_for("location.search && document.readyState === 'complete'")
+    site.add("d")
+    assert advance(page, 5) == 1
+    assert rows(page) == ["b"]
+    assert page.evaluate("document.querySelector('textarea[name=q]').value") == 'name = "b"'
+
+
+def test_list_says_what_to_do_when_the_session_has_ended(site, open_list, pictures):
+    page = open_list("a")
+    advance(page, 5)  # now no request for a script is under way
+    site.sql("DELETE FROM django_session")
+    try:
+        advance(page, 5)
+        page.wait_for(f"{NOTE}.endsWith('Reload the page or sign in again.')")
+        page.screenshot(pictures / f"admin-stale-list-{site.environment['SITE_THEME']}.png")
+    finally:
+        page.open(site.url + "in")
+
+
 def test_orders_of_the_demo_are_live(chrome, get_demo, pictures):
     demo = get_demo("redis")
     with logged_in(chrome, demo, SUPERUSER) as staff:
         page = staff.page
-        page.open(demo.addresses[0])  # the first visit to the shop creates its orders
         staff.visit("example_project/order/")
         assert len(rows(page)) == 10
         page.wait_for(f"{NOTE} === 'live'")

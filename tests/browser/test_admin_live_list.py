@@ -203,7 +203,7 @@ def test_search_box_of_djangoql_stays_with_and_without_the_focus(site, open_list
         assert rows(page)[0] == names
         page.click("#content h1")
     page.click("#changelist-search [type=submit]")
-    page.wait_for("location.search && document.readyState === 'complete'")
+    page.wait_for(f"location.search && document.readyState === 'complete' && {NOTE} === 'live'")
     site.add("d")
     assert advance(page, 5) == 1
     assert rows(page) == ["b"]

@@ -1,0 +1,35 @@
+"""Small sites behave on this code as on the previous release, unless `INTENDED` says why not."""
+
+import functools
+
+import pytest
+
+from tests.releases.compare import differences, observe
+from tests.releases.stores import RELEASES
+
+pytestmark = pytest.mark.trial
+
+INTENDED = {}
+"""For each step that differs: its new result, and the reason. Empty it when you record a release."""
+
+
+@pytest.fixture(scope="module")
+def seen_on(tmp_path_factory, postgres_server):
+    return functools.cache(lambda release: observe(release, tmp_path_factory.mktemp("sites"), postgres_server.url))
+
+
+def test_sites_behave_as_on_the_previous_release(seen_on):
+    found = differences(seen_on(RELEASES[-1]), seen_on(None))
+    results = {label: after for label, (_, after) in found.items()}
+    assert results == {label: result for label, (result, _) in INTENDED.items()}, found
+
+
+def test_comparison_reports_what_0_6_0_broke(seen_on):
+    found = differences(seen_on("628449ce"), seen_on("d3ba890a"))
+    assert found.keys() >= {
+        "pages: socket of a stateless user",
+        "policies: Owner: watch and write: calls",
+        "policies: OneVote: votes while a cookie is renewed",
+        "teams: first migrate",
+        "recovery: restore of a file that is newer than the column",
+    }

@@ -47,6 +47,19 @@ class TestFrozenHolder:
             second["at"] >= holder.expect("lost", "h")["trusted_until"]
         )  # when the holder's own window had closed, too
 
+    @pytest.mark.parametrize("is_frozen", [False, True])
+    def test_another_gets_the_lock_only_after_at_most(self, site: Site, is_frozen: bool) -> None:
+        holder, waiter = site.holder(), site.holder()
+        holder.tell("acquire", "h", name="a", ttl=FOR_EVER, timeout=PATIENCE, at_most=1)
+        holder.expect("acquired", "h")
+        if is_frozen:
+            holder.freeze()
+        second = waiter.acquire("w", "a")
+        holder.tell("check", "h")
+        holder.thaw()
+        assert not holder.expect("checked", "h")["held"]
+        assert second["at"] >= holder.expect("lost", "h")["trusted_until"]
+
     def test_pause_shorter_than_the_lease_loses_nothing(self, site: Site) -> None:
         holder = site.holder()
         holder.acquire_and_renew_often("h", "a")

@@ -45,9 +45,9 @@ def say(event: str, key: str, **more: Any) -> None:
         print(line, flush=True)
 
 
-def acquire(key: str, name: str, ttl: float, timeout: float) -> None:
+def acquire(key: str, name: str, ttl: float, timeout: float, at_most: float | None = None) -> None:
     try:
-        held = lock(name, ttl=ttl, timeout=timeout).acquire()
+        held = lock(name, ttl=ttl, timeout=timeout, at_most=at_most).acquire()
     except DRefError as error:
         say("failed", key, error=type(error).__name__)
         return

@@ -286,6 +286,21 @@ def test_at_least_is_refused_for_a_leader(alone: Start) -> None:
 
 
 @pytest.mark.trial
+def test_at_most_ends_a_command_that_is_stuck(alone: Start) -> None:
+    code, _, errors = alone("--lock", "a", "--at-most", "3", "--", "sleep", str(PATIENCE * 10)).ends()
+    assert code == exits.LOST
+    assert "sleep was terminated, because it would have run for longer than --at-most" in errors
+
+
+@pytest.mark.trial
+@pytest.mark.parametrize("more", ["--leader a", "--lock a --at-least 6", "--lock a --grace 2"])
+def test_at_most_is_refused_with_an_option_that_does_not_fit(alone: Start, more: str) -> None:
+    code, _, errors = alone(*more.split(), "--at-most", "5", "--", "true").ends()
+    assert code == exits.USAGE
+    assert "--at-most" in errors
+
+
+@pytest.mark.trial
 def test_candidate_waits_through_an_outage(start: Start) -> None:
     with RedisServer(appendonly=False) as server:
         server.kill()

@@ -36,6 +36,8 @@ class Ended(NamedTuple):
     """The errno, if the command could not be started."""
     asked: bool = False
     """Whether this process received a termination signal."""
+    is_overdue: bool = False
+    """Whether the lease was renewed to the end of its `at_most`."""
 
 
 class ChildProcess:
@@ -67,7 +69,8 @@ class ChildProcess:
                 os.close(status)
                 self._reap()
         ended = self._ended or Ended(128 + signal.SIGKILL, lost=True)
-        return ended._replace(asked=not ASK_TO_END.isdisjoint(self._signals))
+        is_overdue = self._held.deadline() >= self._held.ends
+        return ended._replace(asked=not ASK_TO_END.isdisjoint(self._signals), is_overdue=is_overdue)
 
     def _spawn(self, status: int) -> tuple[subprocess.Popen[bytes], IO[bytes]]:
         self._held.check()

@@ -1,0 +1,72 @@
+"""Recognises what Django's `method_decorator` passes to a decorator.
+
+It first passes a dummy function. Then, for each call, it passes a partial of the bound method. `inspect` reports the
+signature of the unbound method for that partial, so it lists a `self` that the call lacks.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from asgiref.sync import iscoroutinefunction
+
+_FRAMEWORKS: Final = ("django.", "rest_framework.")
+"""The modules whose methods unrelated views inherit."""
+
+
+def is_dummy(function: object) -> bool:
+    """Whether it is the function with which `method_decorator` finds the attributes that a decorator sets."""
+    is_from_django = getattr(function, "__module__", "") == "django.utils.decorators"
+    return is_from_django and getattr(function, "__name__", "") == "dummy"
+
+
+def is_method_partial(function: Any) -> bool:
+    """Whether it is the partial that `method_decorator` makes for one call."""
+    return type(function) is partial and hasattr(function, "__wrapped__") and not (function.args or function.keywords)
+
+
+def instance_of(function: Callable[..., Any]) -> Any:
+    """Returns the object whose method `method_decorator` has passed, also below other decorators. Else None."""
+    inner = inspect.unwrap(function, stop=is_method_partial)
+    if is_method_partial(inner) and inspect.ismethod(inner.func) and not inspect.ismethod(inner.__wrapped__):
+        return inner.func.__self__
+    return None
+
+
+def missing_arguments(function: Callable[..., Any], signature: inspect.Signature) -> tuple[Any, ...]:
+    """Returns what the signature lists before the arguments of a call: the instance, or nothing."""
+    instance = instance_of(function)
+    if instance is None:
+        return ()
+    first = next(iter(signature.parameters.values()), None)
+    if first is None or first.kind is first.VAR_POSITIONAL:
+        return ()
+    return (instance,)
+
+
+def is_async(function: Callable[..., Any]) -> bool:
+    """Whether the result of a call must be awaited. An async view's `dispatch` is a plain function that returns one."""
+    if iscoroutinefunction(function):
+        return True
+    if getattr(function, "__name__", "") != "dispatch":
+        return False
+    return bool(getattr(instance_of(function), "view_is_async", False))
+
+
+def dotted_path(function: Callable[..., Any]) -> str:
+    """Returns the default name of a function's lock.
+
+    A method that a view inherits from Django is named after the decorated class. Else all views would share one lock.
+    """
+    instance = instance_of(function)
+    if instance is not None and function.__module__.startswith(_FRAMEWORKS):
+        for owner in reversed(type(instance).__mro__):
+            method = vars(owner).get(function.__name__)
+            if method is None or owner.__module__.startswith(_FRAMEWORKS):
+                continue
+            if inspect.unwrap(method) is inspect.unwrap(function):
+                return f"{owner.__module__}.{owner.__qualname__}.{function.__name__}"
+    return f"{function.__module__}.{function.__qualname__}"

@@ -121,10 +121,42 @@ def check(page: str, expected: list[tuple[str, str]], names: dict[str, Any]) -> 
             assert [second(*order, names, may_end=False) for order in ((one, code), (code, one))] == ["waits", "waits"]
 
 
+def nested(code: str, names: dict[str, Any]) -> str:
+    """What happens to `code` inside its own `bill()`: the name of its error, or what it does."""
+    billed: list[str] = []
+
+    def run(bill: Any) -> None:
+        exec(code, {"__name__": __name__, **names, "bill": bill})  # noqa: S102
+
+    with ThreadPoolExecutor(1) as thread:
+        error = thread.submit(run, lambda: run(lambda: billed.append("enters"))).exception(PATIENCE)
+        thread.submit(connections.close_all)
+    return type(error).__name__ if error else "".join(billed) or "skips"
+
+
+@pytest.mark.parametrize("page", ["moving_from_pglock", "moving_from_redis_locks"])
+def test_no_translation_waits_forever(page: str) -> None:
+    pairs, both = examples(page)
+    assert [code for code in (*(new for _, new in pairs), *both) if "timeout=None" in code] == []
+
+
 @pytest.mark.trial
 def test_redis_locks(request: pytest.FixtureRequest, names: dict[str, Any]) -> None:
     with installed(make("redis", request)):
         check("moving_from_redis_locks", REDIS_LOCKS, names)
+        _, _, of_redis_py, _, of_redis_lock, _ = examples("moving_from_redis_locks")[0]
+        found = [nested(code, names) for code in (*of_redis_py, *of_redis_lock)]
+        assert found == ["LockError", "LockTimeout", "NotAcquired", "LockTimeout"]
+
+
+@pytest.mark.trial
+@pytest.mark.usefixtures("postgres_is_default")
+def test_pglock_and_its_translations_can_be_nested(request: pytest.FixtureRequest, names: dict[str, Any]) -> None:
+    pairs, both = examples("moving_from_pglock")
+    with installed(make("postgres", request)):
+        for codes in (*pairs, both):
+            for code in codes:
+                assert nested(code, names) == ("RuntimeError" if "xact=True" in code else "enters")
 
 
 @pytest.mark.trial

@@ -131,3 +131,21 @@ def work() -> None:
     assert_type(room.count(), int)
     with room.changes(timeout=1) as changes:
         print(next(changes).members)
+
+
+def without_annotations(event):  # type: ignore[no-untyped-def]
+    with lock(event, at_most="5m") as held:
+        held.check()
+    with lock(event) as held:
+        held.check()
+
+
+@lock(lambda order: order, timeout=10)
+def cancel(order: Order) -> int:
+    return 1
+
+
+def first_guesses() -> None:
+    assert_type(cancel(Order()), int)
+    Lock("billing", blocking=False)  # error: mypy pyright
+    billing.acquire(blocking=False)  # error: mypy pyright

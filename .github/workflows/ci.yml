@@ -5,18 +5,26 @@ on:
   pull_request:
   push:
     branches: [main]
+  schedule:
+    - cron: "17 3 * * 1"
+  workflow_dispatch:
+  workflow_call: # from release.yml
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ci-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
+
+env:
+  # Empty for a change. The weekly run, a manual one and a release also run the tests that take longest.
+  THOROUGH: ${{ (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag') && '1' || '' }}
 
 jobs:
   ci:
     runs-on: ubuntu-latest
-    timeout-minutes: 45
+    timeout-minutes: 60
     strategy:
       fail-fast: false
       matrix:
@@ -36,3 +44,20 @@ jobs:
       - if: contains(fromJSON('["trials", "browser", "newest"]'), matrix.phase) # conda-forge has no PgBouncer
         run: sudo apt-get update && sudo apt-get install --yes pgbouncer
       - run: .ci/run ${{ matrix.phase }}
+
+  compatibility:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag'
+    runs-on: ubuntu-latest
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: sudo apt-get update && sudo apt-get install --yes pgbouncer webkit2gtk-driver xvfb xauth # Firefox is there
+      - run: .ci/run compatibility

@@ -15,7 +15,7 @@ import pytest
 from dref_django import Counter, Election, Presence, Series, backends
 from dref_django.backends import settings as conf
 from tests.deployments.servers import COMMANDS, Process, QueueWorker, Site, Worker
-from tests.support.effort import repeats
+from tests.support.effort import THOROUGH, repeats
 from tests.support.kinds import installed
 from tests.support.patience import PATIENCE
 from tests.support.processes import running, wait_until
@@ -29,6 +29,14 @@ ROWS = [
     if kind != "postgres" or command not in ("gunicorn uvicorn", "hypercorn")  # they serve as uvicorn and daphne do
     if not command.startswith("runserver") or (command, kind) == ("runserver", "redis")  # see `test_runserver`
 ]
+
+
+def once_per_server(rows):
+    """The servers take turns with the backends."""
+    for number, command in enumerate(COMMANDS):
+        own = [row for row in rows if row[0] == command]
+        if own:
+            yield own[number % len(own)]
 
 
 def workers_that_see(site: Site, on: bool) -> set[int]:
@@ -45,7 +53,9 @@ def workers_that_see(site: Site, on: bool) -> set[int]:
     return seen
 
 
-@pytest.mark.parametrize(("command", "backend", "stop"), ROWS, indirect=["backend"])
+@pytest.mark.parametrize(
+    ("command", "backend", "stop"), ROWS if THOROUGH else [*once_per_server(ROWS)], indirect=["backend"]
+)
 def test_site(command: str, backend: dict[str, Any], stop: str, site_database: dict[str, str]) -> None:
     with Site(command, backend, site_database) as site:
         site.get("/settle/")

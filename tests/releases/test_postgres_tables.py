@@ -15,7 +15,7 @@ from dref_django.backends.postgres import PostgresBackend
 from dref_django.core.commands import Add, Append, Status, Take, Window, Write
 from dref_django.exceptions import Unsupported
 from dref_django.monitoring import health
-from tests.releases.stores import RELEASES, ROLLING, conninfo, load_postgres, new_database, unpack
+from tests.releases.stores import RELEASES, conninfo, load_postgres, new_database, unpack
 from tests.support.kinds import installed
 from tests.support.patience import PATIENCE
 
@@ -112,7 +112,7 @@ def test_lock_on_old_tables_says_to_migrate(make_database):
         count_under_a_lock(make_database("a825627"))
 
 
-@pytest.mark.parametrize("release", ROLLING)
+@pytest.mark.parametrize("release", RELEASES[1:])
 def test_tables_of_an_earlier_release_fit_before_migrate(make_database, release):
     with make_database(release).in_use() as backend:
         assert health.check(timeout=PATIENCE).state is not health.State.DOWN

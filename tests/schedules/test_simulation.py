@@ -8,11 +8,11 @@ import pytest
 from dref_django.schedules.declared import Schedule
 from dref_django.schedules.timetable import Timetable
 from tests.schedules.simulation import Simulation
-from tests.support.effort import IN_CI
+from tests.support.effort import simulates_in_full
 
 pytestmark = pytest.mark.trial
 
-PARTS = 8 if IN_CI else 1
+PARTS = 8 if simulates_in_full("schedules") else 1
 """Of a year. The first one has clock changes of both kinds."""
 DAYS = 46
 FAULTS = 1_500

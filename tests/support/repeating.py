@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.support.effort import IN_CI
+from tests.support.effort import IN_CI, THOROUGH
 
 
 @pytest.hookimpl(tryfirst=True)  # before pytest-randomly picks a new seed
@@ -24,7 +24,7 @@ def pytest_terminal_summary(terminalreporter, config):
         return
     command = [os.path.relpath(sys.executable, config.rootpath), "-m", "pytest"]
     if IN_CI:
-        command.insert(0, "CI=1")
+        command.insert(0, "THOROUGH=1" if THOROUGH else "CI=1")
     if settings := config.getoption("ds", None):
         command.append(f"--ds={settings}")
     if (seed := config.getoption("randomly_seed", "default")) != "default":

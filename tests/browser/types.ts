@@ -103,3 +103,25 @@ customElements.define("shop-nothing", class extends DRefElement {});
 
 const element: DRefElement | null = document.querySelector("dref-value");
 element?.setAttribute("name", "visits");
+element?.addEventListener("dref:change", ({ detail }) => display(detail));
+document.addEventListener("dref:refresh", ({ detail }) => detail.url.length);
+
+interface Item {
+  price: number;
+}
+interface Sale {
+  items: Item[];
+  note?: string;
+}
+watch<Sale>("sale", (sale, { version }) => {
+  void set("sale", sale);
+  void compareAndSet("sale", version, { current: sale });
+  // @ts-expect-error a date is not JSON, however deep it is
+  void set("sale", { ...sale, until: new Date() });
+});
+follow<Sale>("sales", (sale) => sale?.items.length);
+// @ts-expect-error JSON has no undefined
+void set("sale", undefined);
+const forward = (...args: Parameters<typeof set>) => set(...args);
+const store: (name: string, value: View) => Promise<number> = set;
+watch("sale", (value) => [forward("sale", value), store("sale", value), set("sale", value)]);

@@ -37,6 +37,7 @@ myst_heading_anchors = 3  # links such as locks.md#fencing, as code hosts make t
 
 autodoc_member_order = "bysource"
 autodoc_default_options = {"members": True}
+autodoc_mock_imports = ["openfeature", "rest_framework"]  # optional packages that the extra `docs` lacks
 autodoc_typehints = "none"  # else a class is listed once for each overload
 default_role = "py:obj"  # docstrings put names in single backticks: a link where the name is known, else code
 

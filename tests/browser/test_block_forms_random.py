@@ -1,4 +1,5 @@
-"""Random layouts, controls and changes of rows: an entry is saved to the row where it was entered.
+"""Random layouts, controls and changes of rows: an entry is saved to the row where it was entered, and a
+button acts on the row where it was chosen.
 
 `DREF_TEST_ENTRY_SEEDS="2 3 4"` tries other seeds, with a page of 100 blocks for each.
 """
@@ -49,10 +50,19 @@ NO_FORM = {
     "key in a link": '<a href="{url}?pk={pk}">Open</a>{field}',
 }
 LAYOUTS = FORM_IN_EACH_ROW | ONE_FORM | NO_FORM
+ACTIONS = {
+    "link": '<a class="ask" href="/delete/{pk}/">Delete</a>',
+    "data-id": '<button class="ask" type="button" data-id="{pk}">Delete</button>',
+    "formaction": '<button class="ask" type="button" formaction="/delete/{pk}/">Delete</button>',
+    "value": '<button class="ask" type="button" name="delete" value="{pk}">Delete</button>',
+    "around": '<span data-url="/delete/{pk}/"><button class="ask" type="button">Delete</button></span>',
+    "form": '<form action="/delete/{pk}/"><button class="ask" type="button">Delete</button></form>',
+    "hidden key": '<form><input type="hidden" name="it" value="{pk}"><input class="ask" type="button"></form>',
+}
 LISTS = {"tr": ("<table><tbody>", "</tbody></table>"), "li": ("<ul>", "</ul>"), "div": ("<div>", "</div>")}
 
 VISITOR = """<script>
-const controls = (root) => [...root.querySelectorAll("input:not([type=hidden]), select, textarea")];
+const controls = (root) => [...root.querySelectorAll("input:not([type=hidden], .ask), select, textarea")];
 const rows = (name) => [...document.querySelectorAll(`#${name} .row`)];
 const pkOf = (row) => Number(row.querySelector("b").textContent);
 const saysYes = (each) => (each.matches("[type=checkbox], [type=radio]") ? each.checked && each.value !== "no"
@@ -74,7 +84,8 @@ function enter(name, pk) {
 
 function send(name) {
   for (const row of entered(name)) {
-    const [button, link] = [(row.closest("form") ?? row).querySelector("button"), row.querySelector("a")];
+    const [button, link] = [(row.closest("form") ?? row).querySelector("button:not(.ask)"),
+      row.querySelector("a:not(.ask)")];
     const headers = { "X-CSRFToken": "{{ csrf_token }}" };
     if (button) button.click();
     else if (link) htmx.ajax("POST", link.href, { source: controls(row)[0], headers });
@@ -82,13 +93,30 @@ function send(name) {
   }
 }
 
+const asked = {};
+const askIn = (name, pk) => rows(name).find((row) => pkOf(row) === pk)?.querySelector(".ask");
+const itemOf = (each) => Number(each.closest(".action").innerHTML.match(/(?:delete\\/|value="|data-id=")(\\d+)/)[1]);
+const ask = (name, pk) => askIn(name, pk).click();
+const answer = (name) => (asked[name]?.isConnected ? itemOf(asked[name]) : null);
+const focusOn = (name, pk) => askIn(name, pk)?.focus();
+const focused = () => (document.activeElement.matches(".ask") ? itemOf(document.activeElement) : null);
+
+document.addEventListener("click", (event) => {
+  if (!event.target.matches(".ask")) return;
+  event.preventDefault();
+  asked[event.target.closest("section").id] = event.target;
+  document.querySelector("dialog").open = true;
+});
+
 const look = (name) => ({
+  is_confused: rows(name).some((row) => [...row.querySelectorAll(".ask")].some((each) => itemOf(each) !== pkOf(row))),
+  asked: answer(name),
   rows: rows(name).map(pkOf),
   entered: entered(name).map(pkOf),
   is_held: Boolean(document.querySelector(`#${name} [data-dref-held]`)),
   has_errors: Boolean(document.querySelector(`#${name} .errorlist`)),
 });
-</script>"""
+</script><dialog>Delete?</dialog>"""
 
 
 @cache
@@ -127,6 +155,14 @@ class Block:
         size = {"queue": 1, "key in a link": ROUNDS + 1}.get(self.layout) or pick([1, 1, 2, 4])
         self.rows = list(range(1, size + 1))
         self.chosen = pick(self.rows)
+        # Every third block has only entries. A form cannot stand in another one.
+        actions = [each for each in ACTIONS if "<form" not in ACTIONS[each] or self.layout not in ONE_FORM]
+        self.action = pick(actions) if number % 3 else None
+        self.asked = pick(self.rows)
+        self.has_entry = not self.action or pick([True, False])
+        self.has_fields = self.has_entry or pick([True, False])
+        if not self.has_entry:
+            self.rejection = None
         self.history = [list(self.rows)]
         self.edits = 0
         self.saved = []
@@ -169,7 +205,11 @@ class Block:
     def content(self):
         html = ""
         for at, pk in enumerate(self.rows):
-            inner = f"<b>{pk}</b> <i>{self.edits}</i><div class='cell of{pk}'>{self.cell(at, pk)}</div>"
+            inner = f"<b>{pk}</b> <i>{self.edits}</i>"
+            if self.has_fields:
+                inner += f"<div class='cell of{pk}'>{self.cell(at, pk)}</div>"
+            if self.action:
+                inner += f"<div class='action'>{ACTIONS[self.action].format(pk=pk)}</div>"
             if self.tag == "tr":
                 inner = f"<td>{inner}</td>"
             row_id = self.row_id and f' id="{self.row_id}"'.format(name=self.name, pk=pk, at=at)
@@ -210,6 +250,7 @@ class Visit:
     def __init__(self, site, visit, seed):
         self.site = site
         self.blocks = [Block(seed, number) for number in range(BLOCKS)]
+        self.random = random.Random(seed)
         self.respond = None
         site.context |= {block.name: block for block in self.blocks} | {"step": 0}
         site.before = self.view
@@ -224,8 +265,8 @@ class Visit:
             return self.respond(self.site.context[request.path.strip("/")], request)
         return None
 
-    def call(self, function, blocks):
-        arguments = json.dumps([[block.name, block.chosen] for block in blocks])
+    def call(self, function, blocks, row="chosen"):
+        arguments = json.dumps([[block.name, getattr(block, row)] for block in blocks])
         return self.page.evaluate(f"{arguments}.map((each) => {function}(...each))")
 
     def send(self, blocks, respond):
@@ -243,22 +284,32 @@ class Visit:
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_entry_moves_is_lost_or_stays_held(desk, visit, seed):
     tab = Visit(desk, visit, seed)
-    tab.call("enter", tab.blocks)
+    tab.call("enter", [block for block in tab.blocks if block.has_entry])
     tab.send([block for block in tab.blocks if block.rejection], Block.reject)
 
     for block, seen in tab.refresh():
         assert seen["is_held"] == (block.rejection == "errors"), f"only a rejected form is held so far: {block}"
 
+    asking = [block for block in tab.blocks if block.action]
+    tab.call("ask", asking, row="asked")
     for _ in range(ROUNDS):
+        # An id that is a position claims that the row is the same.
+        focused = tab.random.choice([block for block in asking if "position" not in block.row_id])
+        tab.page.evaluate("document.activeElement.blur()")
+        tab.call("focusOn", [focused], row="asked")
         for block in tab.blocks:
             block.change_rows()
         shown = tab.refresh()
+        assert tab.page.evaluate("focused()") in (None, focused.asked), f"focus moved: {focused}"
         for block, seen in shown:
+            assert seen["asked"] in (None, block.asked), f"confirms another row: {block}"
+            assert not seen["is_confused"], f"a button is for another row: {block}"
             assert seen["entered"] in ([], [block.chosen]), f"moved: {block}"
-            assert seen["entered"] or block.chosen not in block.rows, f"lost: {block}"
+            assert seen["entered"] or not block.has_entry or block.chosen not in block.rows, f"lost: {block}"
             assert seen["is_held"] or seen["rows"] == block.rows, f"behind: {block}"
             assert seen["has_errors"] == (block.rejection == "errors"), f"errors lost: {block}"
 
+    tab.page.evaluate("document.querySelector('dialog').close()")
     tab.send(tab.blocks, Block.save)
     for block, seen in shown:
         assert block.saved == seen["entered"], f"saved to another row: {block}"

@@ -1,4 +1,4 @@
-/* dref-controls.js: finds each form control of a block in the block's new HTML. dref-morph.js loads it. Apache-2.0.
+/* dref-controls.js: finds a block's controls, links and buttons in its new HTML. dref-morph.js loads it. Apache-2.0.
  *
  * A control's position does not say which row it is for, and neither does its id: Django repeats `id_text` in each
  * form, and numbers the forms of a formset. So two controls match only if they have the same *address*, which is
@@ -8,6 +8,8 @@
  *   target   the attributes on it and around it that say where it is sent
  *   keys     the hidden fields and the buttons that are sent with it
  * Controls that share an address are told apart by the content of their rows.
+ *
+ * A link, button or form is an *action*. Its address is its target and its keys, which say what it acts on.
  */
 
 const BUTTONS = "button, [type=submit], [type=button], [type=reset], [type=image]";
@@ -26,6 +28,10 @@ const TARGET_ATTRIBUTES = [
 const FORM_PREFIX = /^(.+)-\d+-/; // "form-3-" in a formset
 const BOOKKEEPING = /^csrfmiddlewaretoken$|^initial-|-(TOTAL|INITIAL|MIN_NUM|MAX_NUM)_FORMS$/;
 const CSRF_TOKEN = /\b(?![0-9a-f]{64})[a-zA-Z0-9]{64}\b/g; // differs in each response, unlike a hexadecimal digest
+const SIGNATURE = /\?.*\bsig(nature)?=.*/i; // the query of a signed URL, as of a file in private storage
+const VOLATILE = /csrf|token|nonce|timestamp|signature|security_hash|captcha/i; // names whose values identify no item
+
+export const unsigned = (url) => url.replace(SIGNATURE, "");
 
 /**
  * Returns a match for each control in the nodes `old`, which are children of `parent`:
@@ -39,8 +45,8 @@ const CSRF_TOKEN = /\b(?![0-9a-f]{64})[a-zA-Z0-9]{64}\b/g; // differs in each re
  */
 export function match(old, fresh, parent, changes) {
   const isInForm = Boolean(parent.closest?.("form"));
-  const before = new Rendering(old, isInForm, changes);
-  const after = new Rendering(fresh, isInForm, changes);
+  const before = new Rendering(old, isInForm, changes).withControls();
+  const after = new Rendering(fresh, isInForm, changes).withControls();
   const ambiguous = new Set([...before.repeatedAddresses(), ...after.repeatedAddresses()]);
   before.tellApart(ambiguous);
   after.tellApart(ambiguous);
@@ -70,6 +76,49 @@ export function match(old, fresh, parent, changes) {
   }));
 }
 
+/** Finds the actions of the nodes `old` in `fresh`. */
+export function matchActions(old, fresh, parent, changes) {
+  const isInForm = Boolean(parent.closest?.("form"));
+  const before = new Actions(old, isInForm, changes);
+  const after = new Actions(fresh, isInForm, changes);
+  return {
+    /** By element of either side: the addresses of the actions in it. */
+    addresses: new Map([...before.addressesWithin(), ...after.addressesWithin()]),
+    find: (action) => findAction(action, before, after),
+  };
+}
+
+/**
+ * Returns the match of one action:
+ *   heir         the element in `fresh` that acts on the same item, if there is exactly one
+ *   isLost       whether the action is for an item, and no fresh one is known to be for the same
+ *   hasRowId     whether its row has an id
+ *   isToggle()   after the change: whether it has another label, and its address still has the same numbers
+ */
+function findAction(action, before, after) {
+  const address = before.addressOf(action);
+  const label = action.textContent;
+  const numbersOf = (element) => String([element, element.form ?? element].map((each) => before.ownAddressOf(each).match(/\w*\d\w*/g)));
+  const numbers = numbersOf(action);
+  const isToggle = () => action.textContent !== label && numbersOf(action) === numbers;
+  const kind = before.kindOf(action);
+  const twinsIn = (side) => side.all(action.localName).filter((each) => side.kindOf(each) === kind && side.addressOf(each) === address);
+  let [ours, theirs] = [twinsIn(before), twinsIn(after)];
+  const isForItem = Boolean(address) || ours.length > 1;
+  // Without an address of its own, even a single button is for the row that it stands in.
+  const needsRow = !address && before.pathOf(action).some((each) => each.matches(ROWS));
+  for (const marksOf of ["labels", "rowAddresses", "rowContents"]) {
+    const isClear = ours.length === 1 && theirs.length <= 1;
+    if (isClear && (!needsRow || marksOf === "rowContents")) break;
+    const marks = new Map([...before[marksOf](ours), ...after[marksOf](theirs)]);
+    [ours, theirs] = [ours, theirs].map((twins) => twins.filter((each) => marks.get(each) === marks.get(action)));
+  }
+  const heir = ours.length === 1 && theirs.length === 1 ? theirs[0] : undefined;
+  const isLost = (isForItem || needsRow) && !heir && theirs.length !== ours.length;
+  const hasRowId = before.pathOf(action).some((each) => each.matches(ROWS) && each.id);
+  return { heir, isLost, hasRowId, isToggle };
+}
+
 /** The old or the new content of a block. A "place" is one of its controls, with the parts of its address. */
 class Rendering {
   constructor(nodes, isInForm, { servedAttributes }) {
@@ -79,9 +128,17 @@ class Rendering {
     this.forms = new Set(select(nodes, "form"));
     this.formsById = groupBy(this.forms, (form) => form.getAttribute("id"));
     this.keys = new Map(); // by form, by scope, by label: the values. A scope is an element, a form prefix, or `this`.
-    const controls = select(nodes, CONTROLS);
-    if (controls.length) for (const key of select(nodes, KEYS)) this.addKey(key);
+  }
+
+  all(selector) {
+    return select([...this.nodes], selector);
+  }
+
+  withControls() {
+    const controls = this.all(CONTROLS);
+    if (controls.length) for (const key of this.all(KEYS)) this.addKey(key);
     this.places = controls.map((control) => this.placeOf(control));
+    return this;
   }
 
   placeOf(control) {
@@ -223,6 +280,70 @@ class Rendering {
     const hasKeysAround = !form && this.keys.get(null)?.has(this);
     if (hasKeysAround) return null;
     return path.findLast((each) => each === form || each === row || this.targetOf(each).length) ?? control;
+  }
+}
+
+/** The actions in the old or the new content of a block. */
+class Actions extends Rendering {
+  /** What the element itself says about the item that it acts on; "" if nothing. */
+  ownAddressOf(element) {
+    const pairs = this.targetOf(element);
+    const href = this.served(element, "href");
+    if (href && href !== "#") pairs.push(["href", unsigned(href).replace(CSRF_TOKEN, "")]);
+    const name = element.getAttribute("name");
+    const isKey = name && element.matches(`${KEYS}, [type=checkbox]`) && !BOOKKEEPING.test(name);
+    if (isKey) pairs.push([name.replace(FORM_PREFIX, "$1-"), this.served(element, "value")]);
+    return pairs.filter(([label]) => !VOLATILE.test(label)).join(" ");
+  }
+
+  /** With the targets around it, and the hidden fields that it sends. */
+  addressOf(action) {
+    if (!this.hasKeys) for (const key of this.all("input[type=hidden]")) this.addKey(key);
+    this.hasKeys = true;
+    const path = this.pathOf(action);
+    const form = this.formOf(action);
+    const sendsKeys = action.matches(`form, ${BUTTONS}, ${INCLUDING}`);
+    const keys = sendsKeys ? this.nearestKeys(form, [...path, this]).filter(([label]) => !VOLATILE.test(label)) : [];
+    const targets = [...new Set([...path, form ?? action])].map((each) => this.ownAddressOf(each));
+    return [...targets, ...keys].filter(Boolean).join("\n");
+  }
+
+  kindOf(action) {
+    return this.served(action, "class")?.match(/\S+/)?.[0];
+  }
+
+  addressesWithin() {
+    if (this.within) return this.within;
+    this.within = new Map();
+    for (const element of this.all("*")) {
+      const address = element.hasAttributes() && this.ownAddressOf(element);
+      if (address) for (const each of this.pathOf(element)) setDefault(this.within, each, []).push(address);
+    }
+    return this.within;
+  }
+
+  // --- by action, what tells it from others with the same address ---
+
+  labels(twins) {
+    return twins.map((each) => [each, contentOf(each)]);
+  }
+
+  rowAddresses(twins) {
+    const addressOf = (row) => this.served(row, "id") ?? String(this.addressesWithin().get(row));
+    return this.rowsOf(twins).map(([action, row]) => [action, addressOf(row)]);
+  }
+
+  rowContents(twins) {
+    return this.rowsOf(twins).map(([action, row]) => [action, contentOf(row)]);
+  }
+
+  /** A card is the widest element that has only one of the twins. A row of a menu is not the item's row. */
+  rowsOf(twins) {
+    const inside = groupBy(twins.flatMap((each) => this.pathOf(each)), (element) => element);
+    return twins.map((action) => {
+      const own = this.pathOf(action).filter((each) => inside.get(each).length === 1);
+      return [action, own.findLast((each) => each.matches(ROWS)) ?? own.at(-1) ?? action];
+    });
   }
 }
 

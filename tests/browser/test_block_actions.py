@@ -1,0 +1,88 @@
+"""A link or button in a block acts on the item that the visitor chose, or on nothing."""
+
+# ruff: noqa: F811 -- fixtures are imported
+
+import pytest
+
+from tests.browser.test_block_forms import HELD, STEP, block, refresh
+from tests.browser.test_blocks import LIVE, pytestmark, site, visit  # noqa: F401
+from tests.browser.test_blocks_beside_libraries import BOOTSTRAP, ROWS, desk, is_visible, table  # noqa: F401
+from tests.browser.test_blocks_beside_scripts import JQUERY
+
+BUTTON = "<button data-id='{{ n }}'>Delete</button>"
+CARDS = block("<main>{% for n in rows %}<div>{{ step }} " + BUTTON + "</div>{% endfor %}</main>")
+LISTS = pytest.mark.parametrize("items", [table("<td>{{ step }}" + BUTTON, ids=False), CARDS], ids=["rows", "cards"])
+FOCUSED = "document.activeElement.dataset.id ?? null"
+CHOICE = "<div id='ask' %s><a id='yes'>Yes</a> <a>No</a></div>"
+PROMPTS = {
+    "Bootstrap": (
+        BOOTSTRAP + "<div id='ask' class='modal'><div class='modal-dialog'><a id='yes'>Yes</a></div></div>",
+        "bootstrap.Modal.getOrCreateInstance(ask).toggle()",
+    ),
+    "overlay": (
+        "<style>#ask { position: fixed; inset: 0 } .shut { display: none }</style>" + CHOICE % "class='shut'",
+        "ask.classList.toggle('shut')",
+    ),
+    "panel": (CHOICE % "hidden", "ask.toggleAttribute('hidden')"),
+}
+
+
+@pytest.mark.parametrize("prompt", PROMPTS)
+def test_card_is_held_while_its_confirmation_is_open_and_its_listener_serves_the_next_item(desk, visit, prompt):
+    html, toggle = PROMPTS[prompt]
+    script = f"<script>const button = document.querySelector('main button'); button.onclick = () => {toggle}</script>"
+    desk.context["rows"] = "1"
+    page = visit(STEP + CARDS + html + script)
+    page.click("main button")
+    page.wait_for(is_visible("#yes"))
+    refresh(desk, page, rows="2")
+    assert page.evaluate(f"[button.dataset.id, {HELD}]") == ["1", ["main"]]
+    page.evaluate(toggle)
+    page.wait_for(f"button.dataset.id === '2' && button.isConnected && {LIVE}")
+
+
+def test_confirmation_holds_nothing_while_its_row_exists_or_if_that_has_an_id(desk, visit):
+    script = "<dialog></dialog><script>onclick = ({ target }) => { window.button = target; ask.showModal() }</script>"
+    page = visit(STEP + table("<td>{{ step }}<button>Delete</button>") + script.replace("<dialog", "<dialog id='ask'"))
+    page.click("#t2 button")
+    refresh(desk, page, rows="4321")
+    assert page.evaluate(f"[button.closest('tr').id, {HELD}]") == ["t2", []]
+    refresh(desk, page, rows="531")
+    assert page.evaluate(f"[button.isConnected, {ROWS}]") == [False, "531"]
+
+
+@LISTS
+def test_focus_and_listeners_stay_with_their_item(desk, visit, items):
+    script = """<script>sent = []; for (const each of document.querySelectorAll("button")) {
+        const { id } = each.dataset; each.onclick = () => sent.push(id) }</script>"""
+    page = visit(STEP + items + script)
+    page.evaluate("document.querySelector('[data-id=\"2\"]').focus()")
+    refresh(desk, page, rows="4321")
+    assert page.evaluate(FOCUSED) == "2"
+    page.evaluate("for (const each of document.querySelectorAll('button')) each.click()")
+    assert page.evaluate("sent") == ["3", "2", "1"]
+    refresh(desk, page, rows="4351")
+    assert page.evaluate(FOCUSED) is None
+
+
+def test_button_that_is_used_for_the_next_item_keeps_its_listener_and_jquery_reads_the_new_id(desk, visit):
+    script = """<p id="toast" role="status" hidden><a>Undo</a> <a>Close</a></p><script>sent = [];
+        $("button").on("click", function () { sent.push($(this).data("id")); toast.hidden = false })</script>"""
+    desk.context["rows"] = "1"
+    page = visit(JQUERY + STEP + CARDS + script)
+    page.click("button")
+    refresh(desk, page, rows="2")
+    page.click("button")
+    assert page.evaluate("sent") == [1, 2]
+
+
+def test_toggle_and_signed_link_and_form_with_a_timestamp_keep_the_focus(desk, visit):
+    content = """<p><button data-url="/7/{{ text }}/">{{ text }}</button></p>
+        <p><a href="/7.pdf?Expires={{ step }}&Signature={{ step }}">File</a></p>
+        <form>{% csrf_token %}<input type="hidden" name="timestamp" value="{{ step }}"><input type="submit"></form>"""
+    page = visit(STEP + block(content))
+    page.click("button")
+    for selector in ("button", "a", "[type=submit]"):
+        page.evaluate(f"(window.chosen = document.querySelector('{selector}')).focus()")
+        refresh(desk, page, text="second")
+        assert page.evaluate("document.activeElement === chosen"), selector

@@ -1,12 +1,9 @@
-"""What do live columns cost, beside a block and beside polling?
+"""What do live columns cost a server that has thousands of open pages?
 
 One server process under uvicorn, with the rows in PostgreSQL and the counter in Redis. This process commits ten times a
 second, each time to another row, and holds the pages. A page shows 20 rows that all pages share, or rows of its own:
 20,000 in all. The delay runs from a commit until a page has it. It is measured for a minute, right after all pages
 have connected, as they do after a deploy.
-
-At that rate a page with a block asks its view once a second, as a page that polls does. So many requests are more than
-one process can answer, so their cores and delay are computed from the cost of a request, and leave out the sockets.
 
 `python -m benchmarks.columns 1000` measures only that number of pages.
 """
@@ -15,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import http.client
 import itertools
 import json
 import os
@@ -38,16 +34,10 @@ COMMITS: Final = 10
 """Per second."""
 SECONDS: Final = 60
 """One `RECHECK`. A shorter run would depend on whether it meets the heartbeats and access checks."""
-REQUESTS: Final = 200
 PATIENCE: Final = 120.0
 AT_ONCE: Final = 250
 """Pages that connect at the same time."""
-TABLE: Final = "{% for row in rows %}<tr><td>{{ row.pk }}<td>{{ row.changed_at }}{% endfor %}"
-TEMPLATES: Final = {
-    "block": "{% load dref %}<table>{% dref_block changed %}" + TABLE + "{% enddref_block %}</table>",
-    "polling": f"<table>{TABLE}</table>",
-}
-HEAD: Final = ("pages", "rows", "way", "cores", "rows read per s", "delay, s (median)", "worst", "KiB per page")
+HEAD: Final = ("pages", "rows", "cores", "rows read per s", "delay, s (median)", "worst", "KiB per page")
 
 
 def _model(name: str) -> Any:
@@ -62,14 +52,9 @@ def _model(name: str) -> Any:
 
 def serve(redis: str, postgres: str) -> None:
     """Says its port, and then for each line its seconds of processor, bytes of memory, and rows read."""
-    templates = [{"BACKEND": "django.template.backends.django.DjangoTemplates"}]
-    harness.configure(harness.Servers(redis, postgres), ALLOWED_HOSTS=["*"], TEMPLATES=templates, ROOT_URLCONF=__name__)
+    harness.configure(harness.Servers(redis, postgres), ALLOWED_HOSTS=["*"])
     import uvicorn
     from django.conf import settings
-    from django.core.asgi import get_asgi_application
-    from django.http import HttpResponse
-    from django.template import engines
-    from django.urls import path
 
     from dref_django import track
     from dref_django.live.consumers import DRefConsumer
@@ -77,8 +62,7 @@ def serve(redis: str, postgres: str) -> None:
 
     settings.DREF_POLICY = "dref_django.live.policy.AsRendered"
     model = _model("Item")
-    changed = track(model, using="redis", live=["changed_at"])
-    compiled = {way: engines["django"].from_string(source) for way, source in TEMPLATES.items()}
+    track(model, using="redis", live=["changed_at"])
     rows_read = 0
 
     def count(execute: Callable[..., Any], sql: str, params: Any, many: bool, context: dict[str, Any]) -> Any:
@@ -87,21 +71,14 @@ def serve(redis: str, postgres: str) -> None:
         rows_read += max(context["cursor"].rowcount, 0)
         return result
 
-    def view(request: Any, way: str, size: int) -> HttpResponse:
-        return HttpResponse(compiled[way].render({"rows": model.objects.all()[:size], "changed": changed}, request))
-
     def answer() -> None:
         for _ in sys.stdin:
             print(json.dumps([time.process_time(), resident(), rows_read]), flush=True)
         os._exit(0)
 
     connected.wrap_all(count)
-    globals()["urlpatterns"] = [path("<way>/<int:size>", view)]
-    settings.DATABASES["default"]["OPTIONS"] = {"pool": True}  # or each request would connect
-    applications = {"http": get_asgi_application(), "websocket": DRefConsumer.as_asgi(using="redis")}
-
-    async def application(scope: Any, receive: Any, send: Any) -> None:
-        await applications[scope["type"]](scope, receive, send)
+    settings.DATABASES["default"]["OPTIONS"] = {"pool": True}
+    application = DRefConsumer.as_asgi(using="redis")
 
     gc.set_threshold(*sockets.SELDOM)
     listener = socket.create_server(("127.0.0.1", 0), backlog=2048)
@@ -198,24 +175,6 @@ def commit(model: Any, keys: range) -> dict[str, float]:
     return written
 
 
-def requested(server: Server, way: str, count: int, size: int) -> Sequence[str]:
-    client = http.client.HTTPConnection("127.0.0.1", server.port)
-
-    def ask() -> None:
-        client.request("GET", f"/{way}/{size}")
-        response = client.getresponse()
-        if response.read().count(b"<tr>") != size:
-            raise RuntimeError(f"the view has answered with status {response.status}")
-
-    harness.repeated(ask, 10)
-    before = server.cost()[0]
-    harness.repeated(ask, REQUESTS)
-    cores = (server.cost()[0] - before) / REQUESTS * count
-    client.close()
-    one_round = max(cores, 1)
-    return f"{cores:.2f}", f"{count * size:,}", f"{one_round / 2:.2f}", f"{one_round:.2f}", ""
-
-
 def main(counts: Sequence[int] = PAGES) -> None:
     allow_many_files()
     servers = harness.set_up()
@@ -236,8 +195,7 @@ def main(counts: Sequence[int] = PAGES) -> None:
         label = f"{count:,}", f"the same {size}" if is_shared else f"{size} of its own"
         server = Server(servers)
         try:
-            others = [(*label, way, *requested(server, way, count, size)) for way in TEMPLATES]
-            rows += [(*label, "live columns", *asyncio.run(live(server, model, count, is_shared))), *others]
+            rows.append((*label, *asyncio.run(live(server, model, count, is_shared))))
         finally:
             server.process.kill()
     harness.table(HEAD, rows)

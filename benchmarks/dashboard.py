@@ -2,7 +2,7 @@
 
 A signed-in dashboard has 15 cards, each with two queries on PostgreSQL and a table of 40 rows. It is open in Chromium,
 once for each way, and each tab has a gunicorn worker of its own. htmx fetches only the cards, every five seconds. The
-counter is in Redis. "idle" has no commits, and "busy" has one per second. Each phase lasts two minutes. The figures are
+counter is in Redis. "idle" has no commits, and "busy" has one per second. Each phase lasts a minute. The figures are
 the processor time of the worker, polls included. It needs the npm packages of `make browser`.
 """
 
@@ -44,7 +44,11 @@ def application() -> object:
 
     from django.contrib.auth.models import Group
 
+    renderings = 0
+
     def view(request: Any, template: Any) -> HttpResponse:
+        nonlocal renderings
+        renderings += 1
         size = Group.objects.count() // CARDS
         cards = [Group.objects.order_by("pk")[size * card : size * (card + 1)] for card in range(CARDS)]
         return HttpResponse(template.render({"cards": cards, "user": request.user}, request))
@@ -53,15 +57,21 @@ def application() -> object:
     urls = polling_site.urlpatterns
     for route, source in {**sources, "cards": CONTENT}.items():
         urls.append(path(route, view, {"template": engines["django"].from_string(source)}))
+    urls.append(path("renderings", lambda request: HttpResponse(str(renderings))))
     htmx = ROOT / "tests/browser/node_modules/htmx.org/dist"
     urls.append(path("htmx.js", serve, {"document_root": htmx, "path": "htmx.min.js"}))
     urls.append(path("static/<path:path>", serve, {"document_root": ROOT / "dref_django/static"}))
     return handler
 
 
+def renderings_of(site: Site) -> int:
+    return int(site.request("/renderings", {})[0])
+
+
 def measure(sites: Sequence[Site], table: str, seconds: int) -> list[Sequence[str]]:
     from django.contrib.auth.models import Group
 
+    rendered_before = [renderings_of(site) for site in sites]
     before = [site.cost()["seconds"] for site in sites]
     began = time.monotonic()
     for second in range(seconds):
@@ -69,13 +79,14 @@ def measure(sites: Sequence[Site], table: str, seconds: int) -> list[Sequence[st
             Group.objects.filter(pk=1).update(name=f"changed {second}")
         time.sleep(max(began + second + 1 - time.monotonic(), 0))
     costs = [site.cost()["seconds"] - start for site, start in zip(sites, before, strict=True)]
+    rendered = [renderings_of(site) - start for site, start in zip(sites, rendered_before, strict=True)]
     return [
-        (table, way, f"{60_000 * cost / seconds:,.0f}", f"{cost / costs[0]:.2f}")
-        for way, cost in zip(WAYS, costs, strict=True)
+        (table, way, f"{60_000 * cost / seconds:,.0f}", f"{cost / costs[0]:.2f}", f"{60 * count / seconds:.0f}")
+        for way, cost, count in zip(WAYS, costs, rendered, strict=True)
     ]
 
 
-def main(seconds: int = 120, rows_per_card: int = 40) -> None:
+def main(seconds: int = 60, rows_per_card: int = 40) -> None:
     servers = harness.set_up("django.contrib.sessions")
     from django.contrib.auth.models import Group, User
 
@@ -95,7 +106,7 @@ def main(seconds: int = 120, rows_per_card: int = 40) -> None:
         rows = [*measure(sites, "idle", seconds), *measure(sites, "busy", seconds)]
         for page in pages:
             page.wait_for_text("#row-1 td", f"Changed {seconds - 1}")
-    harness.table(("table", "way", "ms per tab and minute", "times htmx"), rows)
+    harness.table(("table", "way", "ms per tab and minute", "times htmx", "renderings per minute"), rows)
 
 
 if __name__ == "__main__":

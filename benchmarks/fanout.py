@@ -189,18 +189,12 @@ async def measure(servers: tuple[str, str]) -> None:
         for contender in contenders:
             median = statistics.median(contender.last)
             each = contender.processor / ROUNDS / CLIENTS
-            cells = (
-                median * 1000,
-                min(contender.last) * 1000,
-                median / first,
-                each * 1e6,
-                memory[contender.kind] / 1024,
-            )
+            cells = (median * 1000, median / first, each * 1e6, memory[contender.kind] / 1024)
             rows.append((contender.kind, *(f"{cell:,.1f}" for cell in cells)))
     finally:
         for contender in contenders:
             await contender.close()
-    head = ("last socket reached", "ms (median)", "best ms", "times dref", "µs processor a message", "KiB a socket")
+    head = ("last socket reached", "ms (median)", "times dref", "µs processor a message", "KiB a socket")
     harness.table(head, rows)
 
 

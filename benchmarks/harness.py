@@ -1,10 +1,9 @@
 """What the benchmarks share: real servers, a configured Django, fair pairs, and tables.
 
 Contenders take short turns (A B C, A B C ...), so that a machine that gets slower is slower for all of them. The table
-shows the median of the turns, the best one, the median of each round's ratio to the first contender, and the ratio of
-the best turns, which is what an idle machine would show. Where one thread does the work, the table also shows its
-processor time per call, which depends least on what else the machine does. `costs` compares processor time alone, that
-of the servers included.
+shows the median of the turns, and the median of each round's ratio to the first contender. Where one thread does the
+work, the table also shows its processor time per call, which depends least on what else the machine does. `costs`
+compares processor time alone, that of the servers included.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, TypeAlias, TypeVar
+from typing import NamedTuple, TypeVar
 from urllib.parse import urlparse
 
 ROUNDS = 41
@@ -29,7 +28,6 @@ SECONDS = 0.1
 PER_SECOND = "per second"
 COSTS = ("µs of processor, client + servers", "ratio by processor", "ratio by the clock")
 T = TypeVar("T")
-Best: TypeAlias = Callable[[Sequence[float]], float]
 
 
 @dataclass(frozen=True)
@@ -197,11 +195,9 @@ def repeated(work: Callable[[], object], count: int, pause: float = 0) -> int:
 def call_costs(
     title: str, servers: Servers, contenders: Mapping[str, Callable[[], object]], count: int, pause: float = 0
 ) -> None:
-    """Prints `costs` for turns of `count` calls in one thread, and the `function_calls` of each contender."""
+    """Prints `costs` for turns of `count` calls in one thread."""
     turns = {name: partial(cost, partial(repeated, work, count, pause), servers) for name, work in contenders.items()}
-    rows = costs((), turns, rounds=11)
-    counts = [str(function_calls(work)) for work in contenders.values()]
-    table((title, *COSTS, "function calls"), [(*row, calls) for row, calls in zip(rows, counts, strict=True)])
+    table((title, *COSTS), costs((), turns, rounds=11))
 
 
 def function_calls(work: Callable[[], object]) -> int:
@@ -250,18 +246,17 @@ def compare(
     contenders: dict[str, Callable[[], float]],
     *,
     rounds: int = ROUNDS,
-    best: Best = max,
     unit: str = PER_SECOND,
 ) -> None:
     """Measures each contender once per round, in turn, and prints figures and ratios to the first one."""
     figures = _in_turns(contenders, rounds)
-    table(_head(title, unit), _rows(figures, best))
+    table(_head(title, unit), _rows(figures))
 
 
 def rates(title: str, contenders: dict[str, Callable[[], object]]) -> None:
     """`compare` for calls of one thread, with their processor time."""
     speeds = _in_turns({name: partial(speed, work) for name, work in contenders.items()}, ROUNDS)
-    rows = _rows({name: [each.rate for each in own] for name, own in speeds.items()}, max)
+    rows = _rows({name: [each.rate for each in own] for name, own in speeds.items()})
     costs = [f"{statistics.median(each.cost for each in own) * 1e6:.1f}" for own in speeds.values()]
     table((*_head(title, PER_SECOND), "µs of processor"), [(*row, cost) for row, cost in zip(rows, costs, strict=True)])
 
@@ -275,30 +270,25 @@ def _in_turns(contenders: Mapping[str, Callable[[], T]], rounds: int) -> dict[st
 
 
 def _head(title: str, unit: str) -> tuple[str, ...]:
-    return title, f"{unit} (median)", "best", "ratio", "ratio of the best"
+    return title, f"{unit} (median)", "ratio"
 
 
-def _rows(figures: Mapping[str, Sequence[float]], best: Best) -> list[tuple[str, ...]]:
+def _rows(figures: Mapping[str, Sequence[float]]) -> list[tuple[str, ...]]:
     first = next(iter(figures.values()))
-    rows = []
+    rows: list[tuple[str, ...]] = []
     for name, values in figures.items():
         ratio = statistics.median(value / base for value, base in zip(values, first, strict=True))
-        cells = (statistics.median(values), best(values))
-        rows.append((name, *(f"{cell:,.0f}" for cell in cells), f"{ratio:.2f}", f"{best(values) / best(first):.2f}"))
+        rows.append((name, f"{statistics.median(values):,.0f}", f"{ratio:.2f}"))
     return rows
 
 
 def percentiles(title: str, samples: Mapping[str, Sequence[float]]) -> None:
-    """Prints the best of the latencies, p10, p50, p90 and p99 in milliseconds; samples are in seconds.
-
-    Where other processes want the processors, too, most of a latency is waiting for one; p10 shows what is left.
-    """
+    """Prints p50, p90 and p99 in milliseconds; samples are in seconds."""
     rows = []
     for name, values in samples.items():
         cuts = statistics.quantiles(values, n=100)
-        shown = (min(values), *(cuts[index] for index in (9, 49, 89, 98)))
-        rows.append((name, *(f"{value * 1000:.2f}" for value in shown), str(len(values))))
-    table((title, "best ms", "p10 ms", "p50 ms", "p90 ms", "p99 ms", "samples"), rows)
+        rows.append((name, *(f"{cuts[index] * 1000:.2f}" for index in (49, 89, 98))))
+    table((title, "p50 ms", "p90 ms", "p99 ms"), rows)
 
 
 def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> None:

@@ -26,20 +26,18 @@ RATES = {"m": 10_000_000, "d": 100_000_000}
 class Row(NamedTuple):
     ours: str
     peer: str
-    floors: tuple[float, float] | None
-    """The least ratios that we aim for, with one process and with all."""
 
 
 ROWS = (
-    Row("redis, two rates", "limits, two moving windows", (1.2, 1.6)),
-    Row("redis, one rate", "limits, one moving window", (0.7, 0.9)),
-    Row("redis, one rate", "limits, one fixed window", None),
-    Row("cluster, two rates", "limits on the cluster, two moving windows", (1.5, 1.7)),
-    Row("redis, two rates", "django-ratelimit, two rates", (2.7, 3.7)),
-    Row("redis, two rates, new keys", "DRF, two throttles, new keys", (2.2, 2.9)),
-    Row("redis, two rates", "increment on redis", None),
-    Row("postgres, two rates", "increment on postgres", (0.7, 1.4)),
-    Row("raft, two rates", "increment on raft", (0.65, 0.6)),
+    Row("redis, two rates", "limits, two moving windows"),
+    Row("redis, one rate", "limits, one moving window"),
+    Row("redis, one rate", "limits, one fixed window"),
+    Row("cluster, two rates", "limits on the cluster, two moving windows"),
+    Row("redis, two rates", "django-ratelimit, two rates"),
+    Row("redis, two rates, new keys", "DRF, two throttles, new keys"),
+    Row("redis, two rates", "increment on redis"),
+    Row("postgres, two rates", "increment on postgres"),
+    Row("raft, two rates", "increment on raft"),
 )
 
 
@@ -53,14 +51,14 @@ def main() -> None:
         arguments = (servers.redis, servers.postgres, cluster.url, folder)
         workers = [harness.start("benchmarks.limits", *arguments) for _ in range(PROCESSES)]
         try:
-            rows = [measured(row, place, some) for row in ROWS for place, some in enumerate((workers[:1], workers))]
+            rows = [measured(row, some) for row in ROWS for some in (workers[:1], workers)]
         finally:
             for worker in workers:
                 worker.communicate(timeout=60)
-    harness.table(("Limit.take", "peer", "processes", "ours per second", "the peer's", "ratio", "floor"), rows)
+    harness.table(("Limit.take", "peer", "processes", "ours per second", "the peer's", "ratio"), rows)
 
 
-def measured(row: Row, place: int, workers: list[Any]) -> tuple[str, ...]:
+def measured(row: Row, workers: list[Any]) -> tuple[str, ...]:
     def rate(contender: str, seconds: float) -> float:
         for worker in workers:
             print(seconds, contender, file=worker.stdin)
@@ -71,8 +69,7 @@ def measured(row: Row, place: int, workers: list[Any]) -> tuple[str, ...]:
     turns = [(rate(row.ours, SECONDS), rate(row.peer, SECONDS)) for _ in range(ROUNDS)]
     medians = [f"{statistics.median(each):,.0f}" for each in zip(*turns, strict=True)]
     ratio = statistics.median(ours / peers for ours, peers in turns)
-    floor = "" if row.floors is None else f"{row.floors[place]}{', missed' if ratio < row.floors[place] else ''}"
-    return row.ours, row.peer, str(len(workers)), *medians, f"{ratio:.2f}", floor
+    return row.ours, row.peer, str(len(workers)), *medians, f"{ratio:.2f}"
 
 
 def _with_more_back_ends(cluster: str, folder: str) -> Any:

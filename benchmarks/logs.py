@@ -36,20 +36,19 @@ Calls: TypeAlias = dict[str, Callable[[], object]]
 class Row(NamedTuple):
     ours: str
     peer: str
-    floors: tuple[float, ...]
-    """The least ratios that we aim for: with one process, and with all."""
+    processes: tuple[int, ...] = (1, PROCESSES)
 
 
 ROWS = (
-    Row("append, redis", "XADD", (0.45, 0.45)),
-    Row("append, cluster", "XADD on the cluster", (0.4, 0.45)),
+    Row("append, redis", "XADD"),
+    Row("append, cluster", "XADD on the cluster"),
     # Pages on PostgreSQL are small, so that an append writes little WAL. Many writers then race to rotate them.
-    Row("append, postgres", "INSERT+NOTIFY", (0.65, 0.22)),
-    Row("append, postgres, joined", "INSERT+NOTIFY in a transaction", (0.3, 0.18)),
-    Row("append, postgres", "django-eventstream", (4.5, 2.0)),
-    Row("append, raft", "increment on raft", (0.65, 0.5)),
-    Row("replay 1,000, redis", "XRANGE", (0.5,)),
-    Row("replay 1,000, postgres", "SELECT", (0.65,)),
+    Row("append, postgres", "INSERT+NOTIFY"),
+    Row("append, postgres, joined", "INSERT+NOTIFY in a transaction"),
+    Row("append, postgres", "django-eventstream"),
+    Row("append, raft", "increment on raft"),
+    Row("replay 1,000, redis", "XRANGE", (1,)),
+    Row("replay 1,000, postgres", "SELECT", (1,)),
 )
 
 
@@ -68,18 +67,14 @@ def main() -> None:
         arguments = (servers.redis, servers.postgres, cluster.url, folder)
         workers = [harness.start("benchmarks.logs", *arguments) for _ in range(PROCESSES)]
         try:
-            rows = [
-                measured(row, floor, some)
-                for row in ROWS
-                for floor, some in zip(row.floors, (workers[:1], workers), strict=False)
-            ]
+            rows = [measured(row, workers[:count]) for row in ROWS for count in row.processes]
         finally:
             for worker in workers:
                 worker.communicate(timeout=60)
-    harness.table(("Log", "peer", "processes", "ours per second", "the peer's", "ratio", "floor"), rows)
+    harness.table(("Log", "peer", "processes", "ours per second", "the peer's", "ratio"), rows)
 
 
-def measured(row: Row, floor: float, workers: list[Popen[str]]) -> tuple[str, ...]:
+def measured(row: Row, workers: list[Popen[str]]) -> tuple[str, ...]:
     def rate(contender: str, seconds: float) -> float:
         for worker in workers:
             print(seconds, contender, file=worker.stdin)
@@ -90,7 +85,7 @@ def measured(row: Row, floor: float, workers: list[Popen[str]]) -> tuple[str, ..
     turns = [(rate(row.ours, SECONDS), rate(row.peer, SECONDS)) for _ in range(ROUNDS)]
     medians = [f"{statistics.median(each):,.0f}" for each in zip(*turns, strict=True)]
     ratio = statistics.median(own / other for own, other in turns)
-    return row.ours, row.peer, str(len(workers)), *medians, f"{ratio:.2f}", f"{floor}{', missed' * (ratio < floor)}"
+    return row.ours, row.peer, str(len(workers)), *medians, f"{ratio:.2f}"
 
 
 def more_settings(cluster: str, folder: str) -> AbstractContextManager[Any]:

@@ -4,7 +4,7 @@ Signed-in pages show one column of 5 or 500 rows. The rows are in PostgreSQL and
 commits, and "busy" changes a shown row once a second. The "realistic" middleware makes four queries per request.
 
 Each phase lasts a minute, so it includes one recheck of permissions and the periodic reads of all rows. Both kinds of
-polling ask every 2 s, although our idle pages would slow down to 5 s. Pages per core are extrapolated from the
+polling ask every 2 s, although our idle pages would slow down to 5 s. Pages per core are computed from the
 processor time of the web server's process: gunicorn for polling, uvicorn for the websocket. The time of PostgreSQL and
 Redis is not included. Queries are SELECT statements. The figures of the websocket are lower bounds, because only 50
 pages share the fixed costs of its process; the benchmark `columns` has thousands.
@@ -36,7 +36,7 @@ HEAD: Final = (
     "values",
     "table",
     "way",
-    "pages per core",
+    "pages per core (computed)",
     "ratio",
     "queries per page and minute",
 )

@@ -89,12 +89,12 @@ def main() -> None:
                 cluster.ask(number, "sequence 100")
                 latencies[f"{system}, on the {where}"] = cluster.ask(number, f"sequence {SEQUENCE}")
             turns = [cluster.ask(leader, f"flight {FLIGHT} {WIDTH}") for _ in range(3)]
-            rates.append((system, f"{sorted(turns)[1]:,.0f}", f"{max(turns):,.0f}"))
+            rates.append((system, f"{sorted(turns)[1]:,.0f}"))
             if system == "ours":
                 took = sorted(cluster.fail_over() for _ in range(FAILOVERS))
                 failovers.append((system, f"{took[len(took) // 2]:.2f}", f"{took[-1]:.2f}"))
     harness.percentiles("increments in sequence", latencies)
-    harness.table((f"{WIDTH} increments in flight on the leader", "a second (median)", "best"), rates)
+    harness.table((f"{WIDTH} increments in flight on the leader", "a second (median)"), rates)
     harness.table(("leader killed to next acknowledged write", "median s", "worst s"), failovers)
 
 

@@ -168,12 +168,12 @@ def restarts() -> None:
             empty = cluster.restart()[0]["bytes"]
             cluster.nodes[0].fill(kind, INCREMENTS)
             told = [each for _ in range(RESTARTS) for each in cluster.restart()]
-        took = sorted(each["seconds"] for each in told)
+        took = [each["seconds"] for each in told]
         work = statistics.median(each["work"] for each in told)
         memory = statistics.median(each["bytes"] for each in told) - empty
-        cells = (f"{statistics.median(took):.2f}", f"{took[0]:.2f}", f"{work:.2f}", f"{memory / INCREMENTS:,.0f}")
+        cells = (f"{statistics.median(took):.2f}", f"{work:.2f}", f"{memory / INCREMENTS:,.0f}")
         rows.append((what.format(f"{INCREMENTS:,} increments"), *cells))
-    head = ("killed and started again", "serves after s", "best s", "of them processor s", "bytes an increment")
+    head = ("killed and started again", "serves after s", "of them processor s", "bytes an increment")
     harness.table(head, rows)
 
 

@@ -2,7 +2,7 @@
 
 The busiest node limits a cluster, so this measures its processor time per increment of the whole cluster. A node gets
 `AT_ONCE` increments at a time, as from many clients: on a node that is woken for each one, waking is most of the cost.
-Capacity is relative to one primary without SHARDED_NOTICES. Needs Linux and Redis 7.
+Capacity is computed from that time, relative to one primary without SHARDED_NOTICES. Needs Linux and Redis 7.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def main() -> None:
             cost = medians[size, mode, at_once]
             row += f"{cost * 1e6:.1f}", f"{medians[1, 'off', at_once] / cost:.1f}"
         rows.append(row)
-    columns = [title for at_once in AT_ONCE for title in (f"µs, {at_once} at once", "capacity")]
+    columns = [title for at_once in AT_ONCE for title in (f"µs, {at_once} at once", "capacity (computed)")]
     harness.table(("primaries", "SHARDED_NOTICES", *columns), rows)
 
 

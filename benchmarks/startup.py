@@ -1,7 +1,7 @@
-"""What does the app add to a project's start, to a template and to a request?
+"""What does the app add to a process by its first response, and later to a template and to a request?
 
-valgrind counts the instructions, so a busy machine does not disturb the figures. The project has the admin,
-and Django's default middleware.
+valgrind counts the instructions, so a busy machine does not disturb the figures. The site is `startup_site`.
+Memory, threads and connections come from a run without valgrind. Needs Linux.
 """
 
 from __future__ import annotations
@@ -12,90 +12,82 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import redis
 
 from benchmarks import harness
+from tests.support.servers import RedisServer
 
-# valgrind ends one count and begins the next at each call of `getppid`.
-SCRIPT = """
-import gc, os, sys
-import django
-from django.conf import settings
-from django.core.handlers.wsgi import WSGIHandler
-from django.http import HttpResponse
-from django.template import Context, Engine
-from django.urls import path
+ROOT: Final = Path(__file__).parents[1]
+ENVIRONMENT: Final = {**os.environ, "PYTHONHASHSEED": "0", "PYTHONDONTWRITEBYTECODE": ""}
+SITES: Final = {
+    "nothing": "without the app",
+    "block": "a plain block",
+    "ref": "a plain block and a ref",
+    "redis-py": "redis-py's lock, without the app",
+    "lock": "our lock on Redis",
+}
+START: Final = ("millions of instructions (ratio)", "MiB", "threads", "connections to Redis", "our modules")
+LATER: Final = ("1,000 rows with `include` and `with`, no ref shown", "100 empty requests")
 
-uses = sys.argv[1]
-apps = [f"django.contrib.{name}" for name in ("admin", "auth", "contenttypes", "messages", "sessions")]
-settings.configure(
-    INSTALLED_APPS=apps if uses == "nothing" else [*apps, "dref_django"],
-    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
-    MIDDLEWARE=[
-        "django.middleware.security.SecurityMiddleware",
-        "django.contrib.sessions.middleware.SessionMiddleware",
-        "django.middleware.common.CommonMiddleware",
-        "django.middleware.csrf.CsrfViewMiddleware",
-        "django.contrib.auth.middleware.AuthenticationMiddleware",
-        "django.contrib.messages.middleware.MessageMiddleware",
-        "django.middleware.clickjacking.XFrameOptionsMiddleware",
-    ],
-    SECRET_KEY="only-for-the-benchmark",
-    ROOT_URLCONF="__main__",
-    ALLOWED_HOSTS=["*"],
-    DREF_BACKEND="memory",
-)
-urlpatterns = [path("", lambda request: HttpResponse())]
-django.setup()
-if uses == "ref":
-    from dref_django import Counter
-    Counter("visits")
-os.getppid()
 
-row = "<tr>{% with n=row.n %}<td>{{ n }}{% endwith %}<td>{{ row.name }}{% if row.paid %}<td>{{ row.city }}{% endif %}"
-engine = Engine(loaders=[("django.template.loaders.locmem.Loader", {"row": row})])
-page = engine.from_string("{% for row in rows %}{% include 'row' %}{% endfor %}")
-rows = [{"n": str(n), "name": "Ann", "paid": True, "city": "Oslo"} for n in range(1000)]
-handler = WSGIHandler()
-environ = {"REQUEST_METHOD": "GET", "PATH_INFO": "/", "HTTP_HOST": "shop", "wsgi.input": sys.stdin.buffer}
-
-def request(times):
-    for _ in range(times):
-        handler(dict(environ), lambda *_: None).close()
-
-page.render(Context({"rows": rows[:50]}))
-request(50)
-gc.freeze()
-os.getppid()
-page.render(Context({"rows": rows}))
-os.getppid()
-request(100)
-os.getppid()
-os._exit(0)
-"""
-PROJECTS = {"without the app": "nothing", "with the app": "app", "with the app and a ref": "ref"}
+class Instructions(NamedTuple):
+    start: int
+    template: int
+    requests: int
 
 
 def main() -> None:
     if shutil.which("valgrind") is None:
         sys.exit("This benchmark needs valgrind.")
-    counts = {project: instructions(uses) for project, uses in PROJECTS.items()}
-    plain = counts["without the app"]
-    rows = [
-        (project, *(f"{own / 1e6:,.1f} ({own / base:.2f})" for own, base in zip(figures, plain, strict=True)))
-        for project, figures in counts.items()
+    with RedisServer(appendonly=False) as server:
+        sizes = {uses: size(server.url, uses) for uses in SITES}
+        with ThreadPoolExecutor(os.cpu_count()) as threads:
+            counts = dict(zip(SITES, threads.map(partial(instructions, server.url), SITES), strict=True))
+    plain = counts["nothing"]
+    starts = [(SITES[uses], shown(own.start, plain.start), *sizes[uses]) for uses, own in counts.items()]
+    harness.table(("up to the first response", *START), starts)
+    later = [
+        (SITES[uses], shown(own.template, plain.template), shown(own.requests, plain.requests))
+        for uses, own in counts.items()
+        if uses in ("nothing", "block", "ref")
     ]
-    work = ("start of Python and Django", "1,000 rows with `include` and `with`, no ref shown", "100 empty requests")
-    harness.table(("millions of instructions, by valgrind (ratio)", *work), rows)
+    harness.table(("afterwards, millions of instructions (ratio)", *LATER), later)
 
 
-def instructions(uses: str) -> list[int]:
-    """Of the start, the template and the requests."""
+def shown(count: int, plain: int) -> str:
+    return f"{count / 1e6:,.1f} ({count / plain:.2f})"
+
+
+def run_site(*arguments: str, under: tuple[str, ...] = ()) -> str:
+    command = [*under, sys.executable, "-m", "benchmarks.startup_site", *arguments]
+    return subprocess.check_output(command, cwd=ROOT, env=ENVIRONMENT, text=True)
+
+
+def size(redis_url: str, uses: str) -> tuple[str, ...]:
+    """Returns the memory, threads, connections and modules of a site that has answered one request."""
+    run_site(uses, redis_url, "size")  # writes the bytecode
+    client: Any = redis.Redis.from_url(redis_url)
+    with client:
+        before = client.info()["total_connections_received"]
+        memory, threads, modules = run_site(uses, redis_url, "size").split()
+        connections = client.info()["total_connections_received"] - before
+    return f"{int(memory) / 1024:.0f}", threads, str(connections), modules
+
+
+def instructions(redis_url: str, uses: str) -> Instructions:
     with tempfile.TemporaryDirectory() as folder:
-        env = {**os.environ, "PYTHONHASHSEED": "0", "PYTHONDONTWRITEBYTECODE": ""}
-        program = [sys.executable, "-c", SCRIPT, uses]
-        subprocess.run(program, env=env, check=True)  # writes the bytecode
-        options = ["-q", "--tool=callgrind", "--dump-before=getppid", f"--callgrind-out-file={folder}/part"]
-        subprocess.run(["valgrind", *options, *program], env=env, check=True)
+        valgrind = (
+            "valgrind",
+            "-q",
+            "--tool=callgrind",
+            "--dump-before=getppid",
+            f"--callgrind-out-file={folder}/part",
+        )
+        run_site(uses, redis_url, "instructions", under=valgrind)
         start, _warm_up, template, requests = (Path(folder, f"part.{n}").read_text() for n in range(1, 5))
-    return [int(re.findall(r"(?m)^totals: (\d+)", part)[0]) for part in (start, template, requests)]
+    return Instructions(*(int(re.findall(r"(?m)^totals: (\d+)", part)[0]) for part in (start, template, requests)))

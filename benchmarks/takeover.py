@@ -9,7 +9,6 @@ from __future__ import annotations
 import statistics
 import subprocess
 import sys
-import tarfile
 import tempfile
 import time
 from pathlib import Path
@@ -19,7 +18,6 @@ if TYPE_CHECKING:
     from dref_django.backends.raft.backend import RaftBackend
 
 ROOT: Final = Path(__file__).parents[1]
-PREVIOUS: Final = ROOT / "tests/releases/data/628449ce/package.tar.xz"
 SIZES: Final = (15_000, 150_000)
 WORKERS: Final = 10
 WRITES: Final = 1900
@@ -29,9 +27,8 @@ WEEK: Final = 7 * 86_400_000_000
 OP: Final = b"12345678"
 
 
-def worker(tree: str, directory: str, names: str) -> None:
-    """Runs on the package in `tree`. Prints the processor time of its takeover, and that of one write."""
-    sys.path.insert(0, tree)
+def worker(directory: str, names: str) -> None:
+    """Prints the processor time of its takeover, and that of one write."""
     import django
     from django.conf import settings
 
@@ -63,37 +60,25 @@ def fill(backend: RaftBackend, names: int) -> None:
         backend.execute([Write(f"sent-{number}", bytes(50), ttl=WEEK, op=OP) for number in numbers])
 
 
-def run_worker(tree: Path, directory: str, names: int = 0) -> tuple[float, float]:
-    command = [sys.executable, "-m", "benchmarks.takeover", str(tree), directory, str(names)]
+def run_worker(directory: str, names: int = 0) -> tuple[float, float]:
+    command = [sys.executable, "-m", "benchmarks.takeover", directory, str(names)]
     takeover, write = subprocess.check_output(command, cwd=ROOT).split()
     return float(takeover), float(write)
 
 
-def compare(trees: dict[str, Path], names: int) -> list[tuple[str, ...]]:
-    """The releases take turns, so that both meet the same load on the machine."""
-    results: dict[str, list[tuple[float, float]]] = {release: [] for release in trees}
+def measure(names: int) -> tuple[str, ...]:
     with tempfile.TemporaryDirectory(prefix="dref-bench-") as folder:
-        for release, tree in trees.items():
-            run_worker(tree, f"{folder}/{release}", names)
-        for _ in range(WORKERS):
-            for release, tree in trees.items():
-                results[release].append(run_worker(tree, f"{folder}/{release}"))
-    rows: list[tuple[str, ...]] = []
-    for release, pairs in results.items():
-        takeovers, writes = zip(*pairs, strict=True)
-        figures = (statistics.median(takeovers), max(takeovers), statistics.mean(writes) * 1000)
-        rows.append((f"{names:,} names, {release}", *(f"{figure:.2f}" for figure in figures)))
-    return rows
+        directory = f"{folder}/node"
+        run_worker(directory, names)
+        takeovers, writes = zip(*(run_worker(directory) for _ in range(WORKERS)), strict=True)
+    figures = (statistics.median(takeovers), max(takeovers), statistics.mean(writes) * 1000)
+    return f"{names:,} names", *(f"{figure:.2f}" for figure in figures)
 
 
 def main() -> None:
     from benchmarks import harness
 
-    with tempfile.TemporaryDirectory(prefix="dref-bench-") as previous, tarfile.open(PREVIOUS) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
-        archive.extractall(previous)  # noqa: S202
-        trees = {"this release": ROOT, "0.5.0": Path(previous)}
-        rows = [row for names in SIZES for row in compare(trees, names)]
+    rows = [measure(names) for names in SIZES]
     harness.table(("processor time", "median takeover, s", "longest takeover, s", "a write, ms"), rows)
 
 

@@ -48,9 +48,10 @@ def main(kinds: Sequence[str] = ("redis", "postgres")) -> None:
                     if operation == SHARED and tasks < 50:
                         continue  # these rows are about a crowd
                     turns = {name: partial(turn, theirs[operation], tasks), "dref_django": partial(turn, ours, tasks)}
-                    rows += harness.costs((operation, str(tasks)), turns)
+                    _peer, (_name, *figures) = harness.costs((), turns)
+                    rows.append((operation, str(tasks), *figures))
             runner.run(peer.__aexit__(None, None, None))
-            harness.table((kind, "tasks", "by", *harness.COSTS), rows)
+            harness.table((f"{kind}, beside {name}", "tasks", *harness.COSTS), rows)
 
 
 async def crowd(call: Call, tasks: int) -> int:

@@ -55,8 +55,9 @@ def main() -> None:
                     title: partial(harness.cost, partial(visit, port, f"/{kind}/{view}", clients), servers, worker_time)
                     for view, title in VIEWS.items()
                 }
-                rows += harness.costs((kind, str(clients)), turns)
-    harness.table(("server", "clients", "view", *harness.COSTS), rows)
+                _peer, *ours = harness.costs((kind, str(clients)), turns)
+                rows += ours
+    harness.table(("server", "clients", f"beside {VIEWS['plain']}", *harness.COSTS), rows)
 
 
 @contextmanager

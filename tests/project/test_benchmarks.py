@@ -1,0 +1,44 @@
+"""A run of a benchmark rewrites its own results in the manual, and nothing else."""
+
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from benchmarks import page
+from benchmarks.__main__ import BENCHMARKS
+from tests.support.examples import ROOT
+
+TABLE = "| lock | ratio |\n|---|---|\n| ours | 9.99 |\n"
+
+
+@pytest.fixture
+def copy(tmp_path):
+    return shutil.copyfile(ROOT / "docs/internals/benchmarks.md", tmp_path / "benchmarks.md")
+
+
+def test_every_section_has_one_benchmark(copy):
+    names = page.benchmarks_in(copy)
+    assert len(set(names)) == copy.read_text().count("\n### ")
+    assert set(names) <= set(BENCHMARKS)
+
+
+def test_run_keeps_the_other_sections_and_the_explanations(copy):
+    before, heading, rest = copy.read_text().partition("### Free locks\n")
+    explanation = rest.partition("Measured by")[2].partition("\n")[2]
+
+    page.write(copy, "locks", "What does a lock cost?", TABLE)
+
+    text = copy.read_text()
+    assert text.endswith(explanation)
+    *kept, measured = text.removesuffix(explanation).splitlines(keepends=True)
+    assert "".join(kept) == f"{before}{heading}\n{TABLE}\n"
+    assert measured.startswith("Measured by `python -m benchmarks locks` on 20")
+
+
+def test_benchmark_without_a_section_is_refused_before_it_runs(copy):
+    command = [sys.executable, "-m", "benchmarks", "--write", copy, "pause"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stdout) == (2, "")
+    assert "has no section for pause" in done.stderr

@@ -1,4 +1,4 @@
-"""The files of docs/guide/rows.md work in a new project."""
+"""The files of docs/guide/rows.md work in a new project, and so does a live column in a list of the admin."""
 
 import re
 
@@ -34,6 +34,32 @@ DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 DREF_BACKEND = "memory"
 DREF_POLICY = "dref_django.live.policy.AsRendered"
 """
+ADMIN = """# desk/admin.py
+from django.contrib import admin
+from django.template import Context, Template
+
+from .models import Ticket
+
+
+@admin.register(Ticket)
+class TicketAdmin(admin.ModelAdmin):
+    def get_list_display(self, request):
+        cell = Template("{% load dref %}{% dref ticket.status %}")
+
+        @admin.display(description="status", ordering="status")
+        def live_status(ticket):
+            return cell.render(Context({"ticket": ticket, "request": request}))
+
+        return ["title", live_status]
+
+    def get_sortable_by(self, request):
+        return None  # every column that has an ordering, including live_status
+"""
+CHANGE_LIST = """{# desk/templates/admin/desk/ticket/change_list.html #}
+{% extends "admin/change_list.html" %}
+{% load dref %}
+{% block extrahead %}{{ block.super }}{% dref_script %}{% endblock %}
+"""
 
 
 @pytest.mark.trial
@@ -41,7 +67,8 @@ def test_row_and_change_list(tmp_path):
     call_command("startproject", "mysite", str(tmp_path))
     with (tmp_path / "mysite/settings.py").open("a") as settings:
         settings.write(SETTINGS)
-    for code in re.findall(r"```\w+\n(.*?)```", (ROOT / "docs/guide/rows.md").read_text(), re.DOTALL):
+    examples = re.findall(r"```\w+\n(.*?)```", (ROOT / "docs/guide/rows.md").read_text(), re.DOTALL)
+    for code in [*examples, ADMIN, CHANGE_LIST]:
         named = re.match(r"\{?# (\S+)", code)
         file = tmp_path / (named[1] if named else "desk/templates/rows.html")
         file.parent.mkdir(parents=True, exist_ok=True)

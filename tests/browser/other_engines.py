@@ -1,4 +1,4 @@
-"""The tests of forms in blocks, in Firefox and WebKit. pytest collects this file only if it is named."""
+"""The tests of forms and widgets in blocks, in Firefox and WebKit. pytest collects this file only if it is named."""
 
 import pytest
 
@@ -6,6 +6,7 @@ from tests.browser.engines import Firefox, WebKit
 from tests.browser.test_block_forms import *  # noqa: F403 -- its tests and fixtures
 from tests.browser.test_block_forms_random import test_no_entry_moves_is_lost_or_stays_held  # noqa: F401
 from tests.browser.test_blocks import LIVE
+from tests.browser.test_blocks_beside_widgets import *  # noqa: F403
 
 
 @pytest.fixture(scope="module", params=[Firefox, WebKit])

@@ -102,7 +102,13 @@ class Window(Page):
         self._post("/url", url=url)
 
     def evaluate(self, expression):
-        return self._post("/execute/sync", script="return window.eval(arguments[0])", args=[expression])
+        """If the page's policy forbids eval(), this takes only an expression, and no statements."""
+        try:
+            return self._post("/execute/sync", script="return window.eval(arguments[0])", args=[expression])
+        except ChromeError as error:
+            if "blocked by CSP" not in str(error) and "'unsafe-eval'" not in str(error):
+                raise
+        return self._post("/execute/sync", script=f"return ({expression})", args=[])
 
     def click(self, selector):
         (element,) = self._post("/element", using="css selector", value=selector).values()

@@ -126,6 +126,13 @@ class TestChecks:
         self.declare(id=models.AutoField(primary_key=True), views=DRefCounterField(**options))
         assert "dref.E083" in self.ids()
 
+    @pytest.mark.parametrize("value", [0, 5])
+    def test_db_default_is_reported_and_has_no_effect(self, value):
+        model = self.declare(id=models.AutoField(primary_key=True), views=DRefCounterField(db_default=value))
+        assert "dref.E083" in self.ids()
+        assert model._meta.db_returning_fields == [model._meta.pk]
+        assert model().views.loaded == 0
+
     def test_options_that_are_honoured_pass(self) -> None:
         options: Any = {"blank": True, "editable": True, "help_text": "x", "unique": False, "choices": [(1, "one")]}
         self.declare(views=DRefCounterField("Views", validators=[], error_messages={"required": "x"}, **options))

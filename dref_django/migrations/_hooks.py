@@ -12,9 +12,22 @@ from django.db.models.signals import post_migrate, pre_migrate
 
 
 def install(app: AppConfig) -> None:
+    pre_migrate.connect(_prepare_tables, sender=app, dispatch_uid="dref_django.prepare_tables")
     post_migrate.connect(_complete_tables, sender=app, dispatch_uid="dref_django.complete_tables")
     for signal in (pre_migrate, post_migrate):
         signal.connect(_follow_renames, sender=app, dispatch_uid="dref_django.follow_renames")
+        signal.connect(_guard_leaving, sender=app, dispatch_uid="dref_django.guard_leaving")
+
+
+def _has_first_migration(plan: Any, *, backwards: bool) -> bool:
+    return any(each.app_label == "dref_django" and each.initial and way == backwards for each, way in plan or ())
+
+
+def _prepare_tables(*, plan: Any = None, using: str = "default", **_: Any) -> None:
+    if _has_first_migration(plan, backwards=False) and connections[using].vendor == "postgresql":
+        from ._installing import prepare_plan
+
+        prepare_plan(plan, using)
 
 
 def _complete_tables(*, using: str = "default", verbosity: int = 1, stdout: Any = None, **_: Any) -> None:
@@ -39,3 +52,27 @@ def _follow_renames(
         migrating.before(plan, kwargs["apps"], using, report)
     else:
         migrating.after(plan, using, report, report if verbosity else logging.getLogger("dref_django").warning)
+
+
+def _guard_leaving(*, signal: Any, plan: Any = None, using: str = "default", verbosity: int = 1, **kwargs: Any) -> None:
+    if plan is None:
+        return
+    from dref_django.backends.settings import is_test_run
+
+    from ._leaving import check_columns, check_removal, record_fields
+
+    if is_test_run():  # its databases are thrown away
+        return
+
+    def warn(text: str) -> None:
+        if verbosity:
+            (kwargs.get("stdout") or sys.stdout).write(f"  {text}\n")
+        else:
+            logging.getLogger("dref_django").warning(text)
+
+    if signal is post_migrate:
+        record_fields(plan, using)
+    elif _has_first_migration(plan, backwards=True):
+        check_removal(plan[0][0], using, warn, interactive=kwargs.get("interactive", False))
+    else:
+        check_columns(plan, kwargs["apps"], using, warn)

@@ -1,4 +1,4 @@
-"""Makes the missing tables and functions of the PostgreSQL back end at the end of `migrate`.
+"""Makes the missing tables and functions of the PostgreSQL back end outside of our migrations.
 
 They are no models, so Django does not make them in a test database without migrations; and it does not run a recorded
 migration again. This module does not import the back end, because it must work without psycopg 3.
@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import logging
 import sys
+from collections.abc import Collection, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, TextIO
 
@@ -24,6 +26,8 @@ MISSING: Final = [
     (Path(__file__).parents[1] / "backends" / "postgres" / name).read_text(encoding="utf-8")
     for name in ("missing.sql", "missing_later.sql")
 ]
+TABLES_LOCK: Final = (0x64726566, 0x74626C73)
+"""The advisory lock under which `make_for_lock` works: "dref" and "tbls" in ASCII."""
 
 
 def complete(connection: BaseDatabaseWrapper, verbosity: int, stdout: TextIO | None) -> None:
@@ -44,10 +48,35 @@ def complete(connection: BaseDatabaseWrapper, verbosity: int, stdout: TextIO | N
         (stdout or sys.stdout).write(f"dref_django made what the database lacked: {', '.join(made)}.\n")
 
 
-def _missing(connection: BaseDatabaseWrapper) -> set[str]:
+def make_early(connection: BaseDatabaseWrapper, planned: Collection[tuple[str, str]]) -> None:
+    """Makes now what `complete` would find or make after the planned migrations."""
+    if not router.allow_migrate(connection.alias, APP):
+        return
+    # The migration reports a lack of rights itself, unless it is faked.
+    with suppress(ProgrammingError), transaction.atomic(connection.alias), connection.cursor() as cursor:
+        if _missing(connection) and _is_migrated(connection, planned):
+            cursor.execute(in_place())
+
+
+def make_for_lock(connection: BaseDatabaseWrapper) -> None:
+    """Makes what a lock around `migrate` needs. Several processes may call this at once.
+
+    Tables that locks can use stay as they are, because another process may be migrating them already.
+    """
+    if not router.allow_migrate(connection.alias, APP):
+        return
+    with transaction.atomic(connection.alias), connection.cursor() as cursor:
+        # At a stricter level, a process that has waited would not see what the one before it has made.
+        cursor.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
+        cursor.execute("SELECT pg_advisory_xact_lock(%s, %s)", TABLES_LOCK)
+        if _missing(connection, MISSING[:1]) and not _has_later_release(connection):
+            cursor.execute(in_place())
+
+
+def _missing(connection: BaseDatabaseWrapper, queries: Sequence[str] = MISSING) -> set[str]:
     with connection.cursor() as cursor:
         missing: set[str] = set()
-        for query in MISSING:
+        for query in queries:
             cursor.execute(query)
             missing.update(cursor.fetchone()[0])
         if missing:
@@ -56,9 +85,14 @@ def _missing(connection: BaseDatabaseWrapper) -> set[str]:
         return set() if cursor.fetchone() else {"the rows of dref_meta"}
 
 
-def _is_migrated(connection: BaseDatabaseWrapper) -> bool:
+def _is_migrated(connection: BaseDatabaseWrapper, planned: Collection[tuple[str, str]] = ()) -> bool:
     """Whether migrations are off, or exactly ours are applied: not after `migrate ... zero` or a later release."""
     if MigrationLoader.migrations_module(APP)[0] is None:
         return True
     loader = MigrationLoader(connection)
-    return all(app != APP for app, _ in loader.applied_migrations.keys() ^ loader.disk_migrations.keys())
+    return all(app != APP for app, _ in {*loader.applied_migrations, *planned} ^ loader.disk_migrations.keys())
+
+
+def _has_later_release(connection: BaseDatabaseWrapper) -> bool:
+    loader = MigrationLoader(connection)
+    return any(app == APP for app, _ in loader.applied_migrations.keys() - loader.disk_migrations.keys())

@@ -1,0 +1,41 @@
+"""Runs a function at one point of the plan that `pre_migrate` announces.
+
+That signal does not say whether the migrations will be faked. A step runs only if its migration really does.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, TypeAlias
+
+from django.db import migrations
+from django.db.migrations.operations.base import Operation
+from django.db.migrations.state import ProjectState
+
+Plan: TypeAlias = Sequence[tuple[migrations.Migration, bool]]
+
+
+class Step(Operation):
+    """Calls a function with the state. Not `RunPython`, which a router may skip, and which renders all models."""
+
+    def __init__(self, function: Callable[[ProjectState], None]) -> None:
+        self._function = function
+
+    def state_forwards(self, *args: Any, **kwargs: Any) -> None:
+        pass
+
+    def database_forwards(self, app_label: str, schema_editor: Any, from_state: ProjectState, to_state: Any) -> None:
+        self._function(from_state)
+
+    database_backwards = database_forwards
+
+
+def append_step(migration: migrations.Migration, function: Callable[[ProjectState], None]) -> None:
+    """The function runs last if the migration is applied, and first if it is unapplied."""
+    migration.operations = [*migration.operations, Step(function)]
+
+
+def runs_own_code(operation: Operation) -> bool:
+    """Whether the operation runs Python code of the project."""
+    is_known = type(operation).__module__.startswith(("django.", "dref_django."))
+    return isinstance(operation, migrations.RunPython) or not is_known

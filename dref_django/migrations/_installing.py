@@ -1,0 +1,79 @@
+"""Makes the tables of the PostgreSQL backend before our migrations do, where `migrate` itself needs them.
+
+Django orders independent apps by name, so a project's data migration may run before ours. The checks of a column that
+becomes a ref field run before all migrations, and so does the lock of `dref run`.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections, migrations
+from django.db.migrations.recorder import MigrationRecorder
+
+from dref_django.backends import settings as conf
+from dref_django.core.hooks.migration_steps import Plan, append_step, runs_own_code
+from dref_django.core.parsing import bare
+
+from ._repair import APP, make_early, make_for_lock
+
+
+def prepare_plan(plan: Plan, alias: str) -> None:
+    """For a plan that applies our first migration to a PostgreSQL database."""
+    if not _has_backend(alias):
+        return
+    connection = connections[alias]
+    ordered = [migration for migration, _ in plan]
+    planned = {key for each in ordered for key in [(each.app_label, each.name), *each.replaces] if key[0] == APP}
+    if MigrationRecorder(connection).applied_migrations():
+        make_early(connection, planned)
+        return
+
+    # A new database gets the tables as late as possible: its first migrations may create the schema or grant rights.
+    previous = None
+    for migration in ordered:
+        if migration.app_label == APP:
+            return
+        if _may_use_backend(migration):
+            break
+        previous = migration
+    if previous is None:
+        make_early(connection, planned)
+    else:  # not at the start of the next one, whose transaction would hide the tables from the backend
+        append_step(previous, lambda _: make_early(connection, planned))
+
+
+def prepare_lock(using: str) -> None:
+    """For a lock in the backend `using` that is to be held while `migrate` runs."""
+    alias = _database_of(using)
+    if alias is None or alias not in connections:  # the backend reports wrong settings
+        return
+    connection = connections[alias]
+    if connection.vendor != "postgresql" or connection.in_atomic_block:  # the backend would not see new tables
+        return
+    try:
+        make_for_lock(connection)
+    finally:
+        connection.close()
+
+
+def _database_of(using: str) -> str | None:
+    """The alias in DATABASES that holds the tables of this backend, if it has any. Does not load the backend."""
+    configuration = conf.configuration_in_use(using)
+    if configuration.path != conf.SHORT_NAMES["postgres"]:
+        return None
+    return bare(str(configuration.params.options.get("DATABASE_ALIAS", "default")))
+
+
+def _has_backend(alias: str) -> bool:
+    with suppress(ImproperlyConfigured):  # the system checks report it
+        return any(_database_of(using) == alias for using in conf.aliases())
+    return False
+
+
+def _may_use_backend(migration: migrations.Migration) -> bool:
+    if type(migration).__module__.startswith("django."):
+        return False
+    nested = [inner for each in migration.operations for inner in getattr(each, "database_operations", [each])]
+    return any(runs_own_code(each) or type(each).__module__ == "dref_django.fields.operations" for each in nested)

@@ -1,0 +1,159 @@
+"""Warns before `migrate` leaves values behind: when a ref field becomes a column, and when the app is removed.
+
+Ref fields are not in the state of migrations, and a build or a deploy may have no backend to ask. So each `migrate`
+records the labels of the ref fields in the database that it has migrated.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
+from typing import Any, Final
+
+from django.apps import apps
+from django.apps.registry import Apps
+from django.core.management import CommandError
+from django.db import DatabaseError, connections, migrations, router, transaction
+from django.db.migrations.loader import MigrationLoader
+
+from dref_django.backends.identity import database
+from dref_django.core.hooks.migration_steps import Plan, append_step, runs_own_code
+from dref_django.core.reserved import GroupKind, group_of
+
+logger: Final = logging.getLogger("dref_django")
+
+FIELDS: Final = "#field"
+"""In place of an alias in the table of stores: the row has the label of a ref field as its key prefix."""
+PAGE: Final = "docs/operations/removing.md"
+SOME_NAMES: Final = "SELECT name FROM dref_entry WHERE num IS NOT NULL OR data IS NOT NULL LIMIT 1000"
+
+
+def record_fields(plan: Plan, alias: str) -> None:
+    """After `migrate`: records today's ref fields, and forgets those that the plan has copied to columns."""
+    current = _current_fields()
+    copied = {_label(migration, each) for migration, each in _added_columns(plan) if _is_filled(migration, each)}
+    if not current and not copied:
+        return
+    with _optional(alias, "record the ref fields"):
+        recorded = database.remembered(alias, FIELDS)
+        if recorded is None:
+            return
+        for label in sorted(current - recorded.keys()):
+            database.remember(alias, FIELDS, label, 0)
+        for label in sorted(copied.intersection(recorded) - current):
+            database.forget(alias, FIELDS, label)
+
+
+def check_columns(plan: Plan, state: Apps, alias: str, warn: Callable[[str], object]) -> None:
+    """Warns of each former ref field that the plan adds as a column without filling it."""
+    added = [(migration, each) for migration, each in _added_columns(plan) if not _is_filled(migration, each)]
+    former = _recorded_fields(alias) - _current_fields() if added else set()
+    for migration, operation in added:
+        if not any(label.endswith(f".{operation.name}") for label in former):
+            continue
+        for label in sorted(former.intersection(_labels(migration, operation, alias))):
+            if not _is_empty(state, label, alias):
+                warn(
+                    f"dref: {label} was a ref field, and {migration} adds it as a column without its values. They stay "
+                    f"in the backend. To copy them into the column, see {PAGE}."
+                )
+
+
+def check_removal(first: migrations.Migration, alias: str, warn: Callable[[str], object], *, interactive: bool) -> None:
+    """For a plan that unapplies all our migrations, and begins with `first`."""
+    if labels := _current_fields() | set(filter(_is_column, _recorded_fields(alias))):
+        warn(
+            f"dref: removing the app leaves the values of these ref fields behind, unless you have copied them to "
+            f"columns: {', '.join(sorted(labels))}. See {PAGE}."
+        )
+    if _has_values(alias):
+        warn(f"dref: this deletes all values that the postgres backend has stored in DATABASES[{alias!r}].")
+        if interactive and sys.stdin is not None and sys.stdin.isatty():
+            append_step(first, _confirm)
+
+
+def _confirm(_state: object) -> None:
+    if input("\nType 'yes' to delete the values, or 'no' to cancel: ") != "yes":
+        raise CommandError(f"Cancelled. Nothing was changed. To keep the values, see {PAGE}.")
+
+
+def _current_fields() -> set[str]:
+    registry = sys.modules.get("dref_django.fields.registry")  # a project without ref fields does not load it
+    if registry is None:
+        return set()
+    return {str(field.pattern.label) for field in registry.declared_fields(tuple(apps.get_models()))}
+
+
+def _recorded_fields(alias: str) -> set[str]:
+    with _optional(alias, "look for former ref fields"):
+        return set(database.remembered(alias, FIELDS) or ())
+    return set()
+
+
+@contextmanager
+def _optional(alias: str, purpose: str) -> Iterator[None]:
+    """Queries that only serve a warning must not fail a deploy, nor break the caller's transaction."""
+    savepoint = transaction.atomic(alias) if connections[alias].in_atomic_block else nullcontext()
+    try:
+        with savepoint:
+            yield
+    except DatabaseError as error:
+        logger.warning("dref: migrate could not %s in DATABASES[%r]: %s", purpose, alias, error)
+
+
+def _added_columns(plan: Plan) -> Iterator[tuple[migrations.Migration, Any]]:
+    for migration, backwards in plan:
+        if not backwards:
+            yield from ((migration, each) for each in migration.operations if isinstance(each, migrations.AddField))
+
+
+def _is_filled(migration: migrations.Migration, operation: Any) -> bool:
+    """Whether the project's own code follows the operation in its migration."""
+    position = [id(each) for each in migration.operations].index(id(operation))
+    return any(runs_own_code(each) for each in migration.operations[position + 1 :])
+
+
+def _label(migration: migrations.Migration, operation: Any) -> str:
+    return f"{migration.app_label}.{operation.model_name_lower}.{operation.name}"
+
+
+def _labels(migration: migrations.Migration, operation: Any, alias: str) -> list[str]:
+    """The label of the added column, and those that it would have had before its model was renamed."""
+    from dref_django.fields.names import Label
+    from dref_django.fields.renames.history import FieldHistory
+
+    label = Label(migration.app_label, operation.model_name_lower, operation.name)
+    renames = FieldHistory(MigrationLoader(connections[alias])).renames(label, before=operation)
+    return [str(label), *(str(rename.old) for rename in renames)]
+
+
+def _is_empty(state: Apps, label: str, alias: str) -> bool:
+    """False if the rows are in another database, which may lack the table of stores and so cannot warn."""
+    try:
+        model = state.get_model(label.rpartition(".")[0])
+    except LookupError:
+        return True
+    is_here = router.allow_migrate_model(alias, model)
+    has_table = model._meta.db_table in connections[alias].introspection.table_names()
+    return is_here and has_table and not model._base_manager.using(alias).exists()
+
+
+def _is_column(label: str) -> bool:
+    model, _, name = label.rpartition(".")
+    try:
+        return any(field.name == name for field in apps.get_model(model)._meta.concrete_fields)
+    except LookupError:
+        return False
+
+
+def _has_values(alias: str) -> bool:
+    """Whether the tables that the plan drops hold a value of the project."""
+    connection = connections[alias]
+    if connection.vendor != "postgresql" or not router.allow_migrate(alias, "dref_django"):
+        return False
+    with _optional(alias, "look for stored values"), connection.cursor() as cursor:
+        cursor.execute(SOME_NAMES)
+        return any(group_of(name).kind is GroupKind.VALUE for (name,) in cursor.fetchall())
+    return False

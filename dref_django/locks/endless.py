@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 import math
+import threading
 from typing import TYPE_CHECKING, Any
 
 from dref_django.backends.base import Backend
@@ -23,6 +24,7 @@ from .blocks import surrounding_scopes
 from .deadlocks import Deadlock
 from .handle import LockHandle
 from .inspection import describe_acquisition, describe_holder, held_leases, lock_info_of
+from .lease import RECHECK
 from .scope import Key
 from .until_commit import current_kept_locks, rivals
 
@@ -80,13 +82,14 @@ class EndlessWait:
         if not is_in_transaction():
             self._log_at = math.inf
             return
+        self._log_at = clock() + RECHECK  # in case no holder is found now
         # Readers and the holders of permits have leases of their own. The main lease may then be that of a waiter.
         main = self._lease.removesuffix(GROUP_SEPARATOR)
         holders = yield from held_leases(main + GROUP_SEPARATOR)
         if not holders:
             reply: Reply = yield Inspect(main)
             if reply.lease is None or not reply.lease.owner:
-                return  # between two holders, or kept by `at_least`: the next check looks again
+                return  # between two holders, or kept by `at_least`
             holders = [reply.lease]
         oldest = min(holders, key=lambda lease: lease.since)
         self._log_at = math.inf
@@ -110,9 +113,11 @@ def _handles_of_caller() -> list[tuple[Key, LockHandle]]:
             found += [(key, held) for key, held in zip(scope.keys, scope.handles, strict=True) if held in scope.owned]
 
     kept_locks = current_kept_locks()
-    lent = call_chain.lent_transactions()
+    thread = threading.current_thread()
+    if (lent := call_chain.lent_transactions()) is not None:
+        thread = lent.thread
     # A transaction does not wait for a task that its async code has left running.
-    if kept_locks is not None and (lent is None or (lent.thread, None) in call_chain.call_chain()):
+    if kept_locks is not None and (thread, None) in call_chain.call_chain():
         for key, handles in kept_locks.handles.copy().items():
             found += [(key, held) for held in handles]
     return found

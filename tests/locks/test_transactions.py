@@ -359,3 +359,19 @@ def test_testcases_own_transaction_does_not_count(kind: str) -> None:
     unittest.TestSuite([Case("test")]).run(result)
     assert not result.errors
     assert seen == [True]
+
+
+def test_lock_does_not_bring_back_a_connection_that_was_deleted(in_thread):
+    """Tenant packages delete a connection, and then change its settings."""
+
+    def switch_tenant():
+        connections.all()
+        for _ in range(2):
+            with lock("a"):
+                pass
+        del connections["pg"]
+        with lock("a"):
+            pass
+        return [each.alias for each in connections.all(initialized_only=True)]
+
+    assert "pg" not in in_thread(switch_tenant).result(PATIENCE)

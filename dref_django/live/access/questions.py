@@ -45,14 +45,23 @@ class Question:
     calls: Sequence[tuple[str, ...]]
     is_permission: bool = False
     """Whether any answer other than True denies something."""
-    may_need_middleware: bool = True
-    """False for our own methods, and for names with a watch token, whose view has passed the middleware."""
+    policy: object = None
+    is_overridden: bool = True
+    """False if the method is ours."""
+    has_tokens: bool = False
+    """Whether every name has a watch token, and so comes from a view that has passed the middleware."""
     write_rule: object = None
     """Identifies the policy's rule, if the question is about a write."""
 
     @property
     def is_async(self) -> bool:
         return inspect.iscoroutinefunction(self.method)
+
+    @property
+    def needs_middleware(self) -> bool | None:
+        """What the policy has declared; None if it has not."""
+        declared = getattr(self.policy, "needs_middleware", None)
+        return None if declared is None else bool(declared)
 
     async def ask(self) -> list[Any]:
         if self.is_async:
@@ -61,13 +70,15 @@ class Question:
 
     async def ask_about_copy_of_user(self) -> list[Any]:
         """What the policy caches on the user without a tenant must not answer a later question."""
-        return await replace(self, user=copy.copy(self.user)).ask()
+        return await replace(self, user=copy_of(self.user)).ask()
 
-    def ask_in_view(self) -> list[Any]:
+    def ask_in_view(self, arguments: tuple[str, ...]) -> Any:
+        """Returns the answer to one of the calls."""
+        one = replace(self, calls=[arguments])
         if not self.is_async:
-            return self._call_each()
+            return one._call_each()[0]
         with on_request_thread():
-            return async_to_sync(self._await_each)()
+            return async_to_sync(one._await_each)()[0]
 
     async def try_without_queries(self) -> list[Any] | None:
         """Returns None if the method starts a query. With a tenant, it might answer differently.
@@ -120,6 +131,14 @@ class Question:
 Asker: TypeAlias = Callable[[Question], Awaitable[list[Any]]]
 asker: Final[ContextVar[Asker]] = ContextVar("dref_django.asker", default=Question.ask)
 """How this task asks the policy. A view is inside the middleware already; a connection sets its `Login.ask`."""
+
+
+def copy_of(user: Any) -> Any:
+    """Returns the user itself if it can't be copied, as simplejwt's `TokenUser` can't because of its `__getattr__`."""
+    try:
+        return copy.copy(user)
+    except Exception:
+        return user
 
 
 @contextmanager

@@ -1,0 +1,44 @@
+"""A program in which Bob opens his page, and Ann of another tenant then asks for his value."""
+
+import asyncio
+import json
+
+from django.conf import settings
+from django.contrib.auth.models import Group
+from django.core.management import call_command
+
+from dref_django.live.policy import AsRendered
+from tests.live.access.test_as_rendered import Visitor
+from tests.live.access.test_current_tenant import in_thread, names
+
+
+def set_tenant(get_response):
+    def middleware(request):
+        in_thread.tenant = request.user.username
+        try:
+            return get_response(request)
+        finally:
+            del in_thread.tenant
+
+    return middleware
+
+
+class ByManager(AsRendered):
+    needs_middleware = True
+
+    def allows(self, user, ref_name, action):
+        return names().filter(name=ref_name).exists()
+
+
+async def visit():
+    ann = await Visitor.named("ann")
+    bob = await Visitor.named("bob")
+    await bob.user.groups.aadd(await Group.objects.acreate(name="test.bob"))
+    rights = await bob.open('{% dref "test.bob" %}')
+    return {"bob": await bob.may_watch(rights), "ann": await ann.may_watch({}, "test.bob")}
+
+
+def main():
+    settings.DREF_POLICY = ByManager
+    call_command("migrate", verbosity=0)
+    print(json.dumps(asyncio.run(visit())))

@@ -1,0 +1,206 @@
+"""A policy's answer counts only if its own writes are kept, and keeping them never locks the visitor out."""
+
+import itertools
+from contextlib import nullcontext, suppress
+
+import pytest
+from asgiref.sync import async_to_sync
+from django.contrib.auth.models import Group, User
+from django.core.cache import cache
+from django.db import IntegrityError, connection, transaction
+
+from dref_django import Counter
+from dref_django.live.access.policy_writes import may_write
+from dref_django.live.policy import AsRendered, AsyncPolicy
+from tests.live.access import test_handshake
+from tests.live.access.test_as_rendered import Visitor, _site  # noqa: F401
+from tests.live.access.test_handshake import UVICORN, socket
+
+install = test_handshake.install
+on_socket = [pytest.mark.asyncio, pytest.mark.django_db(transaction=True)]
+REMEDY = "its own write to the database was rolled back"
+serial = itertools.count()
+
+
+class OneVote(AsRendered):
+    def allows(self, user, ref_name, action):
+        return Group.objects.get_or_create(name=ref_name)[1]
+
+
+class InCoroutine(AsyncPolicy):
+    async def allows(self, user, ref_name, action):
+        return (await Group.objects.aget_or_create(name=ref_name))[1]
+
+
+class Catches(AsRendered):
+    def allows(self, user, ref_name, action):
+        try:
+            Group.objects.create(name=ref_name)
+        except IntegrityError:
+            return False
+        return True
+
+
+class RawSql(AsRendered):
+    def allows(self, user, ref_name, action):
+        with connection.cursor() as cursor, suppress(IntegrityError):
+            cursor.execute("WITH one AS (SELECT %s) INSERT INTO auth_group (name) SELECT * FROM one", [ref_name])
+            return True
+        return False
+
+
+def renew_cookie(request, get_response):
+    response = get_response(request)
+    User.objects.exists()  # fails in a broken transaction
+    response.set_cookie("seen", next(serial))
+    return response
+
+
+def in_transaction(request, get_response):
+    with transaction.atomic():
+        return renew_cookie(request, get_response)
+
+
+def rotation(*, is_early, is_atomic=False):
+    """A middleware whose cookie is valid only while it equals the user's first name."""
+
+    def rotate(request, get_response):
+        token = f"token{next(serial)}"
+        with transaction.atomic() if is_atomic else nullcontext():
+            if is_early:
+                User.objects.update(first_name=token)
+            response = get_response(request)
+        if not is_early:
+            User.objects.update(first_name=token)
+        response.set_cookie("token", token)
+        return response
+
+    return rotate
+
+
+async def votes(visitor, times=3):
+    async with socket(visitor, **UVICORN) as client:
+        answers = []
+        for _ in range(times):
+            await client.say("increment", name="test.votes")
+            message = await client.hear()
+            answers.append(message.get("code", message["type"]))
+        return answers
+
+
+async def has_valid_token(visitor):
+    return await User.objects.filter(first_name=visitor.browser.cookies["token"].value).aexists()
+
+
+class TestOnSocket:
+    pytestmark = on_socket
+
+    @pytest.mark.parametrize("policy", [OneVote, InCoroutine, Catches, RawSql])
+    @pytest.mark.parametrize("middleware", [renew_cookie, in_transaction])
+    @pytest.mark.parametrize("name", ["ann", "guest"])
+    async def test_one_vote(self, install, settings, policy, middleware, name):
+        settings.DREF_POLICY = policy
+        install(middleware)
+        assert await votes(await Visitor.named(name)) == ["written", "forbidden", "forbidden"]
+        assert await Group.objects.acount() == 1
+
+    async def test_token_that_rotates_after_the_view_stays_valid_and_the_vote_counts(self, install, settings):
+        settings.DREF_POLICY = OneVote
+        install(rotation(is_early=False))
+        ann = await Visitor.named("ann")
+        assert await votes(ann) == ["written", "forbidden", "forbidden"]
+        assert await has_valid_token(ann)
+
+    @pytest.mark.parametrize("middleware", [rotation(is_early=True), rotation(is_early=False, is_atomic=True)])
+    async def test_vote_is_denied_if_its_record_would_lock_the_visitor_out(self, install, settings, middleware, caplog):
+        settings.DREF_POLICY = OneVote
+        install(middleware)
+        ann = await Visitor.named("ann")
+        assert await votes(ann) == ["forbidden"] * 3
+        assert await has_valid_token(ann)
+        assert await Counter("test.votes").aget() == await Group.objects.acount() == 0
+        assert REMEDY in caplog.text
+
+        settings.DREF_POLICY = type("Remedied", (OneVote,), {"needs_middleware": False})
+        assert await votes(ann) == ["written", "forbidden", "forbidden"]
+
+    async def test_policy_that_only_reads_is_not_denied(self, install, settings):
+        class Reads(AsRendered):
+            def allows(self, user, ref_name, action):
+                return User.objects.exists()
+
+        settings.DREF_POLICY = Reads
+        install(rotation(is_early=True))
+        ann = await Visitor.named("ann")
+        assert await votes(ann) == ["written"] * 3
+        assert await has_valid_token(ann)
+
+    async def test_audit_lines_of_watches_and_rechecks_are_kept(self, install, settings, limits):
+        class Audits(AsRendered):
+            def allows(self, user, ref_name, action):
+                Group.objects.create(name=next(serial))
+                return Group.objects.count() < 3
+
+        limits(RECHECK=0.05)
+        settings.DREF_POLICY = Audits
+        install(renew_cookie)
+        async with socket(await Visitor.named("ann")) as client:
+            await test_handshake.watch(client, "test.views")
+            await client.expect("error", code="forbidden")
+
+    async def test_caught_error_costs_only_the_answer_whose_write_it_undoes(self, install, settings, caplog):
+        class Records(AsRendered):
+            def allows(self, user, ref_name, action):
+                if ref_name == "test.audited":
+                    Group.objects.create(name="audit")
+                with suppress(IntegrityError):
+                    Group.objects.create(name=ref_name)
+                return True
+
+        settings.DREF_POLICY = Records
+        await Group.objects.abulk_create([Group(name="test.audited"), Group(name="test.known")])
+        ann = await Visitor.named("ann")
+        assert sorted(await ann.may_watch({}, "test.audited", "test.known", "test.new")) == ["test.known", "test.new"]
+        assert await Group.objects.filter(name="test.new").aexists()
+        assert REMEDY in caplog.text
+
+    @pytest.mark.parametrize("declared", [True, False])
+    async def test_policy_that_declares_its_needs_is_called_once(self, install, settings, declared):
+        class InCache(AsRendered):
+            needs_middleware = declared
+
+            def allows(self, user, ref_name, action):
+                return cache.add("voted", True) and User.objects.exists()
+
+        settings.DREF_POLICY = InCache
+        assert await votes(await Visitor.named("ann")) == ["written", "forbidden", "forbidden"]
+
+
+@pytest.mark.django_db
+def test_vote_in_a_test_case_which_never_commits(install, settings):
+    async def vote():
+        return await votes(await Visitor.named("ann"))
+
+    settings.DREF_POLICY = OneVote
+    install(renew_cookie)
+    assert async_to_sync(vote)() == ["written", "forbidden", "forbidden"]
+
+
+def test_which_statements_may_write():
+    reads = [
+        'SELECT "update", COUNT(*) FROM "vote" WHERE "kind" = \'DELETE\' FOR NO KEY UPDATE',
+        'SELECT COUNT(*) FROM "vote" FOR UPDATE',
+        "/* traced */ (select 1) union (select 2)",
+        "WITH RECURSIVE tree AS (SELECT 1) SELECT * FROM tree",
+        "SELECT set_config('app.tenant', %s, true)",
+        "SET LOCAL app.tenant = 7",
+    ]
+    writes = [
+        "-- vote\ninsert into vote values (1)",
+        "WITH spent AS (UPDATE quota SET used = 1 RETURNING 1) SELECT * FROM spent",
+        "SELECT cast_vote(%s)",
+        "SELECT * FROM shop.cast_vote(%s)",
+        "CALL cast_vote(%s)",
+        "REPLACE INTO vote VALUES (1)",
+    ]
+    assert [sql for sql in reads + writes if may_write(sql)] == writes

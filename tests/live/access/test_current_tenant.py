@@ -288,3 +288,19 @@ async def test_ofrep(ann):
     response = await request.get_response(TIMEOUT)
     await request.wait(TIMEOUT)
     assert [each["key"] for each in json.loads(response["body"])["flags"]] == [flags[0].name]
+
+
+async def test_socket_is_closed_if_the_middleware_finds_another_user(ann, install):
+    bob = await User.objects.acreate(username="bob")
+    await bob.groups.aset([await Group.objects.aget(name=OTHER)])
+    set_tenant = test_handshake.installed[-1]
+
+    def impersonate(request, get_response):
+        request.user = bob
+        return set_tenant(request, get_response)
+
+    async with socket(ann) as client:
+        install(impersonate)
+        await client.say("increment", name=OTHER)
+        await client.expect("error", code="unavailable")
+    assert await Counter(OTHER).aget() == 0

@@ -77,6 +77,15 @@ async def test_websocket_counts_the_spellings_that_it_still_watches():
         assert await watch(SPELLINGS[35:]) == 3
 
 
+async def test_websocket_gets_back_the_room_of_paths_that_it_no_longer_watches(monkeypatch):
+    monkeypatch.setattr("dref_django.live.page.spellings.MAX_PATHS", 10)
+    async with Client() as client:
+        for name in ("dref.part:starters:menu", "dref.part:desserts:menu"):
+            await client.say("watch", names=[name])
+            assert (await next_of(client, type="watching"))["names"] == [name]
+            await client.say("unwatch", names=[name])
+
+
 @pytest.mark.parametrize("max_age", [3600, -1], ids=["valid", "expired"])
 def test_names_with_tokens_have_no_such_limit(monkeypatch, max_age):
     monkeypatch.setattr(Open, "max_age", max_age)

@@ -17,6 +17,7 @@ from django.db.models.signals import class_prepared
 from django.dispatch import receiver
 from django.utils.functional import cached_property
 
+from dref_django.core.guarded_checks import run_check
 from dref_django.exceptions import LockLost
 
 from .fencing import current_token
@@ -164,18 +165,23 @@ class FencedModel(models.Model):
         """Adds an error to Django's checks for a default or base manager that is not fenced."""
         found: list[checks.CheckMessage] = super().check(**kwargs)
         for which, manager in (("default", cls._default_manager), ("base", cls._base_manager)):
-            if not isinstance(manager.all(), FencedQuerySet):
-                found.append(
-                    checks.Error(
-                        f"The {which} manager of {cls.__name__} does not use FencedQuerySet, so its updates and "
-                        "deletes are not fenced.",
-                        hint="Make it with models.Manager.from_queryset(FencedQuerySet), or derive it from "
-                        "FencedManager.",
-                        obj=cls,
-                        id="dref.E050",  # docs: the default or base manager of a `FencedModel` does not enforce fences
-                    )
-                )
+            found += run_check(_check_fenced_manager, cls, which, manager)
         return found
+
+
+def _check_fenced_manager(
+    model: type[models.Model], which: str, manager: models.Manager[Any]
+) -> list[checks.CheckMessage]:
+    if isinstance(manager.all(), FencedQuerySet):
+        return []
+    error = checks.Error(
+        f"The {which} manager of {model.__name__} does not use FencedQuerySet, so its updates and "
+        "deletes are not fenced.",
+        hint="Make it with models.Manager.from_queryset(FencedQuerySet), or derive it from FencedManager.",
+        obj=model,
+        id="dref.E050",  # docs: the default or base manager of a `FencedModel` does not enforce fences
+    )
+    return [error]
 
 
 @receiver(class_prepared)

@@ -103,6 +103,8 @@ def _is_column(label: str) -> bool:
 
 def find(*, sample: bool = False) -> list[Unclaimed]:
     """Reads all names, or a bounded `sample` of them."""
+    if sample and conf.is_forgotten() and not backends.in_use():
+        return []  # a new memory backend would be empty, and would log that no backend is set
     found: dict[tuple[object, ...], Unclaimed] = {}
     for using in conf.aliases():
         if sample and backends.get_backend(using).would_create_store():

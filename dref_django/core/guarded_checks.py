@@ -1,0 +1,28 @@
+"""Keeps an exception in the project's code from stopping a system check, and with it `migrate`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from django.core import checks
+
+
+def run_check(check: Callable[..., Iterable[checks.CheckMessage]], *args: Any) -> list[checks.CheckMessage]:
+    """Returns the messages of `check(*args)`. If it raises, a note follows the messages that it has yielded.
+
+    Checks call URL converters, managers and policies, which may need a request or tables that don't exist yet.
+    """
+    messages: list[checks.CheckMessage] = []
+    try:
+        for message in check(*args):
+            messages.append(message)  # noqa: PERF402 -- the next one may raise
+    except Exception as error:
+        name = check.__name__.strip("_")
+        note = checks.Info(
+            f"The check {name}() was skipped, because it raised {type(error).__name__}: {error}",
+            hint="Code that it calls may need a request, or tables that `migrate` has yet to create.",
+            id="dref.I004",  # docs: a check was skipped, because code that it calls has raised an exception
+        )
+        messages.append(note)
+    return messages

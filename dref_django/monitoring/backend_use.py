@@ -1,0 +1,112 @@
+"""Finds out whether a project needs a backend. One that has only plain blocks and live lists does not.
+
+It reads the project's files, because a module that takes a lock may be imported only by a worker. In doubt, the answer
+is yes. A use in a library that is not an installed app is missed; the backend logs that one when it is created.
+"""
+
+from __future__ import annotations
+
+import ast
+import os
+import re
+import sys
+from collections.abc import Iterator
+from importlib.util import find_spec
+from itertools import islice
+from pathlib import Path
+from typing import Final
+
+from django.apps import apps
+from django.conf import settings
+
+from dref_django.backends import settings as conf
+from dref_django.refs.declared import declared_names
+
+MAX_FILES: Final = 50_000
+"""Files and folders that are looked at. A larger project is assumed to need a backend."""
+TEMPLATES: Final = (".html", ".htm", ".txt", ".xml", ".svg")
+
+_NEEDS_NO_BACKEND: Final = re.compile(
+    r"dref_django\.(is_refresh|admin\.(live_list\.)?LiveListMixin|(apps|asgi|templatetags|testing|urls)\b.*)"
+)
+_TAG_WITH_REF: Final = re.compile(
+    rb"\{%\s*(if_flag|dref(?!_block|_status|_script)\w*|dref_block(?=\s+(?!\w+=|%\})\S))\b"
+)
+
+
+def is_unused() -> bool:
+    """Whether no backend is configured in production, and the project doesn't need one."""
+    if not conf.is_forgotten() or declared_names():
+        return False
+    if not getattr(settings, "ROOT_URLCONF", None):
+        return False  # it has no pages, so it has installed the app for something else
+    paths = list(islice(_paths(), MAX_FILES))
+    return len(paths) < MAX_FILES and not any(map(_uses_backend, paths))
+
+
+def _roots() -> Iterator[str]:
+    for app in apps.get_app_configs():
+        if app.name.partition(".")[0] not in ("django", "dref_django"):
+            yield app.path
+    for engine in settings.TEMPLATES:
+        yield from map(str, engine.get("DIRS", ()))
+    for module in (settings.ROOT_URLCONF, getattr(settings, "SETTINGS_MODULE", None)):
+        if isinstance(module, str):
+            yield from _folders_around(module.partition(".")[0])
+
+
+def _folders_around(name: str) -> Iterator[str]:
+    """The folder from which a top-level module is imported. Of an installed package, only its own folder."""
+    spec = getattr(sys.modules[name], "__spec__", None) if name in sys.modules else find_spec(name)
+    if spec is None:
+        return
+    for location in spec.submodule_search_locations or [spec.origin]:
+        if location is not None:
+            parent = Path(location).parent
+            yield location if parent.name in ("site-packages", "dist-packages") else str(parent)
+
+
+def _paths() -> Iterator[Path]:
+    skipped = {os.path.realpath(folder) for folder in (settings.MEDIA_ROOT, settings.STATIC_ROOT) if folder}
+    for root in map(os.path.realpath, _roots()):
+        for parent, folders, files in os.walk(root):
+            if parent in skipped or "pyvenv.cfg" in files:
+                folders.clear()
+                continue
+            skipped.add(parent)  # the roots overlap
+            folders[:] = [name for name in folders if _may_hold_project_code(name)]
+            yield from (Path(parent, name) for name in (*files, *folders))
+
+
+def _may_hold_project_code(folder: str) -> bool:
+    others = ("__pycache__", "dist-packages", "dref_django", "locale", "node_modules", "site-packages", "static")
+    return not folder.startswith(".") and folder not in others
+
+
+def _uses_backend(path: Path) -> bool:
+    if path.suffix not in (".py", *TEMPLATES) or not path.is_file():
+        return False
+    try:
+        source = path.read_bytes()
+        if path.suffix != ".py":
+            return bool(_TAG_WITH_REF.search(source))
+        if b"dref_django" not in source:
+            return False
+        names = [name for node in ast.walk(ast.parse(source)) for name in _dotted_names(node)]
+    except (OSError, SyntaxError, ValueError):  # the project cannot run this file either
+        return False
+    return any(name.startswith("dref_django.") and not _NEEDS_NO_BACKEND.fullmatch(name) for name in names)
+
+
+def _dotted_names(node: ast.AST) -> Iterator[str]:
+    """What an import, an attribute or a string in a setting refers to."""
+    match node:
+        case ast.ImportFrom(module=module, names=names):
+            yield from (f"{module}.{each.name}" for each in names)
+        case ast.Import(names=names):
+            # We don't follow another name for the module, so all of it counts as used.
+            yield from (f"{each.name}.*" if each.asname else each.name for each in names)
+        case ast.Attribute(value=ast.Name(id=module), attr=name):
+            yield f"{module}.{name}"
+        case ast.Constant(value=str(text)):
+            yield text

@@ -225,3 +225,13 @@ def test_command_in_the_warning_frees_the_lock(system, lease, caplog):
 def test_real_system_identifies_its_clock(tmp_path):
     (tmp_path / "node.sqlite3").touch()
     assert boot_clock.clock_id(tmp_path / "node.sqlite3")
+
+
+def test_long_lock_of_a_killed_job_is_free_after_its_session_has_expired(system):
+    note = system.data / host_lock.LOCK_FILE
+    with system.command() as backend:
+        backend.execute([Acquire(HOLD.name, f"{backend.node_id()}/1", DAY * SECOND, meta=HOLDER)])
+        left_by_a_kill = note.read_bytes()
+    note.write_bytes(left_by_a_kill)
+    system.wait(2 * HOUR)
+    assert system.runs_job()

@@ -15,6 +15,7 @@ from __future__ import annotations
 import json
 import logging
 import shlex
+from collections.abc import Iterable
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgpack
@@ -54,7 +55,9 @@ class Record(NamedTuple):
 class Downtime:
     """For one start of the node. The driver calls `measure` before its first entries, and `finish` after them."""
 
-    def __init__(self, clock_id: str, noted: bytes | None, last_term: int) -> None:
+    def __init__(self, clock_id: str, noted: bytes | None, last_term: int, dead_sessions: Iterable[int] = ()) -> None:
+        self.dead_sessions = sorted(dead_sessions)
+        """The sessions of processes that were killed while they ran the node."""
         self._clock_id = clock_id
         self._expected: dict[Key, int] = {}
         self._record = Record(0, "", 0, {}, {})

@@ -196,7 +196,11 @@ class Driver:
         downtime, self._downtime = self._downtime, None
         reached = downtime.measure(self.machine, verdict.now) if downtime else None
         now = max(verdict.now, reached or self.machine.now)
-        entries = first_entries(self.machine, last_index + 1, now, reached)
+        entries = []
+        if downtime is not None and reached is not None:
+            # First, because these sessions may expire in the downtime, and closing an expired one releases no lock.
+            entries = [plain_entry(Kind.CLOSE, self.machine.now, session) for session in downtime.dead_sessions]
+        entries += first_entries(self.machine, last_index + 1 + len(entries), now, reached)
         try:
             term, index = self.raft.propose(entries)
         except NotLeader:  # it hands over; if that fails, a later tick gets here again

@@ -2,12 +2,15 @@
 
 This is a circuit breaker. After a failed read, a background task keeps asking the server. If it has no answer `TIMEOUT`
 seconds after that read began, the outage is known. Until then reads wait as usual, and so survive a short failover.
+
+An answer to any other caller counts too. Otherwise a request that has waited for the server, and has just made its
+change, could fail to read the result.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from typing import NamedTuple
 
@@ -15,7 +18,7 @@ from dref_django.backends.base import Backend
 from dref_django.backends.retry import LONGEST_PAUSE
 from dref_django.core import event_loop
 from dref_django.core.clock import clock
-from dref_django.core.commands import Read
+from dref_django.core.commands import Command, Read, Scan, ScanLeases
 from dref_django.core.concurrency.futures import Future
 from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.process import lifecycle
@@ -34,8 +37,11 @@ class Downtime:
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._mutex = new_mutex()
+        self._mutex = new_mutex(reentrant=True)  # a signal handler may send a command
         self._outages: dict[object, Outage] = {}
+        self._answered_at: dict[object, float] = {}
+        """When each shard last answered, as far as `_note_answer` has seen it."""
+        self._failed_at = 0.0
 
     @contextmanager
     def reading(self, names: Collection[str]) -> Iterator[None]:
@@ -54,10 +60,27 @@ class Downtime:
             return
         by_shard = {self._backend.shard(name): name for name in names}
         with self._mutex:
+            self._failed_at = clock()
+            self._backend.on_answer = self._note_answer
             for shard, name in by_shard.items():
                 outage = self._outages.get(shard)
                 if outage is None or outage.probe.done():
                     self._outages[shard] = Outage(began, str(error), event_loop.submit(self._probe(name)))
+
+    def _note_answer(self, commands: Sequence[Command]) -> None:
+        backend = self._backend
+        if backend.is_joined():  # that was Django's connection, not one of ours
+            return
+        now = clock()
+        for command in commands:
+            if not isinstance(command, (Scan, ScanLeases)):  # these have no name to tell the shard by
+                self._answered_at[backend.shard(command.name)] = now
+
+        # Reads that began during the outage can still fail for up to TIMEOUT. After that, calls need not pay for this.
+        if now - self._failed_at > backend.params.timeout:
+            with self._mutex:
+                if all(outage.probe.done() for outage in self._outages.values()):
+                    backend.on_answer = None
 
     def close(self) -> None:
         for outage in list(self._outages.values()):
@@ -67,7 +90,7 @@ class Downtime:
         backend = self._backend
         patience = backend.params.timeout - LONGEST_PAUSE  # a read gives up when it has no time for another pause
         for shard, outage in list(self._outages.items()):
-            seconds = clock() - outage.since
+            seconds = clock() - max(outage.since, self._answered_at.get(shard, outage.since))
             # A joined transaction reads through Django's connection, which may work although ours do not.
             if outage.probe.done() or seconds < patience or backend.is_joined():
                 continue

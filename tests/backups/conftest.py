@@ -6,6 +6,9 @@ import pytest
 
 from dref_django.backends import contents
 from dref_django.backups import entries
+
+# It marks this process as a test run, even if the package is not installed. Otherwise `restore` queries the databases.
+from dref_django.testing import pytest_plugin  # noqa: F401
 from tests.support.kinds import installed, make
 from tests.support.patience import FOR_EVER
 

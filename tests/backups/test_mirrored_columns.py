@@ -153,3 +153,16 @@ dref("mirror --once --missing restore")
 assert (first.stock.get(), first.views.get()) == (40, 7)
 """
     site.run(SHOP + A_DAY_LATER + steps, DREF_FIELD_NAMESPACE="shop.models.tenant")
+
+
+def test_a_newer_file_wins_also_when_the_restored_store_is_lost(site):
+    """Each step is a process of its own, so that only the database remembers which store was lost."""
+    site.run(SHOP + A_DAY_LATER + "lose_the_store()\ndref('restore refs.dref')")
+    tools = SHOP.partition('manage("makemigrations')[0] + "first = Item.objects.get(pk=1)\n"
+    site.run(tools + "first.stock.decrement(5)\ndref('backup refs.dref')")
+    steps = """
+lose_the_store()
+assert "the file was newer for 1)" in (said := dref("restore refs.dref")), said
+assert first.stock.get() == 35
+"""
+    site.run(tools + steps)

@@ -1,36 +1,70 @@
-"""Offers mirrored columns to `dref restore` while a loss is reported, because they are newer than any backup.
+"""Restores mirrored fields during a recovery from data loss. `newest_copy.py` chooses the copy of each value.
 
-A restored ref gets a new version. If it came from the file, the flusher would take it for a later change, and overwrite
-the last good copy.
+A restored ref gets a new version. If it came from an old file, the flusher would take it for a later change, and
+overwrite the last good copy.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import logging
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from itertools import islice
+from typing import Any, Final, TypeAlias
 
 from django.conf import settings
 from django.db import DatabaseError
 
 from dref_django.backends.base import Backend
-from dref_django.core.commands import Data, Read
-from dref_django.exceptions import InvalidName, Unavailable
+from dref_django.backends.identity import recovery as recoveries
+from dref_django.backends.identity.recovery import Recovery
+from dref_django.backends.recipes import new_idempotency_key
+from dref_django.core.commands import Data, Delete, Read, Row, Write
+from dref_django.exceptions import InvalidName, InvalidValue, Unavailable
 from dref_django.fields.databases.ownership import ADVICE, Ownership
 
+from . import markers
 from .columns import Columns
+from .comparison import Comparison, MirrorSource, Pair, falls_short
 from .flusher import Flusher, mirrored_columns
+from .newest_copy import Backup, Choice, Copies, Copy, Saved, choose
+
+logger = logging.getLogger("dref_django")
+
+LOOKUPS: Final = 500
+"""Entries of the file whose rows are read at a time."""
+SHOWN: Final = 20
+"""Doubtful values that are described."""
+
+Rows: TypeAlias = list[tuple[Any, Any, int]]
+Change: TypeAlias = list[Write | Delete]
+"""The change of one ref, if it needs one, and then its marker."""
+
+
+def has_mirrored_fields(backend: Backend) -> bool:
+    return any(each.field.ref_using == backend.params.alias for each in mirrored_columns())
 
 
 class SurvivingColumns:
-    """The mirrored columns of one backend, as a `backups.restore.NewerCopy`. Call `open` first."""
+    """The mirrored columns of one backend, as a `backups.restore.OtherCopy`. Call `open` first."""
 
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: Backend, recovery: Recovery, saved_at: int, saved_from: Sequence[int]) -> None:
+        """`saved_at` is the time of the backup. `saved_from` begins with the id of its store."""
         self._backend = backend
+        self._recovery = recovery
+        # The backup of a store that has kept its id may have been made after the loss, before anyone noticed it.
+        is_comparable = recovery.lost in saved_from[:1] and recovery.lost != recovery.store
+        self._backup = Backup(saved_at, is_comparable, recovery.lost != recovery.store)
         self._flusher = Flusher(backend.params.alias)
-        self.fields = [each.field for each in mirrored_columns() if each.field.ref_using == backend.params.alias]
+        self._fields = [each.field for each in mirrored_columns() if each.field.ref_using == backend.params.alias]
         self.tables: list[tuple[Columns, str]] = []
         self.has_other_tenants = False
         """Whether refs were left out whose columns only another tenant can read."""
+        self.from_file = 0
+        """How many values the file has replaced, because it was newer."""
+        self.doubtful = 0
+        self.doubts: list[str] = []
+        """A line about each of the first values that were counted in `doubtful`."""
 
     def open(self) -> None:
         """Finds the tables. Raises an error if one cannot be read, or is in a database that does not own the refs."""
@@ -45,51 +79,124 @@ class SurvivingColumns:
         found: set[str] = set()
         others = set(names)
         for columns, alias in self.tables:
-            pattern = columns.field.pattern
-            by_key = {pattern.pk(name, alias): name for name in names if pattern.may_name(name)}
-            by_key.pop(None, None)
+            by_key = _by_key(columns, alias, names)
             others.difference_update(by_key.values())
             with _reading(columns):
-                found.update(pattern.name(row[0], alias) for row in columns.read(alias, list(by_key)))
+                found.update(columns.field.pattern.name(row[0], alias) for row in columns.read(alias, list(by_key)))
 
         if getattr(settings, "DREF_FIELD_NAMESPACE", None):
             for name in others:
-                if any(field.pattern.matches_in_any_namespace(name) for field in self.fields):
+                if any(field.pattern.matches_in_any_namespace(name) for field in self._fields):
                     self.has_other_tenants = True
                     found.add(name)
         return found
 
-    def differences(self, *, only_missing: bool) -> Iterator[tuple[str, Data]]:
-        """Yields the name and the column's value of each ref that has another value."""
+    def changes(self, saved: Iterator[Row], *, only_missing: bool) -> Iterator[list[Change]]:
+        """Yields what the refs need, page by page. Each page must be applied before the next is asked for."""
+        recoveries.begin(self._backend, self._recovery)
+        while page := {row.name: row for row in islice(saved, LOOKUPS)}:
+            for columns, alias in self.tables:
+                with _reading(columns):
+                    rows = columns.read(alias, list(_by_key(columns, alias, page)))
+                    changes = self._changes(columns, alias, rows, page, only_missing)
+                yield changes
+
+        # Then the rows that the file lacks. The others have markers by now, or need nothing.
         for columns, alias in self.tables:
-            default = columns.field.check_value(columns.field.decode(None))
-            for page in _pages(columns, alias):
-                replies = self._backend.execute([Read(name) for name in page])
-                for (name, data), reply in zip(page.items(), replies, strict=True):
-                    if reply.data is None:
-                        is_due = data != default
-                    else:
-                        is_due = data != reply.data and not only_missing
-                    if is_due:
-                        yield name, data
+            with _reading(columns):
+                for rows in columns.pages(alias):
+                    yield self._changes(columns, alias, rows, {}, only_missing)
 
     def finish(self) -> list[str]:
         """Gives the columns the versions of the restored refs, so that they follow them again. Returns any findings."""
         self._flusher.compare()
+        recoveries.finish(self._backend)
         return self._flusher.findings
 
+    def _changes(
+        self, columns: Columns, alias: str, rows: Rows, saved: Mapping[str, Row], only_missing: bool
+    ) -> list[Change]:
+        changes = []
+        replaced = []
+        for copies in self._read(columns, alias, rows, saved):
+            pair = copies.pair
+            choice = choose(copies, self._backup)
+            if only_missing and pair.ref.data is not None and choice.copy is not Copy.REF:
+                continue
+            if choice.doubt:
+                self.doubtful += 1
+                if len(self.doubts) < SHOWN:
+                    self.doubts.append(f"{columns.field}, row {pair.pk} in {alias!r}: {choice.value}, {choice.doubt}")
+            if choice.copy is Copy.FILE and choice.value != pair.value:
+                replaced.append(f"row {pair.pk!r} had {pair.value}, now {choice.value}")
+            if change := self._change(columns, copies, choice, only_missing):
+                changes.append(change)
 
-def _pages(columns: Columns, alias: str) -> Iterator[dict[str, Data]]:
-    """Yields the encoded values of a column, by the names of their refs."""
-    name_of = columns.field.pattern.namer(alias)
-    with _reading(columns):
-        for rows in columns.pages(alias):
-            page = {}
-            for pk, value, _version in rows:
-                with suppress(InvalidName):  # a row with too long a key has no ref
-                    page[name_of(pk)] = columns.field.check_value(value)
-            if page:
-                yield page
+        if replaced:
+            self.from_file += len(replaced)
+            text = "dref: the backup is newer than the column of %s in the database %r, and replaces it: %s"
+            logger.warning(text, columns.field, alias, "; ".join(replaced))
+        return changes
+
+    def _read(self, columns: Columns, alias: str, rows: Rows, saved: Mapping[str, Row]) -> Iterator[Copies]:
+        field = columns.field
+        default = field.decode(None)
+        name_of = field.pattern.namer(alias)
+        named = {}
+        for row in rows:
+            with suppress(InvalidName):  # a row with too long a key has no ref
+                named[name_of(row[0])] = row
+        if not named:
+            return
+        replies = self._backend.execute([read(name) for name in named for read in (Read, markers.read_restored)])
+        comparison = Comparison(self._backend, MirrorSource(columns, [alias]), alias)
+        ahead = {pair.name for pair in comparison.differences(rows).ahead}
+
+        for (name, row), ref, marker in zip(named.items(), replies[::2], replies[1::2], strict=True):
+            pair = Pair(name, *row, ref, _decoded(columns, ref.data))
+            restored = markers.restored_by(marker, self._recovery)
+            # A flusher lets any ref replace the value that a row was inserted with. But this row is older than the
+            # backup, so its counter may have started again at the default.
+            is_from_insert = pair.version == 0 and name in saved and restored is None
+            falls = falls_short(pair.ref_value, pair.value, default)
+            has_restarted = self._backup.is_store_new and is_from_insert and falls
+            is_ahead = name in ahead or has_restarted or pair.ref_value is None
+            copy = None
+            if name in saved and (value := _decoded(columns, saved[name].data)) is not None:
+                copy = Saved(value, saved[name])
+            yield Copies(pair, is_ahead, restored, copy, default)
+
+    def _change(self, columns: Columns, copies: Copies, choice: Choice, only_missing: bool) -> Change:
+        name, ref = copies.pair.name, copies.pair.ref
+        marker = markers.restored(name, self._recovery, choice.version, choice.value)
+        if choice.copy is Copy.REF:
+            is_unused = choice.version == 0 and choice.value == copies.default
+            return [] if is_unused or copies.restored is not None else [marker]
+
+        # Unless the column is ahead, the ref is in use, and a change that is being made right now must survive.
+        expect = None if copies.is_ahead and not only_missing else ref.expected_version
+        if choice.copy is Copy.COLUMN or copies.saved is None:
+            return [Write(name, columns.field.check_value(choice.value), expect, None, new_idempotency_key()), marker]
+        entry = copies.saved.entry
+        if entry.data is not None:
+            return [Write(name, entry.data, expect, entry.left, new_idempotency_key()), marker]
+        return [marker] if ref.data is None else [Delete(name, expect, new_idempotency_key()), marker]
+
+
+def _decoded(columns: Columns, data: Data | None) -> Any:
+    """None if the data does not fit the field, which then counts as no copy."""
+    try:
+        return columns.field.decode(data)
+    except InvalidValue:
+        return None
+
+
+def _by_key(columns: Columns, alias: str, names: Collection[str]) -> dict[Any, str]:
+    """Returns those of the names that a row of the table could have, by the key of that row."""
+    pattern = columns.field.pattern
+    by_key = {pattern.pk(name, alias): name for name in names if pattern.may_name(name)}
+    by_key.pop(None, None)
+    return by_key
 
 
 @contextmanager

@@ -1,0 +1,82 @@
+"""The record that lets a repeated `dref restore` continue a recovery, although the first one has ended the loss.
+
+Without it, the second run would be a rollback: it would overwrite the restored values with those of the file.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from dref_django.backends.contents import MARKERS
+from dref_django.backends.recipes import new_idempotency_key
+from dref_django.core.commands import Delete, Read, Reply, Write
+from dref_django.core.names import grouped
+
+from .damage import DAMAGE
+
+if TYPE_CHECKING:
+    from dref_django.backends.base import Backend
+
+    from .comparison import Loss
+
+RECORD: Final = grouped("recovery.1", MARKERS)
+LIFE: Final = 86_400_000_000
+"""Microseconds for which the record outlasts the first restore that finishes."""
+READS: Final = (Read(RECORD), Read(DAMAGE))
+
+
+class Recovery(NamedTuple):
+    lost: int
+    """The id of the store that had the values."""
+    store: int
+    """The id of the store that gets them back. It equals `lost` if that store was only damaged."""
+    damage: int
+    """The version of the note of that damage, or 0. Another version means another loss."""
+    began: int
+    """The server's time. It also identifies the recovery."""
+
+
+def from_replies(loss: Loss | None, record: Reply, damage: Reply) -> Recovery | None:
+    """Takes the replies to `READS`. The record of an earlier loss than `loss` does not count."""
+    if not isinstance(record.data, bytes):
+        return None
+    recovery = Recovery(**json.loads(record.data))
+    if loss is not None and (recovery.store, recovery.damage) != (loss.found, _version(damage)):
+        return None
+    return recovery
+
+
+def find(backend: Backend, loss: Loss | None) -> Recovery | None:
+    """Returns the recovery that is recorded, or else a new one if there is a loss. Writes nothing."""
+    record, damage = backend.execute(READS)
+    recorded = from_replies(loss, record, damage)
+    if recorded is not None or loss is None:
+        return recorded
+    return Recovery(loss.expected, loss.found, _version(damage), max(backend.server_times()))
+
+
+def begin(backend: Backend, recovery: Recovery) -> None:
+    """The record does not expire yet, however long an interrupted restore waits for its second run."""
+    data = json.dumps(recovery._asdict()).encode()
+    if backend.execute([Read(RECORD)])[0].data != data:
+        backend.execute([Write(RECORD, data, op=new_idempotency_key())])
+
+
+def finish(backend: Backend) -> None:
+    """Lets the record expire. Repeating the restore does not extend its life."""
+    (record,) = backend.execute([Read(RECORD)])
+    if record.data is not None and record.left is None:
+        backend.execute([Write(RECORD, record.data, record.version, LIFE, new_idempotency_key())])
+
+
+def end(backend: Backend) -> bool:
+    """Deletes the record, and returns whether there was one."""
+    if backend.execute([Read(RECORD)])[0].data is None:
+        return False
+    backend.execute([Delete(RECORD, op=new_idempotency_key())])
+    return True
+
+
+def _version(reply: Reply) -> int:
+    return 0 if reply.data is None else reply.version

@@ -1,0 +1,228 @@
+"""After a loss, `restore` gives each mirrored field its newest copy, however often it runs."""
+
+from contextlib import closing
+
+import pytest
+
+from dref_django import DRef
+from dref_django.backends.identity import comparison, damage, recovery
+from dref_django.backups import backup
+from dref_django.backups.file import Footer
+from dref_django.core.commands import Delete, Read, Write
+from dref_django.fields.databases import aliases
+from tests.fields.shop.models import Article
+from tests.management.conftest import dref
+from tests.support.patience import FOR_EVER
+
+from .shop import SOLD_OUT, Shop, columns, stocks, uses_databases
+
+pytestmark = uses_databases
+DOUBT = "it is not known whether the file is newer"
+
+
+@pytest.fixture
+def shop(request, tmp_path):
+    with closing(Shop(request, getattr(request, "param", "redis"), tmp_path)) as shop:
+        yield shop
+
+
+@pytest.fixture
+def row(shop):
+    """Its ref and its column have 1,000."""
+    row = shop.add(1000)
+    shop.flush()
+    return row
+
+
+@pytest.fixture
+def night(shop, row):
+    """A backup with 1,000. Then the stock was sold down to 400, and the store was lost."""
+    file = shop.back_up()
+    row.score.decrement(600)
+    shop.flush()
+    shop.lose_store()
+    return file
+
+
+def time_left(shop, ref):
+    return shop.backend.execute([Read(ref.name)])[0].left
+
+
+@pytest.mark.parametrize("shop", ["redis", "cluster"], indirect=True)
+@pytest.mark.parametrize("how", ["--replace", "--missing"])
+def test_the_newer_of_file_and_column_wins(shop, row, how, caplog):
+    later, sold_out, reset = shop.add(50), shop.add(50), shop.add(50)
+    shop.flush()
+    row.score.decrement(100)
+    file = shop.back_up()
+    later.score.decrement(5)
+    sold_out.score.decrement(49)
+    reset.score.delete()
+    shop.flush()
+    Article.objects.filter(pk=row.pk).update(score_mirror=1000, score_version=1)  # as in an older dump
+    shop.lose_store()
+    shop.flush()
+
+    assert "the file was newer for 1)" in shop.restore(file, how).out
+    assert stocks() == columns() == [900, 45, SOLD_OUT, SOLD_OUT]
+    assert f"row {row.pk} had 1000, now 900" in caplog.text
+    assert shop.flush().err == ""
+
+
+def test_file_of_an_earlier_release_is_compared_by_its_time(shop, row, monkeypatch):
+    monkeypatch.setattr(backup, "Footer", lambda entries, highest, versions: Footer(entries, highest))
+    later = shop.add(50)
+    row.score.decrement(100)
+    file = shop.back_up()
+    later.score.decrement(5)
+    Article.objects.filter(pk=later.pk).update(score_mirror=45, score_version=later.score.version())
+    shop.lose_store()
+    shop.restore(file)
+    assert stocks() == [900, 45]
+
+
+def test_a_clock_that_is_ahead_does_not_make_the_file_newer(shop, row, monkeypatch):
+    """As the clock of another shard, which dates the file."""
+    ahead = max(shop.backend.server_times()) + int(FOR_EVER) * 1_000_000
+    monkeypatch.setattr(shop.backend, "server_times", lambda: [ahead])
+    file = shop.back_up()
+    row.score.decrement(600)
+    shop.flush()
+    shop.lose_store()
+    shop.run("restore", file, "--ignore-clock")
+    assert stocks() == [400]
+
+
+def test_a_value_keeps_its_expiry_unless_it_has_changed_since(shop, row):
+    changed = shop.add(5)
+    row.hot.set(True, ttl=FOR_EVER)
+    changed.hot.set(True, ttl=FOR_EVER)
+    file = shop.back_up()
+    changed.hot.set(True)
+    shop.flush()
+    shop.lose_store()
+    assert f"row {changed.pk} in 'default': True, in the file True with an expiry time" in shop.restore(file).err
+    assert (row.hot.get(), changed.hot.get()) == (True, True)
+    assert time_left(shop, row.hot) > 0
+    assert time_left(shop, changed.hot) is None
+
+
+def test_a_value_that_has_expired_since_stays_expired(shop, row, monkeypatch):
+    row.hot.set(True, ttl=FOR_EVER)
+    shop.flush()
+    file = shop.back_up()
+    shop.lose_store()
+    later = max(shop.backend.server_times()) + 2 * int(FOR_EVER) * 1_000_000
+    monkeypatch.setattr(shop.backend, "server_times", lambda: [later])
+    shop.restore(file)
+    assert (row.hot.get(), Article.objects.get().hot_mirror) == (False, False)
+
+
+def test_a_sold_out_column_without_a_version_stays_sold_out(shop, row):
+    file = shop.back_up()
+    row.score.set(SOLD_OUT)
+    shop.flush()
+    shop.lose_store()
+    shop.flush()
+    assert f"row {row.pk} in 'default': 1, in the file 1000" in shop.restore(file).err
+    assert stocks() == [SOLD_OUT]
+
+
+@pytest.mark.parametrize("source", ["another store", "after a loss"])
+def test_a_later_file_that_proves_nothing_leaves_the_column(shop, row, tmp_path, source):
+    if source == "another store":
+        shop.lose_store()
+        shop.run("accept")
+        row.score.set(7)
+        file = shop.back_up()
+        shop.lose_store()
+        shop.run("accept")
+    else:
+        row.score.set(7)
+        damage.note(shop.backend, damage.Cause.EVICTED)
+        dref("backup", str(tmp_path / "refs"))
+        file = str(tmp_path / "refs.after-loss")
+    shop.lose_store()
+    assert DOUBT in shop.restore(file).err
+    assert stocks() == [1000]
+
+
+@pytest.mark.parametrize("how", ["--replace", "--missing"])
+def test_a_repeated_restore_undoes_no_sale(shop, row, night, how):
+    assert "To roll back and overwrite the columns" in shop.restore(night, how).out
+    row.score.decrement(10)
+    added = shop.add(30)
+    added.score.decrement(1)
+    assert DOUBT not in shop.restore(night).err
+    assert stocks() == columns() == [390, 29]
+
+
+def test_a_sale_after_an_interruption_stays_sold(shop, row, night):
+    with shop.interrupting(lambda commands: isinstance(commands[0], Write) and commands[0].name == row.score.name):
+        assert dref("restore", night, "--replace").code == 70
+    row.score.decrement(10)
+    assert "0 refs restored" in shop.run("mirror", "--once", "--missing=restore").out
+    shop.restore(night)
+    assert stocks() == [390]
+
+
+def test_the_right_file_corrects_the_wrong_one(shop, row):
+    wrong = shop.back_up()
+    row.score.decrement(600)
+    right = shop.back_up()
+    shop.lose_store()
+    for file, stock in (wrong, 1000), (right, 400), (wrong, 400):
+        shop.restore(file)
+        assert stocks() == [stock]
+
+
+@pytest.mark.parametrize("way", ["command", "admin", "a day later"])
+def test_accept_makes_the_next_restore_a_rollback(shop, night, way):
+    shop.restore(night)
+    assert 0 < shop.backend.execute([Read(recovery.RECORD)])[0].left <= recovery.LIFE
+    if way == "command":
+        assert "rolls back to the file" in shop.run("accept").out
+    elif way == "admin":
+        comparison.accept(shop.backend)
+    else:
+        shop.backend.execute([Delete(recovery.RECORD)])
+    assert "column" not in shop.restore(night).out
+    assert stocks() == [1000]
+
+
+def test_a_backup_that_was_made_after_the_recovery_rolls_back(shop, row, night):
+    shop.restore(night)
+    file = shop.back_up()
+    row.score.set(5)
+    shop.flush()
+    assert "column" not in shop.restore(file).out
+    assert stocks() == [400]
+
+
+def test_a_second_loss_is_not_hidden_by_the_first_recovery(shop, row, night):
+    shop.restore(night)
+    row.score.decrement(10)
+    shop.flush()
+    shop.backend.execute([Write(row.score.name, 2)])  # evicted, and then incremented
+    damage.note(shop.backend, damage.Cause.EVICTED)
+    shop.restore(night)
+    assert stocks() == [390]
+
+
+def test_replace_deletes_no_ref_that_has_a_column(shop, row):
+    file = shop.back_up()
+    shop.lose_store()
+    shop.add(30)
+    DRef("stray").set(1)
+    assert "1 deleted" in shop.restore(file).out
+    assert stocks() == [1000, 30]
+
+
+def test_columns_of_another_database_are_not_used(shop, row, night, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(aliases, "address", lambda alias: f"live-{alias}")
+        shop.run("adopt", "--only")
+    outcome = dref("restore", night, "--replace")
+    assert outcome.code == 2
+    assert "The values belong to the database live-" in outcome.err
+    assert stocks() == [SOLD_OUT]

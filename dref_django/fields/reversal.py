@@ -55,7 +55,7 @@ def refuse_misfits(
                 )
 
 
-def _column(migration: migrations.Migration, operation: Any, alias: str) -> models.Field[Any, Any] | None:
+def _column(migration: migrations.Migration, operation: Any, alias: str) -> object:
     """The field of the column as it is while the operation runs."""
     state = MigrationLoader(connections[alias]).project_state((migration.app_label, migration.name), at_end=False)
     for each in all_operations(migration.operations):

@@ -87,9 +87,10 @@ def _current_fields() -> set[str]:
 
 
 def _recorded_fields(alias: str) -> set[str]:
+    recorded = None
     with _optional(alias, "look for former ref fields"):
-        return set(database.remembered(alias, FIELDS) or ())
-    return set()
+        recorded = database.remembered(alias, FIELDS)
+    return set(recorded or ())
 
 
 @contextmanager
@@ -153,7 +154,8 @@ def _has_values(alias: str) -> bool:
     connection = connections[alias]
     if connection.vendor != "postgresql" or not router.allow_migrate(alias, "dref_django"):
         return False
+    rows = []
     with _optional(alias, "look for stored values"), connection.cursor() as cursor:
         cursor.execute(SOME_NAMES)
-        return any(group_of(name).kind is GroupKind.VALUE for (name,) in cursor.fetchall())
-    return False
+        rows = cursor.fetchall()
+    return any(group_of(name).kind is GroupKind.VALUE for (name,) in rows)

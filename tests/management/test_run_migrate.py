@@ -11,9 +11,10 @@ import psycopg
 import pytest
 
 from tests.releases.stores import conninfo, load_postgres, new_database, unpack
+from tests.settings import postgres_alias
 from tests.support.examples import ROOT
 from tests.support.patience import PATIENCE
-from tests.support.servers import RedisServer
+from tests.support.servers import PostgresServer
 
 pytestmark = pytest.mark.trial
 
@@ -95,10 +96,10 @@ def test_three_starts_migrate_once(request, tmp_path, database, backend, release
     assert sorted("Applying" in each for each in said) == [False, False, True]
 
 
-def test_line_waits_for_a_backend_that_starts_later(tmp_path, database):
-    with RedisServer() as server:
+def test_line_waits_for_a_database_that_starts_later(tmp_path):
+    with PostgresServer(fsync=False) as server:
+        project(tmp_path, postgres_alias(server.url), {"BACKEND": "postgres"})
         server.stop()
-        project(tmp_path, database, {"BACKEND": "redis", "TIMEOUT": 1, "OPTIONS": {"URL": server.url}})
         with start(tmp_path, f"{LINE} dref_django") as process:
             try:
                 assert any("Still waiting" in line for line in process.stdout)

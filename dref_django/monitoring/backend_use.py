@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from importlib.util import find_spec
 from itertools import islice
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from django.apps import apps
 from django.conf import settings
@@ -48,7 +48,8 @@ def _roots() -> Iterator[str]:
     for app in apps.get_app_configs():
         if app.name.partition(".")[0] not in ("django", "dref_django"):
             yield app.path
-    for engine in settings.TEMPLATES:
+    engines: list[dict[str, Any]] = settings.TEMPLATES
+    for engine in engines:
         yield from map(str, engine.get("DIRS", ()))
     for module in (settings.ROOT_URLCONF, getattr(settings, "SETTINGS_MODULE", None)):
         if isinstance(module, str):

@@ -27,7 +27,7 @@ class ByManager(AsRendered):
     needs_middleware = True
 
     def allows(self, user, ref_name, action):
-        return names().filter(name=ref_name).exists()
+        return ref_name in names()
 
 
 async def visit():

@@ -71,7 +71,7 @@ class PolicyWrites:
     def confirm_in_test_case(self) -> None:
         """A `TestCase` never commits. There, a write counts as kept if it has not been rolled back."""
         if connection.in_atomic_block and not connection.needs_rollback:
-            for _, hook, _ in connection.run_on_commit:  # type: ignore[misc]
+            for _, hook, _ in connection.run_on_commit:
                 if hook in self._commit_hooks:
                     hook()
 

@@ -240,3 +240,19 @@ def test_field_keeps_its_change_event_when_rows_move_without_move_before(desk, v
         assert page.evaluate(f"[{ROWS}, saved]") == [numbers, []]
     page.click("h1")
     assert page.evaluate("saved") == ["typed"]
+
+
+def test_entry_does_not_go_to_an_item_that_only_hx_vals_names(desk, visit):
+    page = visit(STEP + block("""<p><input name="note" hx-post="/save/" hx-vals='{"pk": {{ rows.0 }}}'></p>"""))
+    write(page, "input", "for 3")
+    refresh(desk, page, rows="4")
+    found = page.evaluate("(({ value, attributes }) => [value, attributes['hx-vals'].value])(document.activeElement)")
+    assert found == ["for 3", '{"pk": 3}']
+
+
+def test_field_that_saves_as_you_type_is_not_overwritten_by_an_earlier_save(desk, visit):
+    page = visit(STEP + block("<form onsubmit='return false'><input id='note' value='{{ text }}'></form>"))
+    write(page, "#note", "Dear Ann")
+    page.evaluate("note.form.requestSubmit()")
+    refresh(desk, page, text="Dear")
+    assert page.evaluate("note.value") == "Dear Ann"

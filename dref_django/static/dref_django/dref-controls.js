@@ -121,10 +121,10 @@ function findAction(action, before, after) {
 
 /** The old or the new content of a block. A "place" is one of its controls, with the parts of its address. */
 class Rendering {
-  constructor(nodes, isInForm, { servedAttributes }) {
+  constructor(nodes, isInForm, { servedAttributes, atLoad }) {
     this.nodes = new Set(nodes);
     this.isInForm = isInForm;
-    this.servedAttributes = servedAttributes;
+    this.notes = [atLoad?.attributes, servedAttributes].filter(Boolean);
     this.forms = new Set(select(nodes, "form"));
     this.formsById = groupBy(this.forms, (form) => form.getAttribute("id"));
     this.keys = new Map(); // by form, by scope, by label: the values. A scope is an element, a form prefix, or `this`.
@@ -172,8 +172,8 @@ class Rendering {
 
   /** An attribute as the server has rendered it, even if a script has changed it since. */
   served(element, name) {
-    const served = this.servedAttributes.get(element);
-    return served?.has(name) ? served.get(name) : element.getAttribute(name);
+    const served = this.notes.map((each) => each.get(element)).find((each) => each?.has(name));
+    return served ? served.get(name) : element.getAttribute(name);
   }
 
   /** The attributes that say where an element sends its values, as [name, value]. */

@@ -1,0 +1,37 @@
+"""The script that a page's first block writes, to record what other scripts change while the page loads.
+
+Only a block after `dref_script` writes it. That is a whole page, and its nonce is known.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.template import Context
+from django.templatetags.static import static
+from django.utils.html import format_html
+
+from .elements import attributes_of
+from .render_cache import is_in_cached_fragment, once_per_render
+
+
+def allow(context: Context, attributes: dict[str, Any]) -> None:
+    """Lets the next block write the script, with the `attributes` that the Content Security Policy needs."""
+    _pending(context)[:] = [attributes]
+
+
+def script(context: Context) -> str:
+    """The script's HTML for the first block, and an empty string for the others."""
+    pending = _pending(context)
+    if not pending or is_in_cached_fragment():
+        return ""
+    allowed = pending.pop()
+    # htmx would run the script in a page that has loaded already, and that has another nonce.
+    if "HX-Request" in getattr(getattr(context, "request", None), "headers", ()):
+        return ""
+    own = {"src": static("dref_django/block-recorder.js"), "data-dref-recorder": static("dref_django/block-widgets.js")}
+    return format_html("<script{}></script>", attributes_of(own, allowed))
+
+
+def _pending(context: Context) -> list[dict[str, Any]]:
+    return once_per_render(context, __name__, list)

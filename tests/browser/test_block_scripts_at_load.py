@@ -1,0 +1,146 @@
+"""What a refresh does with the work of a page's own scripts, and with players, half-typed fields and long lists."""
+
+# ruff: noqa: F811 -- fixtures are imported
+
+import io
+import wave
+
+import pytest
+from django.http import HttpResponse
+from django.urls import path
+
+from tests.browser.test_block_forms import HELD, STEP, block, refresh
+from tests.browser.test_blocks import pytestmark, site, visit  # noqa: F401
+from tests.browser.test_blocks_beside_libraries import desk, table  # noqa: F401
+
+ALL = "const all = (selector) => [...document.querySelectorAll(selector)];"
+FORM = "<form>{%% csrf_token %%}<div>%s</div><button>Save</button></form>"
+
+
+def script(code, restarts=False):
+    listener = "document.addEventListener('dref:refresh', start)" if restarts else ""
+    return f"<script>{ALL} function start() {{ {code} }} start(); {listener}</script>"
+
+
+def texts(page, selector):
+    return page.evaluate(f"all('{selector}').map((each) => each.textContent)")
+
+
+def test_work_stays_until_the_server_changes_what_it_may_be_made_from(desk, visit):
+    value = "{% if n == '2' %}{{ text }}{% else %}first{% endif %}"
+    cells = f"<td><b>{value}</b><td><a><i></i></a><td><time datetime='{value}'></time><td><u></u><td><button></button>"
+    code = """for (const row of all("tr")) {
+        const find = (name) => row.querySelector(name);
+        find("i").replaceWith(document.createElement("svg"));
+        find("time").append(find("time").dateTime);
+        find("u").append(find("b").textContent);
+        find("button").disabled = true;
+        row.classList.add("first");
+    }"""
+    page = visit(STEP + table(cells) + script(code))
+    counts = "['svg', ':disabled', '.first'].map((each) => all(each).length)"
+    refresh(desk, page)
+    assert page.evaluate(counts) == [3, 3, 3]
+    refresh(desk, page, text="second")
+    assert page.evaluate(counts) == [3, 2, 2]
+    assert texts(page, "time") == texts(page, "u") == ["first", "", "first"]
+
+
+def test_json_script_follows_the_server_and_what_was_made_from_the_old_data_goes(desk, visit):
+    content = "<ul><li id='n1'></li></ul>{{ text|json_script:'data' }}<i></i>"
+    code = "n1.append(JSON.parse(data.textContent)); all('i')[0].replaceWith(document.createElement('svg'))"
+    page = visit(STEP + block(content) + script(code))
+    refresh(desk, page)
+    assert texts(page, "li, svg") == ["first", ""]
+    refresh(desk, page, text="second")
+    assert texts(page, "li, #data") == ["", '"second"']
+
+
+RESTARTS = {
+    "appends": "field.hidden = true; field.after(widget)",
+    "wraps": "field.hidden = true; field.replaceWith(widget); widget.append(field)",
+    "skips": "if (field.hidden) continue; field.hidden = true; field.after(widget)",
+    "later": "setTimeout(() => { field.hidden = true; field.after(widget) })",
+    "refuses": "if (field.hidden) throw new Error('started'); field.hidden = true; field.after(widget)",
+}
+
+
+@pytest.mark.parametrize("restart", RESTARTS)
+def test_widget_that_is_started_after_each_refresh_stands_once(desk, visit, restart):
+    field = "<textarea name='note'>{{ text }}</textarea>"
+    code = f"""for (const field of all("textarea")) {{
+        const widget = Object.assign(document.createElement("div"), {{ className: "widget", title: field.value }});
+        {RESTARTS[restart]} }}"""
+    page = visit(STEP + table("<td>" + FORM % field) + block(field) + script(code, restarts=True))
+    for context in ({}, {}, {"text": "second"}, {"rows": "4321"}):
+        refresh(desk, page, **context)
+        expected = [desk.context["text"]] * (len(desk.context["rows"]) + 1)
+        page.wait_for(f"String(all('.widget').map((each) => each.title)) === String({expected})")
+
+
+def test_work_is_recorded_under_a_policy_with_a_nonce(desk, visit):
+    desk.policy = "script-src 'nonce-abc'"
+    desk.context["csp_nonce"] = "abc"
+    start = script("all('p')[0].hidden = true").replace("<script>", "<script nonce='abc'>")
+    page = visit(STEP + block("<p></p>") + start)
+    refresh(desk, page)
+    assert page.evaluate("all('p')[0].hidden")
+    assert not page.complaints
+
+
+def test_option_that_a_script_has_loaded_stays_chosen_when_the_server_changes_the_others(desk, visit):
+    page = visit(STEP + block(FORM % "<select name='to'><option>{{ text }}</select>") + script(""))
+    page.evaluate("all('select')[0].append(new Option('Seven', '7', true, true))")
+    for text in ("second", "third"):
+        refresh(desk, page, text=text)
+        assert (texts(page, "option"), page.evaluate("all('select')[0].value")) == ([text, "Seven"], "7")
+
+
+def test_editor_in_a_frame_holds_its_form_once_the_visitor_has_written_in_it(desk, visit):
+    code = """const frame = document.createElement("iframe"); all("textarea")[0].after(frame);
+        (window.editor = frame.contentDocument.body).contentEditable = true; editor.style.height = "100vh";"""
+    page = visit(STEP + block(FORM % "{{ text }}<textarea name='note' hidden></textarea>") + script(code))
+    page.click("iframe")
+    page.wait_for("document.activeElement.localName === 'iframe'")
+    page.type("Draft")
+    page.click("h1")
+    refresh(desk, page, text="second")
+    assert page.evaluate(f"[{HELD}, all('iframe')[0].contentDocument.body.textContent]") == [["form"], "Draft"]
+
+
+def test_minus_sign_stays_in_a_number_field(desk, visit):
+    page = visit(STEP + block(FORM % "<input type='number' name='amount'>"))
+    page.click("[name=amount]")
+    page.type("-")
+    refresh(desk, page)
+    page.type("5")
+    assert page.evaluate("document.forms[0].amount.value") == "-5"
+
+
+def sound(request, name):
+    data = io.BytesIO()
+    with wave.open(data, "wb") as file:
+        file.setparams((1, 1, 8000, 0, "NONE", ""))
+        file.writeframes(b"\x80" * 8000 * 300)
+    return HttpResponse(data.getvalue(), content_type="audio/wav")
+
+
+def test_player_follows_another_file_but_not_another_signature(desk, visit):
+    desk.urlpatterns.insert(0, path("<name>.wav", sound))
+    url = "/{{ text }}.wav?Signature={{ step }}"
+    page = visit(STEP + block(f"<audio src='{url}'></audio><audio><source src='{url}'></audio>") + script(""))
+    page.click("dref-status")  # a browser plays only after a click
+    page.evaluate("Promise.all(all('audio').map((each) => each.play()))")
+    page.wait_for("all('audio').every((each) => each.played.length)")
+    refresh(desk, page)
+    assert page.evaluate("all('audio').map((each) => each.paused)") == [False, False]
+    refresh(desk, page, text="second")
+    page.wait_for("all('audio').every((each) => each.currentSrc.includes('second'))")
+
+
+def test_new_row_leaves_the_selection_and_the_spaces_of_the_others(desk, visit):
+    rows = "{% for n in rows %}\n<li id='t{{ n }}'>{{ n }}</li> {% endfor %}"
+    page = visit(STEP + block(f"<ul>{rows}</ul>"))
+    page.evaluate("getSelection().selectAllChildren(t2)")
+    refresh(desk, page, rows="4321")
+    assert (page.evaluate("String(getSelection())"), page.text("ul")) == ("2", "\n4 \n3 \n2 \n1 ")

@@ -43,7 +43,9 @@ def test_card_is_held_while_its_confirmation_is_open_and_its_listener_serves_the
 
 def test_confirmation_holds_nothing_while_its_row_exists_or_if_that_has_an_id(desk, visit):
     script = "<dialog></dialog><script>onclick = ({ target }) => { window.button = target; ask.showModal() }</script>"
-    page = visit(STEP + table("<td>{{ step }}<button>Delete</button>") + script.replace("<dialog", "<dialog id='ask'"))
+    page = visit(
+        STEP + table("<td><button>{{ rows|length }} comments</button>") + script.replace("<dialog", "<dialog id='ask'")
+    )
     page.click("#t2 button")
     refresh(desk, page, rows="4321")
     assert page.evaluate(f"[button.closest('tr').id, {HELD}]") == ["t2", []]
@@ -63,6 +65,19 @@ def test_focus_and_listeners_stay_with_their_item(desk, visit, items):
     assert page.evaluate("sent") == ["3", "2", "1"]
     refresh(desk, page, rows="4351")
     assert page.evaluate(FOCUSED) is None
+
+
+def test_focus_stays_in_a_widget_and_in_a_held_row(desk, visit):
+    cell = "<td>{{ step }}<td><input name='a{{ n }}'><td><details><summary>More</summary>" + BUTTON + "</details>"
+    script = """<script>const widget = Object.assign(document.createElement("span"), { tabIndex: 0 });
+        document.querySelector("input").after(widget); widget.focus()</script>"""
+    page = visit(STEP + table(cell, ids=False) + script)
+    refresh(desk, page)
+    assert page.evaluate("document.activeElement === widget")
+    page.click("summary")
+    page.click("button")
+    refresh(desk, page, rows="21")
+    assert page.evaluate(f"[{FOCUSED}, {HELD}]") == ["3", ["tr"]]
 
 
 def test_button_that_is_used_for_the_next_item_keeps_its_listener_and_jquery_reads_the_new_id(desk, visit):

@@ -97,14 +97,14 @@ const asked = {};
 const askIn = (name, pk) => rows(name).find((row) => pkOf(row) === pk)?.querySelector(".ask");
 const itemOf = (each) => Number(each.closest(".action").innerHTML.match(/(?:delete\\/|value="|data-id=")(\\d+)/)[1]);
 const ask = (name, pk) => askIn(name, pk).click();
-const answer = (name) => (asked[name]?.isConnected ? itemOf(asked[name]) : null);
+const answer = (name) => (asked[name] ?? []).filter((each) => each?.isConnected).map(itemOf);
 const focusOn = (name, pk) => askIn(name, pk)?.focus();
 const focused = () => (document.activeElement.matches(".ask") ? itemOf(document.activeElement) : null);
 
 document.addEventListener("click", (event) => {
   if (!event.target.matches(".ask")) return;
   event.preventDefault();
-  asked[event.target.closest("section").id] = event.target;
+  asked[event.target.closest("section").id] = [event.target, event.target.closest(".action form")];
   document.querySelector("dialog").open = true;
 });
 
@@ -302,7 +302,7 @@ def test_no_entry_moves_is_lost_or_stays_held(desk, visit, seed):
         shown = tab.refresh()
         assert tab.page.evaluate("focused()") in (None, focused.asked), f"focus moved: {focused}"
         for block, seen in shown:
-            assert seen["asked"] in (None, block.asked), f"confirms another row: {block}"
+            assert set(seen["asked"]) <= {block.asked}, f"confirms another row: {block}"
             assert not seen["is_confused"], f"a button is for another row: {block}"
             assert seen["entered"] in ([], [block.chosen]), f"moved: {block}"
             assert seen["entered"] or not block.has_entry or block.chosen not in block.rows, f"lost: {block}"

@@ -97,27 +97,35 @@ export function matchActions(old, fresh, parent, changes) {
  */
 function findAction(action, before, after) {
   const address = before.addressOf(action);
-  const label = action.textContent;
-  const numbersOf = (element) => String([element, element.form ?? element].map((each) => before.ownAddressOf(each).match(/\w*\d\w*/g)));
-  const numbers = numbersOf(action);
-  const isToggle = () => action.textContent !== label && numbersOf(action) === numbers;
-  const kind = before.kindOf(action);
-  const twinsIn = (side) => side.all(action.localName).filter((each) => side.kindOf(each) === kind && side.addressOf(each) === address);
-  let [ours, theirs] = [twinsIn(before), twinsIn(after)];
-  const isForItem = Boolean(address) || ours.length > 1;
-  // Without an address of its own, even a single button is for the row that it stands in.
-  const needsRow = !address && before.pathOf(action).some((each) => each.matches(ROWS));
-  for (const marksOf of ["labels", "rowAddresses", "rowContents"]) {
-    const isClear = ours.length === 1 && theirs.length <= 1;
-    if (isClear && (!needsRow || marksOf === "rowContents")) break;
-    const marks = new Map([...before[marksOf](ours), ...after[marksOf](theirs)]);
-    [ours, theirs] = [ours, theirs].map((twins) => twins.filter((each) => marks.get(each) === marks.get(action)));
+  const rows = before.pathOf(action).filter((each) => each.matches(ROWS));
+  const hasRowId = rows.some((each) => each.id);
+  let ours = before.twinsOf(action, before);
+  let theirs = after.twinsOf(action, before);
+  const narrowBy = (marksOf) => {
+    const marks = new Map([...marksOf(before, ours), ...marksOf(after, theirs)]);
+    ours = ours.filter((each) => marks.get(each) === marks.get(action));
+    theirs = theirs.filter((each) => marks.get(each) === marks.get(action));
+  };
+  // Without an address, a button is for the row or card that it stands in.
+  const isForItem = Boolean(address) || (!hasRowId && (ours.length > 1 || rows.length > 0));
+  if (!address && rows.length) narrowBy(hasRowId ? byIds : byRowAddresses);
+  // Twice, because a row may have several twins. The first round then only tells these apart.
+  for (const marksOf of [byIds, byRowAddresses, byRowContents, byRowAddresses, byRowContents]) {
+    if (ours.length > 1 || theirs.length > 1) narrowBy(marksOf);
   }
   const heir = ours.length === 1 && theirs.length === 1 ? theirs[0] : undefined;
-  const isLost = (isForItem || needsRow) && !heir && theirs.length !== ours.length;
-  const hasRowId = before.pathOf(action).some((each) => each.matches(ROWS) && each.id);
-  return { heir, isLost, hasRowId, isToggle };
+  const isLost = isForItem && theirs.length !== ours.length;
+
+  const label = action.textContent;
+  const numbersOf = () => String([action, action.form ?? action].map((each) => before.ownAddressOf(each).match(/\w*\d\w*/g)));
+  const numbers = numbersOf();
+  return { heir, isLost, hasRowId, isToggle: () => action.textContent !== label && numbersOf() === numbers };
 }
+
+// What tells an action from its twins, as [action, mark].
+const byIds = (side, twins) => twins.map((action) => [action, side.idsAround(action)]);
+const byRowAddresses = (side, twins) => side.rowsOf(twins).map(([action, row]) => [action, String(side.addressesWithin().get(row))]);
+const byRowContents = (side, twins) => side.rowsOf(twins).map(([action, row]) => [action, contentOf(row)]);
 
 /** The old or the new content of a block. A "place" is one of its controls, with the parts of its address. */
 class Rendering {
@@ -308,10 +316,23 @@ class Actions extends Rendering {
     return [...targets, ...keys].filter(Boolean).join("\n");
   }
 
+  /** The elements with the same tag, first class and address as an action of `side`. */
+  twinsOf(action, side) {
+    const kind = side.kindOf(action);
+    const address = side.addressOf(action);
+    const alike = this.all("*").filter((each) => each.localName === action.localName && this.kindOf(each) === kind);
+    return alike.filter((each) => this.addressOf(each) === address);
+  }
+
   kindOf(action) {
     return this.served(action, "class")?.match(/\S+/)?.[0];
   }
 
+  idsAround(action) {
+    return String(this.pathOf(action).map((each) => this.served(each, "id")).filter(Boolean));
+  }
+
+  /** By element: the addresses in it. */
   addressesWithin() {
     if (this.within) return this.within;
     this.within = new Map();
@@ -322,22 +343,7 @@ class Actions extends Rendering {
     return this.within;
   }
 
-  // --- by action, what tells it from others with the same address ---
-
-  labels(twins) {
-    return twins.map((each) => [each, contentOf(each)]);
-  }
-
-  rowAddresses(twins) {
-    const addressOf = (row) => this.served(row, "id") ?? String(this.addressesWithin().get(row));
-    return this.rowsOf(twins).map(([action, row]) => [action, addressOf(row)]);
-  }
-
-  rowContents(twins) {
-    return this.rowsOf(twins).map(([action, row]) => [action, contentOf(row)]);
-  }
-
-  /** A card is the widest element that has only one of the twins. A row of a menu is not the item's row. */
+  /** Each twin with its row: the outermost row that has no other twin, or else the widest such element. */
   rowsOf(twins) {
     const inside = groupBy(twins.flatMap((each) => this.pathOf(each)), (element) => element);
     return twins.map((action) => {

@@ -61,6 +61,11 @@ def in_transaction(request, get_response):
         return renew_cookie(request, get_response)
 
 
+def count_visit(request, get_response):
+    User.objects.update(last_name=next(serial))
+    return get_response(request)
+
+
 def rotation(*, is_early, is_atomic=False):
     """A middleware whose cookie is valid only while it equals the user's first name."""
 
@@ -103,6 +108,18 @@ class TestOnSocket:
         install(middleware)
         assert await votes(await Visitor.named(name)) == ["written", "forbidden", "forbidden"]
         assert await Group.objects.acount() == 1
+
+    async def test_guest_votes_although_a_middleware_records_each_visit(self, install, settings):
+        settings.DREF_POLICY = OneVote
+        install(count_visit)
+        assert await votes(await Visitor.named("guest")) == ["written", "forbidden", "forbidden"]
+        assert await Group.objects.acount() == 1
+
+    async def test_guest_is_denied_if_a_new_cookie_would_be_lost(self, install, settings):
+        settings.DREF_POLICY = OneVote
+        install(rotation(is_early=True))
+        assert await votes(await Visitor.named("guest")) == ["forbidden"] * 3
+        assert await Group.objects.acount() == 0
 
     async def test_token_that_rotates_after_the_view_stays_valid_and_the_vote_counts(self, install, settings):
         settings.DREF_POLICY = OneVote

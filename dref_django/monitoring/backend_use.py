@@ -71,7 +71,7 @@ def _paths() -> Iterator[Path]:
     skipped = {os.path.realpath(folder) for folder in (settings.MEDIA_ROOT, settings.STATIC_ROOT) if folder}
     for root in map(os.path.realpath, _roots()):
         for parent, folders, files in os.walk(root):
-            if parent in skipped or "pyvenv.cfg" in files:
+            if parent in skipped:
                 folders.clear()
                 continue
             skipped.add(parent)  # the roots overlap
@@ -85,7 +85,7 @@ def _may_hold_project_code(folder: str) -> bool:
 
 
 def _uses_backend(path: Path) -> bool:
-    if path.suffix not in (".py", *TEMPLATES) or not path.is_file():
+    if path.suffix not in (".py", *TEMPLATES) or not os.path.isfile(path):  # noqa: PTH113 -- `is_file()` may raise
         return False
     try:
         source = path.read_bytes()

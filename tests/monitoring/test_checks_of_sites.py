@@ -11,6 +11,7 @@ from django.db import OperationalError
 
 from dref_django.live.policy import Policy
 from dref_django.monitoring import backend_use
+from dref_django.monitoring.checks import check_settings
 
 ROOT = Path(__file__).parents[2]
 SETTINGS = """
@@ -133,6 +134,16 @@ def test_policy_that_cannot_be_created_is_an_error_unless_it_lacks_a_table(setti
     assert {message.id for message in run_checks(tags=["dref"])} == {"dref.E040", expected}
 
 
+@pytest.mark.parametrize(("error", "expected"), [(OperationalError, "dref.I004"), (KeyError, "dref.E001")])
+def test_codec_that_cannot_be_imported_is_an_error_unless_it_lacks_a_table(
+    tmp_path, settings, monkeypatch, error, expected
+):
+    write(tmp_path, {"site_codec.py": f"from {error.__module__} import {error.__name__} as error\nraise error"})
+    monkeypatch.syspath_prepend(tmp_path)
+    settings.DREF_BACKEND = {"BACKEND": "memory", "CODEC": "site_codec.Encrypted"}
+    assert [message.id for message in check_settings()] == [expected]
+
+
 @pytest.mark.trial
 def test_site_with_plain_blocks_is_not_told_to_set_a_backend(tmp_path):
     write(tmp_path, PLAIN_SITE)
@@ -158,7 +169,8 @@ def test_site_with_plain_blocks_is_not_told_to_set_a_backend(tmp_path):
     ],
 )
 def test_use_is_found_in_a_file_that_is_not_loaded(tmp_path, settings, monkeypatch, name, text):
-    write(tmp_path, {**PLAIN_SITE, "env/pyvenv.cfg": "", "env/other.py": "from dref_django import lock"})
+    environment = {"pyvenv.cfg": "", "lib/site-packages/other.py": "from dref_django import lock"}
+    write(tmp_path, {**PLAIN_SITE, **environment})
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(backend_use, "declared_names", list)  # those of other tests
     settings.DREF_BACKEND = settings.SETTINGS_MODULE = None

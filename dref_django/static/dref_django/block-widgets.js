@@ -74,7 +74,11 @@ export class Widgets {
     for (const control of this.elements) {
       if (!control.isConnected || control.tomselect?.wrapper?.isConnected !== false) continue;
       const options = [...control.childNodes];
+      const names = control.getAttributeNames();
+      const tabIndex = control.getAttribute("tabindex");
       control.tomselect.destroy();
+      for (const name of control.getAttributeNames()) if (!names.includes(name)) control.removeAttribute(name);
+      if (tabIndex !== null) control.setAttribute("tabindex", tabIndex);
       control.replaceChildren(...options);
     }
   }

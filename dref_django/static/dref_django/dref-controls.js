@@ -82,8 +82,8 @@ export function matchActions(old, fresh, parent, changes) {
   const before = new Actions(old, isInForm, changes);
   const after = new Actions(fresh, isInForm, changes);
   return {
-    /** By element of either side: the addresses of the actions in it. */
-    addresses: new Map([...before.addressesWithin(), ...after.addressesWithin()]),
+    /** The addresses of the actions in an element of either side. */
+    addressesIn: (element) => before.addressesWithin().get(element) ?? after.addressesWithin().get(element) ?? [],
     find: (action) => findAction(action, before, after),
   };
 }

@@ -40,10 +40,8 @@ def record_fields(plan: Plan, alias: str) -> None:
         recorded = database.remembered(alias, FIELDS)
         if recorded is None:
             return
-        for label in sorted(current - recorded.keys()):
-            database.remember(alias, FIELDS, label, 0)
-        for label in sorted(copied.intersection(recorded) - current):
-            database.forget(alias, FIELDS, label)
+        database.add_labels(alias, FIELDS, sorted(current - recorded.keys()))
+        database.remove_labels(alias, FIELDS, sorted(copied.intersection(recorded) - current))
 
 
 def check_columns(plan: Plan, state: Apps, alias: str, warn: Callable[[str], object]) -> None:

@@ -187,3 +187,22 @@ def test_dropping_the_tables_warns_and_asks_in_a_terminal(on_postgres):
         sys.stdin = stdin
     """
     run(on_postgres, program)
+
+
+def test_migrate_sends_no_signal_for_its_record_of_the_fields(site):
+    program = """
+        senders = set()
+        def audit(sender, **_):
+            senders.add(sender._meta.app_label)
+        signals = django.db.models.signals
+        signals.post_save.connect(audit), signals.post_delete.connect(audit)
+        manage("makemigrations shop"), succeeds("migrate")
+        assert senders == {"migrations"}, senders
+        assert sql("SELECT key_prefix FROM dref_django_store WHERE alias = '#field'") == %r
+    """
+    site.models(REF)
+    run(site, program % [("shop.article.views",)])
+    site.models(COLUMN)
+    operations = 'AddField("article", "views", models.IntegerField(default=0)), RunPython(RunPython.noop)'
+    site.migration("shop.0002", "shop.0001_initial", operations)
+    run(site, program.replace('manage("makemigrations shop"), ', "") % [])

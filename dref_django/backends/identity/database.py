@@ -88,6 +88,20 @@ def forget(using: str, alias: str, key_prefix: str) -> None:
     _model().objects.using(using).filter(alias=alias, key_prefix=key_prefix).delete()
 
 
+def add_labels(using: str, alias: str, labels: Sequence[str]) -> None:
+    """Adds a row for each label. Sends no signal: a project's receiver for all models could fail `migrate`."""
+    model = _model()
+    rows = [model(alias=alias, key_prefix=label, store_id=0) for label in labels]
+    model.objects.using(using).bulk_create(rows, ignore_conflicts=connections[using].features.supports_ignore_conflicts)
+
+
+def remove_labels(using: str, alias: str, labels: Sequence[str]) -> None:
+    """Undoes `add_labels`, also without a signal."""
+    with connections[using].cursor() as cursor:
+        for label in labels:
+            cursor.execute("DELETE FROM dref_django_store WHERE alias = %s AND key_prefix = %s", [alias, label])
+
+
 def tally(using: str, store: str) -> int:
     """The highest tally that is known of the store with this label."""
     rows = _model().objects.using(using).filter(alias=TALLIES, key_prefix=store)

@@ -7,7 +7,7 @@ from django.contrib.admin.utils import display_for_value
 from dref_django import backends
 from dref_django.core.commands import Write
 from tests.fields.counted import sent
-from tests.fields.shop.models import Article, Offer
+from tests.fields.shop.models import Article, Mood, Offer
 from tests.support.kinds import installed, make
 from tests.support.servers import RedisServer
 
@@ -41,6 +41,14 @@ def test_comparison_reads_no_more_than_showing_the_value():
         assert not batches
         assert [display_for_value(row.label, "-") for row in rows] == ["a"] * 3
     assert len(batches) == 1
+
+
+@pytest.mark.usefixtures("memory")
+def test_value_that_compares_only_with_its_own_class_is_shown(monkeypatch):
+    monkeypatch.setattr(Mood, "__eq__", lambda self, other: vars(self) == vars(other))
+    monkeypatch.setattr(Article._meta.get_field("mood"), "ref_default", None)
+    article = Article.objects.create(mood=Mood())
+    assert display_for_value(article.mood, "-") == str(Mood())
 
 
 @pytest.mark.usefixtures("memory")

@@ -3,6 +3,7 @@
 import pytest
 from asgiref.sync import async_to_sync
 from django.contrib.admin.utils import display_for_value
+from rest_framework import renderers, serializers
 
 from dref_django import backends
 from dref_django.core.commands import Write
@@ -49,6 +50,20 @@ def test_value_that_compares_only_with_its_own_class_is_shown(monkeypatch):
     monkeypatch.setattr(Article._meta.get_field("mood"), "ref_default", None)
     article = Article.objects.create(mood=Mood())
     assert display_for_value(article.mood, "-") == str(Mood())
+
+
+@pytest.mark.usefixtures("memory")
+def test_rest_framework_renders_an_empty_choice(monkeypatch):
+    monkeypatch.setattr(Offer._meta.get_field("title"), "choices", [("", "Not set"), ("a", "A")])
+    monkeypatch.setattr(Offer._meta.get_field("remark"), "choices", [("a", "A")])
+
+    class OfferSerializer(serializers.ModelSerializer):
+        class Meta:
+            model = Offer
+            fields = ["title", "remark"]
+
+    data = OfferSerializer(Offer.objects.create()).data
+    assert renderers.JSONRenderer().render(data) == b'{"title":"","remark":null}'
 
 
 @pytest.mark.usefixtures("memory")

@@ -6,6 +6,7 @@ import subprocess
 import sys
 from textwrap import dedent
 
+from tests.support.forked import Python
 from tests.support.patience import PATIENCE
 from tests.support.processes import ROOT
 
@@ -18,6 +19,7 @@ from dref_django.fields.operations import CopyToRefs, FinishCopyToRefs, RenameRe
 class Migration(migrations.Migration):
     atomic, dependencies, operations = {}, {}, [{}]
 """
+ENTER = "import os, sys; os.chdir({folder!r}); sys.path.append({root!r}); sys.dont_write_bytecode = True\n"
 PROGRAM = """
 import django, io, os, sys
 django.setup()
@@ -64,9 +66,8 @@ class Site:
 
     def start(self, program, tree=ROOT, **settings):
         """A process on the package in `tree`. After the program it waits for the rest, which `finish` gives it."""
-        configure = f"from django.conf import settings; settings.configure(**{self.settings | settings!r})"
         return subprocess.Popen(
-            [sys.executable, "-B", "-c", configure + PROGRAM + dedent(program) + "\nexec(sys.stdin.read())"],
+            [sys.executable, "-B", "-c", self._whole(program, settings) + "\nexec(sys.stdin.read())"],
             cwd=self.folder,
             env={**os.environ, "PYTHONPATH": os.pathsep.join([str(tree), str(ROOT)])},
             stdin=subprocess.PIPE,
@@ -75,9 +76,23 @@ class Site:
             text=True,
         )
 
-    def run(self, program, **settings):
-        """The program asserts for itself. Returns what it has logged."""
-        return finish(self.start(program, **settings))
+    def run(self, program, tree=None, **settings):
+        """The program asserts for itself. Returns what it has logged. With a `tree`, it runs in a new interpreter."""
+        if tree is not None:
+            return finish(self.start(program, tree, **settings))
+        enter = ENTER.format(folder=str(self.folder), root=str(ROOT))
+        env = {**os.environ, "PYTHONPATH": str(ROOT)}
+        with Python(enter + self._whole(program, settings), env=env, options=(), errors=True) as process:
+            try:
+                _, logged = process.communicate(3 * PATIENCE)
+            finally:
+                process.kill()
+        assert process.returncode == 0, logged
+        return logged
+
+    def _whole(self, program, settings):
+        configure = f"from django.conf import settings; settings.configure(**{self.settings | settings!r})"
+        return configure + PROGRAM + dedent(program)
 
 
 def finish(process, rest=""):

@@ -181,7 +181,7 @@ def test_accept_makes_the_next_restore_a_rollback(shop, night, way):
     shop.restore(night)
     assert 0 < shop.backend.execute([Read(recovery.RECORD)])[0].left <= recovery.LIFE
     if way == "command":
-        assert "rolls back to the file" in shop.run("accept").out
+        assert shop.run("accept").out.endswith("rolls back to the file.\n")
     elif way == "admin":
         comparison.accept(shop.backend)
     else:

@@ -40,6 +40,15 @@ async def test_hears_what_is_watched_and_nothing_else(make_backend: MakeBackend)
         assert listening.heard.notices[2:] == [Notice("shop.a", gone, version, Patch.GONE)]
 
 
+async def test_closing_the_backend_logs_no_outage(backend: PostgresBackend, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO", "dref_django")
+    await backend.aexecute([Acquire("lock:a", f"{backend.node_id()}/1", 60_000_000)])
+    task = backend.listener._task
+    backend.close()
+    await until(task.done)
+    assert "is down" not in caplog.text
+
+
 class TestRareWrites:
     @pytest.fixture
     def posted(self, backend: PostgresBackend, monkeypatch: pytest.MonkeyPatch) -> list[Notice]:

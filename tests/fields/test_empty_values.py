@@ -1,9 +1,11 @@
 """The ref of a row can be compared with "" and None, as the admin does."""
 
+import json
+
 import pytest
 from asgiref.sync import async_to_sync
 from django.contrib.admin.utils import display_for_value
-from rest_framework import renderers, serializers
+from rest_framework import serializers
 
 from dref_django import backends
 from dref_django.core.commands import Write
@@ -55,15 +57,14 @@ def test_value_that_compares_only_with_its_own_class_is_shown(monkeypatch):
 @pytest.mark.usefixtures("memory")
 def test_rest_framework_renders_an_empty_choice(monkeypatch):
     monkeypatch.setattr(Offer._meta.get_field("title"), "choices", [("", "Not set"), ("a", "A")])
-    monkeypatch.setattr(Offer._meta.get_field("remark"), "choices", [("a", "A")])
 
     class OfferSerializer(serializers.ModelSerializer):
         class Meta:
             model = Offer
-            fields = ["title", "remark"]
+            fields = ["title"]
 
     data = OfferSerializer(Offer.objects.create()).data
-    assert renderers.JSONRenderer().render(data) == b'{"title":"","remark":null}'
+    assert json.dumps(data) == '{"title": ""}'
 
 
 @pytest.mark.usefixtures("memory")

@@ -166,3 +166,14 @@ assert "the file was newer for 1)" in (said := dref("restore refs.dref")), said
 assert first.stock.get() == 35
 """
     site.run(tools + steps)
+
+
+def test_restore_counts_mirrored_values_and_accept_ends_the_recovery(site):
+    program = """
+dref("mirror --once"), dref("backup refs.dref"), lose_the_store()
+said = dref("restore refs.dref --replace")
+assert "16 restored, 0 expired since" in said, said
+said = dref("accept")
+assert "recovery has ended" in said and "Nothing to accept" not in said, said
+"""
+    site.run(SHOP + program)

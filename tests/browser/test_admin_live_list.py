@@ -200,13 +200,13 @@ def test_search_box_of_djangoql_stays_with_and_without_the_focus(site, open_list
     for names in ("b", "c"):
         site.add(names)
         advance(page, 5)
-        assert rows(page)[0] == names
+        assert (rows(page)[0], page.evaluate(NOTE)) == (names, "live")
         page.click("#content h1")
     page.click("#changelist-search [type=submit]")
     page.wait_for(f"location.search && document.readyState === 'complete' && {NOTE} === 'live'")
     site.add("d")
     assert advance(page, 5) == 1
-    assert rows(page) == ["b"]
+    assert (rows(page), page.evaluate(NOTE)) == (["b"], "live")
     assert page.evaluate("document.querySelector('textarea[name=q]').value") == 'name = "b"'
 
 
@@ -230,7 +230,7 @@ def test_orders_of_the_demo_are_live(chrome, get_demo, pictures):
         assert len(rows(page)) == 10
         page.wait_for(f"{NOTE} === 'live'")
         for scheme in ("light", "dark"):
-            page.look(width=1200, height=700, scheme=scheme)
+            page.look(width=1280, height=700, scheme=scheme)
             page.wait_for("document.getAnimations().length === 0")
             assert faults(page, within=".dref-list-note") == []
             page.screenshot(pictures / f"admin-orders-{scheme}.png")

@@ -14,8 +14,8 @@ from django.http import JsonResponse
 from django.urls import path
 from django.views.static import serve
 
-from tests.browser.test_block_forms import STEP, block, refresh
-from tests.browser.test_blocks import pytestmark, site, visit  # noqa: F401
+from tests.browser.test_block_forms import HELD, STEP, block, refresh
+from tests.browser.test_blocks import LIVE, pytestmark, site, visit  # noqa: F401
 from tests.browser.test_blocks_beside_libraries import BOOTSTRAP, desk  # noqa: F401
 from tests.browser.test_blocks_beside_scripts import SELECT2
 from tests.support.patience import PATIENCE
@@ -80,10 +80,15 @@ def table_of(widget):
 
 
 def assert_shown(page, widgets, values):
+    """The last rows of each widget's table show these values, each in one copy of the widget."""
+
+    def shown():
+        return {widget: rows[-len(values) :] for widget, rows in page.evaluate("shown()").items()}
+
     expected = dict.fromkeys(widgets, values)
     with suppress(TimeoutError):  # the assertion shows the difference
-        wait_until(lambda: page.evaluate("shown()") == expected, "the widgets to start", PATIENCE)
-    assert page.evaluate("shown()") == expected
+        wait_until(lambda: shown() == expected, "the widgets to start", PATIENCE)
+    assert shown() == expected
 
 
 def enter_bob(page, widget):
@@ -105,20 +110,52 @@ def enter_bob(page, widget):
     page.click(option)
 
 
+@pytest.mark.parametrize("policy", ["", STRICT], ids=["no policy", "strict"])
+def test_widgets_need_no_listener_until_the_server_changes_their_element(desk, open_widgets, policy):
+    page = open_widgets(list(CELLS), policy=policy)
+    for change in CHANGES:
+        refresh(desk, page, **change)
+        assert_shown(page, CELLS, ["check"])
+    assert page.evaluate(LIVE)
+
+
 @pytest.mark.parametrize(
     ("restart", "policy", "widgets"),
     [
-        ("guarded", "", ["select2", "ajax", "lucide", "editor"]),
+        ("guarded", "", ["select2", "ajax", "tom", "lucide", "editor"]),
         ("unconditional", STRICT, ["select2", "ajax", "lucide", "editor", "tooltip"]),
-        ("destroy", STRICT, ["select2", "ajax", "chart"]),
-        ("update", "", ["chart"]),
+        ("later", "", ["select2", "lucide", "editor", "tooltip"]),
+        ("destroy", STRICT, ["select2", "ajax", "tom", "chart", "json", "tooltip"]),
+        ("update", "", ["tom", "chart", "json"]),
     ],
-    ids=["guarded", "unconditional", "destroy", "update"],
+    ids=["guarded", "unconditional", "later", "destroy", "update"],
 )
-def test_widgets_that_a_listener_restarts_stand_once_and_follow_the_server(
-    desk, open_widgets, restart, policy, widgets
-):
+def test_restarted_widgets_stand_once_and_follow_the_server(desk, open_widgets, restart, policy, widgets):
     page = open_widgets(widgets, restart, policy)
     for change in CHANGES:
         refresh(desk, page, **change)
         assert_shown(page, widgets, list(desk.context["rows"].values()))
+
+
+@pytest.mark.parametrize(("restart", "policy"), [("", ""), ("guarded", STRICT)], ids=["no listener", "guarded"])
+def test_entries_in_widgets_are_shown_and_sent(desk, open_widgets, restart, policy):
+    widgets = ["select2", "ajax", "tom", *EDITORS]
+    page = open_widgets(widgets, restart, policy)
+    for widget in widgets:
+        enter_bob(page, widget)
+    page.click("dref-status")  # takes the focus away
+    for change in CHANGES:
+        refresh(desk, page, **change)
+        assert_shown(page, widgets, ["Bob"])
+    assert page.evaluate("entered()") == dict.fromkeys(widgets, "Bob") | dict.fromkeys(EDITORS, "<p>Bob</p>")
+    assert set(page.evaluate(HELD)) <= {"editor-1"}
+
+
+def test_restarted_widgets_are_left_alone_again(desk, open_widgets):
+    widgets = ["select2", "ajax", "tom", "editor"]
+    page = open_widgets(widgets, "guarded")
+    refresh(desk, page, rows={2: "clock", 1: "sun"})
+    assert_shown(page, widgets, ["clock", "sun"])
+    page.evaluate("void (window.before = [...document.querySelectorAll('.select2, .ts-wrapper, iframe')])")
+    refresh(desk, page)
+    assert page.evaluate("before.filter((each) => !each.isConnected).map((each) => each.className)") == []

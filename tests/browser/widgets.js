@@ -105,6 +105,7 @@ const WIDGETS = {
 
 /** By widget, for each row: what each of its copies shows. */
 window.shown = async () => {
+  await nextTask(); // a tooltip that is restarted while it is open would never close
   const found = {};
   for (const { id } of all("table")) {
     found[id] = [];
@@ -125,5 +126,6 @@ const { restart } = document.currentScript.dataset;
 for (const { id } of all("table")) {
   const widget = WIDGETS[id];
   widget.unconditional();
-  if (restart) document.addEventListener("dref:refresh", widget[restart] ?? widget.unconditional);
+  const later = () => setTimeout(widget.unconditional);
+  if (restart) document.addEventListener("dref:refresh", restart === "later" ? later : (widget[restart] ?? widget.unconditional));
 }

@@ -53,6 +53,19 @@ def test_confirmation_holds_nothing_while_its_row_exists_or_if_that_has_an_id(de
     assert page.evaluate(f"[button.isConnected, {ROWS}]") == [False, "531"]
 
 
+def test_panel_that_was_open_before_a_click_is_its_confirmation_only_if_it_changes(desk, visit):
+    script = """<button id="open" onclick="ask.hidden = false">Open</button>
+        <script>document.querySelector("[data-id='1']").onclick = () => (yes.textContent = "Delete 1")</script>"""
+    page = visit(STEP + table("<td>" + BUTTON, ids=False) + CHOICE % "hidden" + script)
+    page.click("#open")
+    page.click("[data-id='2']")
+    refresh(desk, page, rows="31")
+    assert page.evaluate(f"[{ROWS}, {HELD}]") == ["31", []]
+    page.click("[data-id='1']")
+    refresh(desk, page, rows="3")
+    assert page.evaluate(f"[{ROWS}, {HELD}]") == ["31", ["tr"]]
+
+
 @LISTS
 def test_focus_and_listeners_stay_with_their_item(desk, visit, items):
     script = """<script>sent = []; for (const each of document.querySelectorAll("button")) {

@@ -11,7 +11,7 @@ from django.urls import path
 
 from tests.browser.test_block_forms import HELD, STEP, block, refresh
 from tests.browser.test_blocks import pytestmark, site, visit  # noqa: F401
-from tests.browser.test_blocks_beside_libraries import desk, table  # noqa: F401
+from tests.browser.test_blocks_beside_libraries import ALPINE, desk, table  # noqa: F401
 
 ALL = "const all = (selector) => [...document.querySelectorAll(selector)];"
 FORM = "<form>{%% csrf_token %%}<div>%s</div><button>Save</button></form>"
@@ -54,6 +54,29 @@ def test_json_script_follows_the_server_and_what_was_made_from_the_old_data_goes
     assert texts(page, "li, svg") == ["first", ""]
     refresh(desk, page, text="second")
     assert texts(page, "li, #data") == ["", '"second"']
+
+
+def test_work_goes_if_it_may_be_made_from_other_rows_or_from_data_outside_the_rows(desk, visit):
+    rows = "{% for n in rows %}<tr id='t{{ n }}'><td><button>{{ n }}</button>{% endfor %}"
+    content = "<p>{{ text }}</p><table>" + rows + "<tr><td id='total'></table>"
+    code = "total.append(all('button').length); for (const each of all('button')) each.disabled = true"
+    page = visit(STEP + block(content) + script(code))
+    shown = "[total.textContent, all(':disabled').length]"
+    refresh(desk, page, rows="21")
+    assert page.evaluate(shown) == ["", 2]
+    refresh(desk, page, text="second")
+    assert page.evaluate(shown) == ["", 0]
+
+
+def test_item_that_a_component_adds_after_a_refresh_is_not_taken_for_a_restart(desk, visit):
+    alpine = """<p x-data="{ count: 2 }" @dref:refresh.document="count++">
+        <template x-for="n in count"><b x-text="n"></b></template></p>"""
+    code = """app.innerHTML = "<ul></ul>";
+        const add = () => app.firstChild.insertAdjacentHTML("beforeend", "<li></li>");
+        add(); document.addEventListener("dref:refresh", add)"""
+    page = visit(ALPINE + STEP + block(alpine + "<div id='app'></div>") + script(code))
+    refresh(desk, page)
+    assert (texts(page, "b"), len(texts(page, "li"))) == (["1", "2", "3"], 2)
 
 
 RESTARTS = {
@@ -136,6 +159,18 @@ def test_player_follows_another_file_but_not_another_signature(desk, visit):
     assert page.evaluate("all('audio').map((each) => each.paused)") == [False, False]
     refresh(desk, page, text="second")
     page.wait_for("all('audio').every((each) => each.currentSrc.includes('second'))")
+
+
+def test_player_goes_on_if_a_script_has_given_it_its_file_or_only_a_token_changes(desk, visit):
+    desk.urlpatterns.insert(0, path("<name>.wav", sound))
+    players = """<div>{{ step }}<audio id="early"></audio><audio id="late"><source src="/low.wav"></audio>
+        <audio><source src="/1.wav?token={{ step }}"></audio></div>"""
+    page = visit(STEP + block(players) + script("early.src = '/1.wav'"))
+    page.click("dref-status")
+    page.evaluate("late.firstChild.src = '/high.wav'; late.load()")
+    page.evaluate("Promise.all(all('audio').map((each) => each.play()))")
+    refresh(desk, page)
+    assert page.evaluate("all('audio').map((each) => each.paused)") == [False, False, False]
 
 
 def test_new_row_leaves_the_selection_and_the_spaces_of_the_others(desk, visit):

@@ -2,7 +2,7 @@
  *
  * dref-morph.js loads it on pages that block-recorder.js has recorded. A script may have used any of the server's data
  * for its work, and that must not go stale. So what scripts did while the page loaded stays only in:
- *   1. a block or row that the server has not changed;
+ *   1. a block that the server has not changed, or a row if it has changed nothing but other rows;
  *   2. an element that the server has not changed, if the work needs nothing else, such as a widget or an icon.
  * A page may also start its widgets again after each refresh, without removing the old ones. We then remove those.
  */
@@ -23,20 +23,20 @@ let hasRestartFailed = false;
 const isElement = (node) => node.nodeType === Node.ELEMENT_NODE;
 const within = (root) => [root, ...root.querySelectorAll("*")];
 const all = (nodes) => nodes.filter(isElement).flatMap(within);
+const isSpace = (node) => node.nodeType === Node.TEXT_NODE && !node.data.trim();
 const isTwin = (one, other) => one.nodeName === other.nodeName && (isElement(one) ? one.classList[0] === other.classList[0] : one.data === other.data);
 
 /** The plan for one refresh of the nodes `old`, which stand before `end`. `ownId(element)` ignores temporary ids. */
 export class Widgets {
-  constructor(old, fresh, end, { changes, entries, ownId }) {
-    Object.assign(this, { old, fresh, end, changes, entries, ownId, atLoad: changes.atLoad });
+  constructor(old, fresh, end, { changes, entries, added, ownId }) {
+    Object.assign(this, { old, fresh, end, changes, entries, added, ownId, atLoad: changes.atLoad });
     this.elements = all(old);
     this.touched = new Set(); // elements in which a script has worked at load
     for (const each of this.elements) {
       if (!this.atLoad.attributes.has(each) && !this.atLoad.children.has(each)) continue;
       for (let node = each; node !== end.parentNode && !this.touched.has(node); node = node.parentNode) this.touched.add(node);
     }
-    this.outdated = new Set(); // elements whose data has changed, which a script may have used for the rows in them
-    if (this.touched.size && String(sharedScripts(old)) !== String(sharedScripts(fresh))) this.outdated.add(end.parentNode);
+    this.mayKeepRows = this.touched.size > 0 && this.areUnchanged(this.servedBlock(), fresh, { skipsRows: true });
   }
 
   /** Whether the whole block stays as it is. If not, it is updated next. */
@@ -45,7 +45,7 @@ export class Widgets {
     const hasOwnWork = !isSameList(served, this.old);
     const mayStay = (hasOwnWork || this.touched.size > 0) && !hasRestartFailed && !this.entries.holds.length;
     if (mayStay && this.areUnchanged(served, this.fresh)) {
-      this.keep(this.old, this.fresh);
+      this.keep(served, this.fresh);
       if (hasOwnWork) this.expectRestart(this.end.parentNode, served, this.old);
       return true;
     }
@@ -63,7 +63,6 @@ export class Widgets {
       this.keep([element], [fresh]);
       return true;
     }
-    if (dataOf(this.servedAttributes(element)) !== dataOf(this.servedAttributes(fresh))) this.outdated.add(element);
     // A widget is removed as a whole, with the marks by which its script would skip it.
     this.forget(this.atLoad.children.has(element) ? within(element) : [element]);
     return false;
@@ -85,11 +84,17 @@ export class Widgets {
 
   keep(old, fresh) {
     const token = all(fresh).find((each) => each.matches(TOKEN));
-    for (const each of all(old)) {
-      if (token && each.matches(TOKEN)) each.value = token.value;
-      const isWidget = this.atLoad.children.has(each) || (this.changes.servedChildren.has(each) && each.querySelector(EDITABLE));
-      if (isWidget) this.expectRestart(each, this.servedChildren(each), [...each.childNodes]);
-    }
+    for (const each of all(old)) if (token && each.matches(TOKEN)) each.value = token.value;
+    for (const each of old) this.expectRestartsIn(each);
+  }
+
+  /** Only in the server's elements: what a script adds inside its own widget or editor is content, not a second copy. */
+  expectRestartsIn(node) {
+    if (!isElement(node) || node.isContentEditable) return;
+    const served = this.servedChildren(node);
+    const isWidget = this.atLoad.children.has(node) || (this.changes.servedChildren.has(node) && node.querySelector(EDITABLE));
+    if (isWidget) this.expectRestart(node, served, [...node.childNodes]);
+    for (const each of served) this.expectRestartsIn(each);
   }
 
   forget(elements) {
@@ -101,16 +106,19 @@ export class Widgets {
 
   // --- work that depends on nothing outside its element ---
 
+  /** An item of a list. The number in its id tells it from a row with totals, which depends on the others. */
+  isRow(node) {
+    if (!isElement(node) || !/\d/.test(this.ownId(node) ?? "")) return false;
+    const hasTwin = [node.previousElementSibling, node.nextElementSibling].some((each) => each?.localName === node.localName);
+    return node.matches(ROWS) || (hasTwin && node.childElementCount > 0);
+  }
+
   isIndependentRow(element) {
-    if (!this.touched.has(element)) return false;
-    const isCard = (each) => /\d/.test(this.ownId(each) ?? "") && each.childElementCount > 0;
-    const hasTwin = [element.previousElementSibling, element.nextElementSibling].some((each) => each?.localName === element.localName);
-    const isRow = element.matches(ROWS);
-    if (!isRow && !(isCard(element) && hasTwin)) return false;
+    if (!this.mayKeepRows || !this.touched.has(element) || !this.isRow(element)) return false;
     for (let node = element.parentNode; node !== this.end.parentNode; node = node.parentNode) {
-      if (!node || this.outdated.has(node) || node.matches(ROWS) || (!isRow && isCard(node))) return false;
+      if (!node || this.isRow(node)) return false;
     }
-    return !this.outdated.has(this.end.parentNode);
+    return true;
   }
 
   isSelfContained(element) {
@@ -154,25 +162,27 @@ export class Widgets {
     return first < 0 || last < 0 ? this.old : siblings.slice(first + 1, last);
   }
 
-  areUnchanged(served, fresh) {
-    return served.length === fresh.length && served.every((node, at) => this.isUnchanged(node, fresh[at]));
+  areUnchanged(served, fresh, { skipsRows = false } = {}) {
+    const counts = (node) => !skipsRows || !(isSpace(node) || this.isRow(node));
+    const [ours, theirs] = [served.filter(counts), fresh.filter(counts)];
+    return ours.length === theirs.length && ours.every((node, at) => this.isUnchanged(node, theirs[at], { skipsRows }));
   }
 
-  isUnchanged(node, fresh) {
+  isUnchanged(node, fresh, options) {
     if (!isElement(node) || !node.isConnected) return node.isEqualNode(fresh);
     if (node.nodeName !== fresh.nodeName) return false;
     if (node.matches("noscript, [data-dref-keep]")) return true;
     if (node.matches("template") && node.innerHTML !== fresh.innerHTML) return false;
     if (this.entries.unmatched.has(node)) return false; // the same HTML may be that of another row, as in a formset
     if (JSON.stringify(this.servedAttributes(node)) !== JSON.stringify(this.servedAttributes(fresh))) return false;
-    return this.areUnchanged(this.servedChildren(node), [...fresh.childNodes]);
+    return this.areUnchanged(this.servedChildren(node), [...fresh.childNodes], options);
   }
 
   // --- widgets that a script starts again ---
 
   expectRestart(parent, served, shown) {
     const ofServer = new Set(served);
-    kept.set(parent, { served: served.filter(isElement), made: shown.filter((node) => !ofServer.has(node)) });
+    kept.set(parent, { served: served.filter(isElement), made: shown.filter((node) => !ofServer.has(node) && !this.added.has(node)) });
     if (!restarts) {
       restarts = new MutationObserver((records) => removeOldCopies(records, this.changes));
       restarts.observe(document, { subtree: true, childList: true });
@@ -187,14 +197,6 @@ const dataOf = (attributes) => String(attributes.filter(([name, value]) => name.
 function hasOnlyServedText(element, children) {
   const served = children.get(element).map((node) => node.textContent);
   return element.textContent.trim() === served.join("").trim();
-}
-
-/** The texts of the scripts that are not in a row, such as those of `json_script`. */
-function sharedScripts(nodes) {
-  const scripts = nodes.filter(isElement).flatMap((root) => (root.matches("script") ? [root] : [...root.querySelectorAll("script")]));
-  const tops = new Set(nodes);
-  const isInRow = (node) => node.matches(ROWS) || (!tops.has(node) && isInRow(node.parentNode));
-  return scripts.filter((each) => !isInRow(each)).map((each) => each.textContent);
 }
 
 function removeOldCopies(records, { inserted, isInUse }) {

@@ -53,6 +53,25 @@ def test_confirmation_holds_nothing_while_its_row_exists_or_if_that_has_an_id(de
     assert page.evaluate(f"[button.isConnected, {ROWS}]") == [False, "531"]
 
 
+def test_button_keeps_its_item_while_the_modal_that_bootstrap_has_opened_for_it_is_shown(desk, visit):
+    button = "<td>{{ step }}<button data-bs-toggle='modal' data-bs-target='#ask' data-id='{{ n }}'>Delete</button>"
+    script = "<script>addEventListener('show.bs.modal', (event) => (window.button = event.relatedTarget))</script>"
+    page = visit(PROMPTS["Bootstrap"][0] + STEP + table(button, ids=False) + script)
+    page.click("[data-id='2']")
+    refresh(desk, page, rows="431")
+    assert page.evaluate(f"[button.dataset.id, {HELD}]") == ["2", ["tr"]]
+
+
+@pytest.mark.parametrize(("links", "rows"), [(1, "431"), (2, "351")])
+def test_open_menu_of_a_card_does_not_pass_to_another_item(desk, visit, links, rows):
+    menu = "<div class='dropdown-menu'>" + "<a href='/{{ n }}/'>Delete</a>" * links + "</div>"
+    card = "<div><button data-bs-toggle='dropdown'>{{ n }}</button>" + menu + "</div>"
+    page = visit(BOOTSTRAP + STEP + block("<main>{% for n in rows %}" + card + "{% endfor %}</main>"))
+    page.click("main > :nth-child(2) button")
+    refresh(desk, page, rows=rows)
+    assert page.evaluate(f"[document.querySelector('.show > a').pathname, {HELD}]") == ["/2/", ["main"]]
+
+
 def test_panel_that_was_open_before_a_click_is_its_confirmation_only_if_it_changes(desk, visit):
     script = """<button id="open" onclick="ask.hidden = false">Open</button>
         <script>document.querySelector("[data-id='1']").onclick = () => (yes.textContent = "Delete 1")</script>"""

@@ -179,3 +179,12 @@ def test_new_row_leaves_the_selection_and_the_spaces_of_the_others(desk, visit):
     page.evaluate("getSelection().selectAllChildren(t2)")
     refresh(desk, page, rows="4321")
     assert (page.evaluate("String(getSelection())"), page.text("ul")) == ("2", "\n4 \n3 \n2 \n1 ")
+
+
+@pytest.mark.parametrize("hiding", ["removeAttribute('title')", "title = ''"], ids=["Bootstrap 5", "Bootstrap 3"])
+def test_tooltip_outlasts_a_new_row_without_row_ids(desk, visit, hiding):
+    rows = "<ul>{% for n in rows %}<li><b title='Hint'>{{ n }}</b></li>{% endfor %}</ul>"
+    code = f"for (const each of all('b')) {{ each.dataset.hint = each.title; each.{hiding} }}"
+    page = visit(STEP + block(rows) + script(code))
+    refresh(desk, page, rows="4321")
+    assert texts(page, "[data-hint]") == ["3", "2", "1"]

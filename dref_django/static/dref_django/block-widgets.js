@@ -127,7 +127,7 @@ export class Widgets {
     const hasOtherChildren = children.has(element) || this.changes.servedChildren.has(element);
     if (hasOtherChildren && element.querySelector(EDITABLE)) return !hasSet(["disabled"]); // a widget
     if (element.matches("canvas")) return dataOf(this.servedAttributes(element)) !== "";
-    const isTooltip = attributes.get(element)?.get("title") && !element.hasAttribute("title");
+    const isTooltip = attributes.get(element)?.get("title") && !element.getAttribute("title");
     const isTime = children.has(element) && element.hasAttribute("datetime");
     const isIcon = children.get(element)?.some((each) => isElement(each) && !each.isConnected) && hasOnlyServedText(element, children);
     return Boolean(isTooltip || isTime || isIcon) && !hasSet(STATE);

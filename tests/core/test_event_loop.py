@@ -64,8 +64,7 @@ class TestLoop:
 
     def test_child_of_a_fork_has_a_loop_of_its_own(self) -> None:
         program = (
-            "import asyncio, os, warnings\nfrom dref_django.core import event_loop\n"
-            "warnings.filterwarnings('ignore', 'This process .* is multi-threaded')\n"
+            "import asyncio, os\nfrom dref_django.core import event_loop\n"
             "loop = event_loop.get_loop()\n"
             "child = os.fork()\n"
             "mine = event_loop.get_loop()\n"

@@ -38,7 +38,8 @@ from typing import Self, TextIO
 from tests.support.patience import PATIENCE
 
 ROOT = Path(__file__).parents[2]
-STRICT = ("-W", "error")
+STRICT = ("-W", "error", "-W", "ignore:This process:DeprecationWarning")
+"""Tests fork processes that have threads, as servers do. Since Python 3.15, that warning can become an error."""
 IMPORTED = (
     "django.contrib.admin.options",
     "django.contrib.auth.password_validation",

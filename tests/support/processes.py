@@ -9,6 +9,7 @@ from pathlib import Path
 from unittest import mock
 
 from example_project.servers.processes import children, freeze, kill_family, running, send, thaw, wait_until
+from tests.support.forked import STRICT
 
 __all__ = [
     "ROOT",
@@ -39,7 +40,7 @@ def no_threads() -> Iterator[None]:
 
 def run_python(program: str, *, silent: bool = True) -> str:
     """What a program prints, in an interpreter of its own that raises on warnings. It must succeed."""
-    command = [sys.executable, "-W", "error", "-c", program]
+    command = [sys.executable, *STRICT, "-c", program]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stderr
     assert not (silent and done.stderr), done.stderr

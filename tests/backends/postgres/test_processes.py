@@ -18,6 +18,7 @@ from dref_django.backends.postgres.channels import parse
 from dref_django.core.commands import Add, Notice, Read
 from tests.backends.postgres.conftest import OP, Database, MakeBackend
 from tests.support.children import Child
+from tests.support.forked import STRICT
 from tests.support.patience import PATIENCE
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -148,7 +149,7 @@ def test_process_that_ends_sends_its_last_notice(backend: PostgresBackend, datab
         listener.execute(f"LISTEN {backend.channels.of_name('n')}".encode())
         program = PATIENT_EXIT + LAST_WORDS.format(prefix=backend.params.key_prefix)
         ended = subprocess.run(
-            [sys.executable, "-W", "error", "-X", "dev", "-c", program],
+            [sys.executable, *STRICT, "-X", "dev", "-c", program],
             env=environment,
             capture_output=True,
             check=False,

@@ -57,14 +57,15 @@ def test_value_that_compares_only_with_its_own_class_is_shown(monkeypatch):
 @pytest.mark.usefixtures("memory")
 def test_rest_framework_renders_an_empty_choice(monkeypatch):
     monkeypatch.setattr(Offer._meta.get_field("title"), "choices", [("", "Not set"), ("a", "A")])
+    monkeypatch.setattr(Offer._meta.get_field("remark"), "choices", [("", "Not set"), ("a", "A")])  # holds None
 
     class OfferSerializer(serializers.ModelSerializer):
         class Meta:
             model = Offer
-            fields = ["title"]
+            fields = ["title", "remark"]
 
     data = OfferSerializer(Offer.objects.create()).data
-    assert json.dumps(data) == '{"title": ""}'
+    assert json.dumps(data) == '{"title": "", "remark": ""}'
 
 
 @pytest.mark.usefixtures("memory")

@@ -247,9 +247,9 @@ class Block:
 class Visit:
     """A page with many blocks."""
 
-    def __init__(self, site, visit, seed):
+    def __init__(self, site, visit, seed, blocks=None):
         self.site = site
-        self.blocks = [Block(seed, number) for number in range(BLOCKS)]
+        self.blocks = blocks or [Block(seed, number) for number in range(BLOCKS)]
         self.random = random.Random(seed)
         self.respond = None
         site.context |= {block.name: block for block in self.blocks} | {"step": 0}
@@ -321,3 +321,16 @@ def test_no_entry_moves_is_lost_or_stays_held(desk, visit, seed):
     for block, seen in tab.refresh():
         assert not seen["entered"] or block.kind == "file", f"does not follow the server: {block}"
     tab.page.wait_for(LIVE)
+
+
+def test_rejected_form_stays_when_a_new_row_pushes_out_the_last(desk, visit):
+    block = Block(seed=1, number=0)
+    vars(block).update(layout="hx-post", kind="text", tag="div", row_id="", auto_id=False, is_around_list=True)
+    vars(block).update(rejection="errors", rows=[1, 2, 3, 4], chosen=2)
+    tab = Visit(desk, visit, seed=1, blocks=[block])
+    tab.call("enter", [block])
+    tab.send([block], Block.reject)
+
+    block.rows = [5, 1, 2, 3]
+    [(_, seen)] = tab.refresh()
+    assert (seen["rows"], seen["entered"], seen["has_errors"]) == ([5, 1, 2, 3], [2], True)

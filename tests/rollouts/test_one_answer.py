@@ -47,6 +47,8 @@ def attributes(request):
 
 
 class Open(Policy):
+    needs_middleware = False
+
     def allows(self, user, ref_name, action):
         return action == "watch"
 

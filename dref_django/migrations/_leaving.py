@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from typing import Any, Final
 
-from django.apps import apps
 from django.apps.registry import Apps
 from django.core.management import CommandError
 from django.db import DatabaseError, connections, migrations, router, transaction
@@ -21,6 +20,7 @@ from django.db.migrations.loader import MigrationLoader
 from dref_django.backends.identity import database
 from dref_django.core.hooks.migration_steps import Plan, append_step, runs_own_code
 from dref_django.core.reserved import GroupKind, group_of
+from dref_django.monitoring.ref_fields import all_fields
 
 logger: Final = logging.getLogger("dref_django")
 
@@ -61,7 +61,9 @@ def check_columns(plan: Plan, state: Apps, alias: str, warn: Callable[[str], obj
 
 def check_removal(first: migrations.Migration, alias: str, warn: Callable[[str], object], *, interactive: bool) -> None:
     """For a plan that unapplies all our migrations, and begins with `first`."""
-    if labels := _current_fields() | set(filter(_is_column, _recorded_fields(alias))):
+    from dref_django.fields.renames.unclaimed import is_column
+
+    if labels := _current_fields() | set(filter(is_column, _recorded_fields(alias))):
         warn(
             f"dref: removing the app leaves the values of these ref fields behind, unless you have copied them to "
             f"columns: {', '.join(sorted(labels))}. See {PAGE}."
@@ -78,10 +80,7 @@ def _confirm(_state: object) -> None:
 
 
 def _current_fields() -> set[str]:
-    registry = sys.modules.get("dref_django.fields.registry")  # a project without ref fields does not load it
-    if registry is None:
-        return set()
-    return {str(field.pattern.label) for field in registry.declared_fields(tuple(apps.get_models()))}
+    return {str(field.pattern.label) for field in all_fields()}
 
 
 def _recorded_fields(alias: str) -> set[str]:
@@ -137,14 +136,6 @@ def _is_empty(state: Apps, label: str, alias: str) -> bool:
     is_here = router.allow_migrate_model(alias, model)
     has_table = model._meta.db_table in connections[alias].introspection.table_names()
     return is_here and has_table and not model._base_manager.using(alias).exists()
-
-
-def _is_column(label: str) -> bool:
-    model, _, name = label.rpartition(".")
-    try:
-        return any(field.name == name for field in apps.get_model(model)._meta.concrete_fields)
-    except LookupError:
-        return False
 
 
 def _has_values(alias: str) -> bool:

@@ -1,6 +1,6 @@
-"""What health checks and the admin need from ref fields, without importing `fields` into a site that has none.
+"""What health checks, the admin and `migrate` need from ref fields, without importing them into a site with none.
 
-A model with a ref field has imported that package at start-up, so no requests race to import it here.
+A model with a ref field has imported `fields` at start-up, so no requests race to import it here.
 """
 
 from __future__ import annotations
@@ -20,13 +20,17 @@ def _has_ref_fields() -> bool:
     return any(hasattr(field, "ref_using") for model in apps.get_models() for field in model._meta.private_fields)
 
 
-def fields_of(using: str) -> list[DRefField[Any]]:
-    """The ref fields whose values are in the backend `using`."""
+def all_fields() -> list[DRefField[Any]]:
     if not _has_ref_fields():
         return []
     from dref_django.fields.registry import declared_fields
 
-    return [field for field in declared_fields(tuple(apps.get_models())) if field.ref_using == using]
+    return declared_fields(tuple(apps.get_models()))
+
+
+def fields_of(using: str) -> list[DRefField[Any]]:
+    """The ref fields whose values are in the backend `using`."""
+    return [field for field in all_fields() if field.ref_using == using]
 
 
 def settle_owner(using: str) -> None:

@@ -85,7 +85,7 @@ class Unclaimed:
             return f"To move them, run `{command} {new} --from-group {shlex.quote(self.group)}`."
         if not self.candidates:
             return f"Copy each value to the new key of its row. Then delete the old ones: `{command} --discard`."
-        if _is_column(self.old):
+        if is_column(self.old):
             return f"It is a column now. Copy each value into its row. Then delete the old ones: `{command} --discard`."
         return (
             f"If it was renamed, move the values: `{command} {new}`{choice}. If no code uses them: `{command} "
@@ -93,7 +93,7 @@ class Unclaimed:
         )
 
 
-def _is_column(label: str) -> bool:
+def is_column(label: str) -> bool:
     model, _, field = label.rpartition(".")
     try:
         return bool(apps.get_model(model)._meta.get_field(field).concrete)

@@ -9,21 +9,7 @@ from tests.releases.stores import RELEASES
 
 pytestmark = pytest.mark.trial
 
-ALWAYS_INSIDE = "`needs_middleware = True` asks every question inside the middleware"
-INTENDED = {
-    "pages: socket of a stateless user": (['"bob"'], "a user that cannot be copied keeps the socket"),
-    "policies: CachedTenant: tags: calls": ({"middleware": 2, "policy": 1}, ALWAYS_INSIDE),
-    "policies: CachedTenant: another tenant's row": (["forbidden"], ALWAYS_INSIDE),
-    "policies: CachedTenant: another tenant's row: calls": ({"middleware": 2, "policy": 1}, ALWAYS_INSIDE),
-    "policies: OneVote: votes while a cookie is renewed": (
-        [["written", "forbidden", "forbidden"], 2],
-        "a policy's own write is committed",
-    ),
-    "teams: first migrate": (0, "a system check survives a URL converter that needs its table"),
-    "recovery: restore of a file that is newer than the column": ([[0, 0], 400, [[400]]], "the newer copy wins"),
-    "recovery: the same restore again": ([[0, 0], 300, [[300]]], "a repeated recovery undoes no sale"),
-    "locks: method_decorator": (True, "it no longer raises"),
-}
+INTENDED = {}
 """For each step that differs: its new result, and the reason. Empty it when you record a release."""
 
 

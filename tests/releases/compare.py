@@ -17,7 +17,14 @@ from tests.support.servers import PostgresServer
 
 from .stores import RELEASES, served, unpack
 
-SITES = {"pages": "raft", "policies": "redis", "teams": "raft", "recovery": "redis", "locks": "postgres"}
+SITES = {
+    "pages": "raft",
+    "policies": "redis",
+    "teams": "raft",
+    "recovery": "redis",
+    "reversal": "redis",
+    "locks": "postgres",
+}
 """Each site's backend."""
 
 

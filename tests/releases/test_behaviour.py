@@ -33,3 +33,13 @@ def test_comparison_reports_what_0_6_0_broke(seen_on):
         "teams: first migrate",
         "recovery: restore of a file that is newer than the column",
     }
+
+
+def test_comparison_reports_what_0_7_0_broke(seen_on):
+    found = differences(seen_on("d3ba890a"), seen_on("d914dac4"))
+    assert found.keys() >= {
+        "pages: serializer",
+        "policies: permission that is revoked on an open socket",
+        "recovery: growth of the store by a restore",
+        "reversal: rollback into squashed migrations",
+    }

@@ -20,7 +20,7 @@ class Vote(models.Model):
 
 class Item(models.Model):
     stock = DRefCounterField(mirror=True)
-    remark = DRefField(default="")
+    remark = DRefField(default="", blank=True)
 
     def __str__(self):
         return f"item {self.pk}"

@@ -9,6 +9,7 @@ from django.core.cache import cache
 from django.http import HttpResponse
 from django.template import engines
 from django.urls import include, path, register_converter
+from rest_framework import serializers
 
 from dref_django import Counter
 from dref_django.fields.admin import DRefAdminMixin
@@ -72,6 +73,7 @@ def owns_a_note(user, name):
 Open = policy(lambda user, name: True)
 Closed = policy(lambda user, name: False)
 Permission = policy(lambda user, name: user.has_perm("desk.view_note"))
+PermissionWithoutTenants = policy(lambda user, name: user.has_perm("desk.view_note"), needs_middleware=False)
 Owner = policy(owns_a_note)
 OwnerWithoutTenants = policy(owns_a_note, needs_middleware=False)
 OneVote = policy(lambda user, name: Vote.objects.get_or_create(voter=user.username)[1])
@@ -99,14 +101,28 @@ def note(request, pk, team=None):
     return HttpResponse(engines["django"].from_string(PAGE).render(context, request))
 
 
+def item(request, pk):
+    page = "{% load dref %}{{ item.stock }} left, {% dref item.stock %} live: {{ item.remark }}, {% dref item.remark %}"
+    return HttpResponse(engines["django"].from_string(page).render({"item": Item.objects.get(pk=pk)}, request))
+
+
 @admin.register(Item)
 class ItemAdmin(DRefAdminMixin, admin.ModelAdmin):
     list_display = ("pk", "stock", "remark")
 
 
+class ItemSerializer(serializers.ModelSerializer):
+    remark = serializers.ChoiceField(choices=[("", "None"), ("sale", "On sale")])
+
+    class Meta:
+        model = Item
+        fields = ("stock", "remark")
+
+
 register_converter(Team, "team")
 urlpatterns = [
     path("<int:pk>/", note),
+    path("item/<int:pk>/", item),
     path("admin/", admin.site.urls),
     path("dref/", include("dref_django.urls")),
 ]

@@ -10,6 +10,7 @@ import re
 from django.contrib.auth.models import User
 from django.core.management import execute_from_command_line
 from django.test import Client
+from django.test.html import parse_html
 
 from dref_django.asgi import get_asgi_application
 from tests.support.patience import PATIENCE
@@ -44,12 +45,23 @@ class Visitor(Client):
         found = re.findall(r'name="([^"]*)" data-right="([^"]*)"', self.get(url).content.decode())
         return {"names": [html.unescape(name) for name, _ in found], "rights": {html.unescape(n): r for n, r in found}}
 
+    def text(self, url):
+        """What a reader sees."""
+        return _text_of(parse_html(self.get(url).content.decode()))
+
+    def submit(self, url, **entries):
+        """Sends the page's form as it was rendered, with these entries."""
+        tags = re.findall(r"<input [^>]*type=\"(?:hidden|number|text)\"[^>]*>", self.get(url).content.decode())
+        inputs = [dict(re.findall(r'(\w+)="([^"]*)"', tag)) for tag in tags]
+        rendered = {each["name"]: html.unescape(each.get("value", "")) for each in inputs if "name" in each}
+        return self.post(url, rendered | entries).status_code
+
     def poll(self, **message):
         response = self.get("/dref/poll/", headers={"DRef-Refresh": "poll", "DRef-Poll": json.dumps(message)})
         return [response.status_code, *map(gist, response.json()["messages"])]
 
     def say(self, *messages, query=""):
-        """Opens a websocket, and returns the answers to the messages."""
+        """Opens a websocket, and returns the answers to the messages. A function among them is called in its turn."""
         return asyncio.run(self._say(messages, query))
 
     async def _say(self, messages, query):
@@ -63,6 +75,9 @@ class Visitor(Client):
         sent.put_nowait({"type": "websocket.connect"})
         answers = []
         for message in messages:
+            if callable(message):
+                await asyncio.to_thread(message)
+                continue
             sent.put_nowait({"type": "websocket.receive", "text": json.dumps(message)})
             answers.append(await asyncio.wait_for(_answer(received), PATIENCE))
             if answers[-1] == "closed":
@@ -70,6 +85,10 @@ class Visitor(Client):
         sent.put_nowait({"type": "websocket.disconnect", "code": 1000})
         await asyncio.gather(server, return_exceptions=True)
         return answers
+
+
+def _text_of(node):
+    return node if isinstance(node, str) else " ".join(map(_text_of, node.children))
 
 
 async def _answer(received):

@@ -19,7 +19,7 @@ PROCESSORS = [
 SETTINGS = {
     "SECRET_KEY": "only for the comparison of releases",
     "ALLOWED_HOSTS": ["testserver"],
-    "INSTALLED_APPS": [*(f"django.contrib.{name}" for name in CONTRIB), "dref_django", __package__],
+    "INSTALLED_APPS": [*(f"django.contrib.{name}" for name in CONTRIB), "dref_django", "rest_framework", __package__],
     "MIDDLEWARE": [
         "django.contrib.sessions.middleware.SessionMiddleware",
         "django.contrib.auth.middleware.AuthenticationMiddleware",

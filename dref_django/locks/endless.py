@@ -1,4 +1,4 @@
-"""Watches a wait without a timeout, which nothing else would end or report.
+"""Detects deadlocks while a caller waits for a lock with `timeout=None`, a wait that nothing else would end or report.
 
 The wait ends with an error if the caller holds the lock itself, and only the caller could release it. Inside a database
 transaction, the wait may be part of a deadlock with a row lock, which neither we nor the database can see. So it is
@@ -40,7 +40,7 @@ def is_in_transaction() -> bool:
 
 
 class EndlessWait:
-    """One wait for one name. `deadlocks.watching` calls `check` from time to time."""
+    """Checks one wait for a lock with `timeout=None` for deadlocks. `deadlocks.watching` calls `check` regularly."""
 
     def __init__(self, lock: Lock[Any], backend: Backend, name: str) -> None:
         self._lock = lock
@@ -106,7 +106,7 @@ class EndlessWait:
 
 
 def _handles_of_caller() -> list[tuple[Key, LockHandle]]:
-    """Returns the handles that nobody releases while the caller waits."""
+    """Returns the caller's own lock handles, with their keys, that nobody can release while the caller waits."""
     found: list[tuple[Key, LockHandle]] = []
     for scope in surrounding_scopes():
         if scope.ends_in_place:
@@ -124,5 +124,5 @@ def _handles_of_caller() -> list[tuple[Key, LockHandle]]:
 
 
 def _lasts(held: LockHandle) -> bool:
-    """Whether the lease is renewed until it is released."""
+    """Whether the lease is still held and has no `at_most` limit, so that only a release will end it."""
     return held.remaining() > 0 and held.ends == math.inf

@@ -29,12 +29,12 @@ if TYPE_CHECKING:
     Row = TypeVarWithDefault("Row", covariant=True, default=M)
 else:
     M, Row = TypeVar("M"), TypeVar("Row")
-"""As in django-stubs: the model, and what the queryset yields, which `annotate()` and `values()` change."""
+"""The types of a queryset's model and of its results, which `annotate()` and `values()` change, as in django-stubs."""
 R = TypeVar("R")
 
 
 class FenceTokenField(models.BigIntegerField):
-    """The highest fencing token under which the row was changed; 0 for none."""
+    """A column that stores the highest fencing token under which the row was changed, or 0 if there was none."""
 
     def pre_save(self, model_instance: models.Model, add: bool) -> Any:
         token = current_token()
@@ -49,7 +49,10 @@ class FenceTokenField(models.BigIntegerField):
 
 
 class FencedQuerySet(models.QuerySet[M, Row]):
-    """`update`, `delete` and `bulk_update` obey the fence. Raw SQL and the rows that a delete cascades to do not."""
+    """A queryset whose `update`, `delete` and `bulk_update` check the fencing token of the current `fence`.
+
+    Raw SQL is not checked, nor are the rows that a delete cascades to.
+    """
 
     def update(self, **kwargs: Any) -> int:
         return self._fenced(lambda rows: super(FencedQuerySet, rows).update(**kwargs))  # noqa: UP008
@@ -85,7 +88,7 @@ FencedManager = models.Manager.from_queryset(FencedQuerySet)
 
 
 class _Options(Options):  # type: ignore[type-arg]  # generic only in the stubs
-    """Fences the base manager, too: related managers (`shop.orders.add(order)`) change rows through it.
+    """Model options that fence the base manager, through which related managers write: `shop.orders.add(order)`.
 
     A manager on `FencedModel` would appear in every project's migrations; a metaclass would clash with other packages.
     """
@@ -154,7 +157,7 @@ class FencedModel(models.Model):
             raise
 
     def _do_update(self, base_qs: Any, *args: Any, **kwargs: Any) -> Any:
-        """Updates only the claimed row, not a row that a newer holder has inserted since the claim."""
+        """Limits Django's UPDATE to a row with the current token, so it skips one that a newer holder has inserted."""
         token = current_token()
         if token is not None and base_qs.model._meta.concrete_model is _table_of(type(self)):
             base_qs = base_qs.filter(fence_token=token)

@@ -1,4 +1,4 @@
-"""`with fence(held)`: changes of rows in the block are made under the fencing token of a lock.
+"""Provides `with fence(held)`, inside which changes to rows are checked against a lock's fencing token.
 
 A holder that was frozen does not know that its lease has expired, and the lease can expire between a check and the
 statement. So the database checks: each row of a `FencedModel` stores the highest token that changed it, and refuses
@@ -14,7 +14,7 @@ from typing import Final, Protocol
 
 
 class Fencing(Protocol):
-    """What `fence` takes: a `LockHandle`, the term of an election, the turn of `once`."""
+    """The interface of what `fence` accepts: a `LockHandle`, also that of an election, or the `Turn` of `once`."""
 
     @property
     def token(self) -> int: ...
@@ -27,7 +27,7 @@ _current: Final[ContextVar[Fencing | int | None]] = ContextVar("dref_fence", def
 
 @contextmanager
 def fence(held: Fencing | int) -> Iterator[None]:
-    """A context manager that stops a process whose lock has expired from overwriting the next holder's changes::
+    """Stops a process whose lock has expired from overwriting the next holder's changes. Use it in `with`::
 
         class Invoice(FencedModel):
             paid = models.BooleanField(default=False)

@@ -29,9 +29,9 @@ _LOCKING_MODULES: Final = (
     "asyncio.tasks",
     "contextlib",
 )
-"""Their frames lie between a lock and the code that takes it."""
+"""The modules whose stack frames are skipped in the search for the code that takes a lock."""
 _RUNNERS: Final = ("asyncio.", "asgiref.", "concurrent.", "threading")
-"""If one of these calls `acquire` directly, the code that asked for it is in another thread or task."""
+"""Modules that run code for another thread or task. If one calls `acquire` directly, the real caller is unknown."""
 _GENERATOR: Final = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 
 
@@ -54,7 +54,7 @@ def _encode(pid: int, thread: str, location: Location, ttl: float) -> str:
 
 
 def location_of_caller() -> Location:
-    """Returns the line that is taking a lock now."""
+    """Returns the function, file and line of the code that is acquiring a lock, found on the call stack."""
     frame: FrameType | None = sys._getframe(2)
     while frame is not None:
         module = frame.f_globals.get("__name__") or ""

@@ -14,22 +14,22 @@ from typing import Any, Final
 from asgiref.sync import iscoroutinefunction
 
 _FRAMEWORKS: Final = ("django.", "rest_framework.")
-"""The modules whose methods unrelated views inherit."""
+"""The prefixes of the frameworks' modules, whose methods many unrelated views inherit."""
 
 
 def is_dummy(function: object) -> bool:
-    """Whether it is the function with which `method_decorator` finds the attributes that a decorator sets."""
+    """Whether `function` is the dummy that `method_decorator` decorates to find the attributes that this sets."""
     is_from_django = getattr(function, "__module__", "") == "django.utils.decorators"
     return is_from_django and getattr(function, "__name__", "") == "dummy"
 
 
 def is_method_partial(function: Any) -> bool:
-    """Whether it is the partial that `method_decorator` makes for one call."""
+    """Whether `function` is the `partial` of a bound method that `method_decorator` creates for each call."""
     return type(function) is partial and hasattr(function, "__wrapped__") and not (function.args or function.keywords)
 
 
 def instance_of(function: Callable[..., Any]) -> Any:
-    """Returns the object whose method `method_decorator` has passed, also below other decorators. Else None."""
+    """Returns the `self` of a method that `method_decorator` has passed, even through other decorators, or None."""
     inner = inspect.unwrap(function, stop=is_method_partial)
     if is_method_partial(inner) and inspect.ismethod(inner.func) and not inspect.ismethod(inner.__wrapped__):
         return inner.func.__self__
@@ -37,7 +37,7 @@ def instance_of(function: Callable[..., Any]) -> Any:
 
 
 def missing_arguments(function: Callable[..., Any], signature: inspect.Signature) -> tuple[Any, ...]:
-    """Returns what the signature lists before the arguments of a call: the instance, or nothing."""
+    """Returns `(instance,)` if the signature lists a `self` that calls under `method_decorator` omit, else `()`."""
     instance = instance_of(function)
     if instance is None:
         return ()
@@ -48,7 +48,7 @@ def missing_arguments(function: Callable[..., Any], signature: inspect.Signature
 
 
 def is_async(function: Callable[..., Any]) -> bool:
-    """Whether the result of a call must be awaited. An async view's `dispatch` is a plain function that returns one."""
+    """Whether the function's result must be awaited, as is that of an async view's non-async `dispatch`."""
     if iscoroutinefunction(function):
         return True
     if getattr(function, "__name__", "") != "dispatch":

@@ -25,37 +25,46 @@ from .scope import Key, LockScope, refuse_commit_if_lost
 
 
 def rivals(lease: str) -> tuple[str, ...]:
-    """The leases whose holders keep a caller from this one. A reader's is the writer's with a separator at its end."""
+    """Returns the leases whose holders block a caller that wants `lease`.
+
+    A read lock, whose lease is that of the write lock plus a separator, is blocked only by the write lock.
+    """
     shared = lease.endswith(GROUP_SEPARATOR)
     return (lease.removesuffix(GROUP_SEPARATOR),) if shared else (lease, lease + GROUP_SEPARATOR)
 
 
 class _Ticket:
-    """A block's place in the queue for one lock."""
+    """The place of one `with` block in the queue of a transaction's tasks that want the same lock."""
 
     def __init__(self, scope: LockScope, key: Key) -> None:
         self.scope = weakref.ref(scope)
         self.key = key
         self.waker: Waker | None = None
-        """None unless the block waits for its turn."""
+        """Wakes the `with` block while it waits for its turn; None at other times."""
 
 
 class KeptLocks:
-    """The kept locks of one thread. As in `renewal.py`, each change is one atomic operation, so there is no mutex."""
+    """The locks that one thread holds until its database transactions end.
+
+    As in `renewal.py`, each change is one atomic operation, so there is no mutex.
+    """
 
     def __init__(self) -> None:
         self.handles: dict[Key, tuple[LockHandle, ...]] = {}
-        """Several for a semaphore."""
+        """The kept handles of each lock. Only a semaphore can have several."""
         self._queue: list[_Ticket] = []
 
     def find(self, key: Key, *, unused: bool) -> LockHandle | None:
-        """The kept handle that may be adopted first. `unused`: not one that another task works under."""
+        """Returns the kept handle that can be reused soonest, or None. `unused` skips any that other tasks use."""
         used = [held for scope in self._others(list(self._queue)) for held in scope.handles] if unused else []
         handles = [held for held in self.handles.get(key, ()) if held.remaining() > 0 and held not in used]
         return min(handles, key=LockHandle.kept_for, default=None)
 
     def keep(self, scope: LockScope, transactions: call_chain.Transactions, release: Callable[[bool], None]) -> None:
-        """Keeps what the block owns. Calls `release(may_block)` when the transactions and all its work are over."""
+        """Keeps the locks that a `with` block has acquired until the database transactions end.
+
+        Calls `release(may_block)` then, or once the `sync_to_async` calls that use those locks have returned.
+        """
         if not scope.owned:
             return
         kept = [(key, held) for key, held in zip(scope.keys, scope.handles, strict=True) if held in scope.owned]
@@ -80,7 +89,7 @@ class KeptLocks:
     # --- turns ----------------------------------------------------------------------------------------------------
 
     def take_turn(self, scope: LockScope, key: Key, holders: int, deadline: float) -> Flow[None]:
-        """Waits until fewer than `holders` blocks of other tasks are ahead. `end_turn` must follow, also on errors."""
+        """Waits until fewer than `holders` other tasks are ahead for the lock. Always call `end_turn` afterwards."""
         ticket, (using, lease) = _Ticket(scope, key), key
         keys = [(using, rival) for rival in rivals(lease)]
         self._queue.append(ticket)
@@ -108,13 +117,13 @@ class KeptLocks:
             waker.set()
 
     def _others(self, tickets: list[_Ticket]) -> list[LockScope]:
-        """The blocks of these tickets, without those that surround the caller."""
+        """Returns the `with` blocks that these tickets belong to, except those that the caller runs inside."""
         chain = call_chain.call_chain()
         return [scope for ticket in tickets if (scope := ticket.scope()) is not None and not scope.covers(chain)]
 
 
 def check_at_commit(scope: LockScope, error: BaseException | None, transactions: call_chain.Transactions) -> None:
-    """Stops the transactions around a block that has ended from committing, if its locks are lost by then."""
+    """Makes the transactions around a finished `with` block fail at commit if its locks are lost by then."""
     if scope.loss() is not None and (error is None or isinstance(error, LockLost | CancelledError)):
         return  # the block raises `LockLost`, so its caller decides about the transactions
     check = partial(refuse_commit_if_lost, scope.handles)
@@ -129,7 +138,7 @@ def kept_locks_of(thread: threading.Thread) -> KeptLocks:
 
 
 def current_kept_locks() -> KeptLocks | None:
-    """The kept locks that a block must consult before it asks the server, if any."""
+    """Returns the locks that the caller's transaction keeps, or None if a new block can simply ask the server."""
     if (lent := call_chain.lent_transactions()) is not None:
         return kept_locks_of(lent.thread)
     kept_locks = _kept_locks.get(threading.current_thread())

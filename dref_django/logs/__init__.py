@@ -1,4 +1,4 @@
-"""Logs of events: numbered, bounded, and read on from a position, so that a reader who was away misses nothing.
+"""Bounded logs of numbered events. A reader continues from its position, so it misses nothing while disconnected.
 
 Begin with `log.py`, then `pages.py`, the stored form.
 """

@@ -1,7 +1,7 @@
 """Backs up a log: reads all its entries as one state, while the log is written and trimmed.
 
-A scan is not of one moment: it may miss pages that were removed under it, and find an index that is newer than the
-open page. Each page names its predecessor and the key of that one's last event, which proves whether none is missing.
+A scan is not a snapshot: it may miss log pages that were removed meanwhile, and find an index that is newer than the
+open page. Each page names its predecessor and the key of that page's last event, so a missing page is detected.
 """
 
 from __future__ import annotations
@@ -18,26 +18,26 @@ from .pages import LogPage, entry_name, filed_prefix, index_name, log_of, open_n
 
 Execute: TypeAlias = Callable[[Sequence[Command]], list[Reply]]
 Entries: TypeAlias = dict[str, Row]
-"""Of one log, by their stored names."""
+"""The backend entries of one log, by their stored names."""
 
 ROUNDS: Final = 10
-"""How often a copy catches up with the writers. Then it begins after the pages that they have removed."""
+"""How often a backup tries to catch up with the writers. After that, it omits the pages that they have removed."""
 AT_ONCE: Final = 250
 """Entries per request."""
 
 
 def by_log(rows: Iterable[Row]) -> Iterator[tuple[str | None, Iterator[Row]]]:
-    """Splits sorted rows into those of each log, and, under None, those between the logs."""
+    """Groups sorted rows by the name of their log. Rows that belong to no log are grouped under None."""
     return groupby(rows, lambda row: log_of(row.name))
 
 
 def is_filed(log: str, name: str) -> bool:
-    """Whether the entry is a filed page, or a part of the index."""
+    """Whether the entry `name` is a filed page of the log, or a part of the log's index."""
     return name.startswith(filed_prefix(log))
 
 
 def head_of(log: str, entries: Entries) -> LogPage:
-    """The open page. Raises `InvalidValue` if it is damaged."""
+    """Returns the log's open page from `entries`. Raises `InvalidValue` if the page is damaged."""
     row = entries.get(open_name(log))
     return LogPage.of(log, None if row is None else row.data)
 
@@ -53,7 +53,7 @@ def scanned(execute: Execute, prefix: str, *, values: bool) -> Entries:
 
 
 def whole(execute: Execute, log: str, rows: Iterable[Row]) -> list[Row]:
-    """Completes the `rows` that a scan has found of a log. A damaged log is returned as it is stored."""
+    """Returns a consistent copy of a log, completing the `rows` from a scan. A damaged log is returned as stored."""
     entries = {row.name: row for row in rows}
     try:
         pages = _filed_pages(execute, log, entries)
@@ -64,7 +64,7 @@ def whole(execute: Execute, log: str, rows: Iterable[Row]) -> list[Row]:
 
 
 def _filed_pages(execute: Execute, log: str, entries: Entries) -> list[LogPage]:
-    """Brings `entries` up to date until they have all pages before the open one, and returns these."""
+    """Returns the log's filed pages, after re-reading `entries` until no page before the open page is missing."""
     checkpoints = [name for name in entries if name != open_name(log) and not is_filed(log, name)]
     for _ in range(ROUNDS):
         for names in (checkpoints, [open_name(log)]):  # in this order, no checkpoint is ahead of the events
@@ -85,7 +85,7 @@ def _filed_pages(execute: Execute, log: str, entries: Entries) -> list[LogPage]:
 
 
 def _chain(log: str, entries: Entries) -> tuple[list[LogPage], bool]:
-    """The pages that lead up to the open one, the oldest first, and whether they are all that the log keeps."""
+    """Returns the unbroken run of filed pages before the open page, oldest first, and whether the run is complete."""
     page = head_of(log, entries)
     oldest = max(page.oldest, page.cleared + 1)
     pages: list[LogPage] = []
@@ -98,7 +98,10 @@ def _chain(log: str, entries: Entries) -> tuple[list[LogPage], bool]:
 
 
 def _read_new_pages(execute: Execute, log: str, entries: Entries) -> Entries:
-    """Returns all stored pages, without values. A page that was removed after it was read stays in `entries`."""
+    """Reads new and changed filed pages into `entries`, and returns the rows of all stored pages, without values.
+
+    A page that was removed after it was read stays in `entries`.
+    """
     stored = scanned(execute, entry_name(log, "page:"), values=False)
     new = [row for name, row in stored.items() if name not in entries or entries[name].version != row.version]
     for batch in in_batches(new, AT_ONCE, lambda row: row.size):
@@ -117,7 +120,7 @@ def _read_again(execute: Execute, names: list[str], entries: Entries) -> None:
 
 
 def _index(log: str, pages: list[LogPage], entries: Entries) -> Iterator[Row]:
-    """Lists exactly these pages. A part lives as long as the last of its pages."""
+    """Yields the rows of an index that lists exactly `pages`. Each row expires with the last of its pages."""
     for part, together in groupby(pages, lambda page: page.last // index.SPAN):
         lives = [(page, entries[page_name(log, page.first)].left) for page in together]
         data = b"".join(index.Filed.of(page, left is not None).stored() for page, left in lives)

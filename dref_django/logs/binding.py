@@ -1,4 +1,4 @@
-"""A log's declaration together with its backend: what reading and writing both need."""
+"""Combines a log's declaration with its backend, for the code that reads and writes the log."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from .events import checksum
 from .pages import CODECS, EMPTY_SIZE, HEADER, PAGE_SIZE, open_name
 
 FEWEST_INLINE: Final = 3
-"""Events that a small page must have room for. With fewer, rewriting the index costs more than small pages save."""
+"""The fewest events that a page of the backend's `inline_size` must hold. With fewer, index writes cost too much."""
 
 
 class Binding:
-    """Valid for one `backends.generation`."""
+    """A log's backend, codec and size limits. It is valid until `backends.generation` changes."""
 
     def __init__(self, name: str, using: str, bounds: Bounds | None, type_: Any, codec: str | None) -> None:
         self.generation = backends.generation
@@ -26,7 +26,7 @@ class Binding:
         self.open = open_name(name)
         self.checksum = checksum(name)
         self.bounds = bounds
-        """As declared. None: those that are stored count."""
+        """The declared retention limits, or None if the stored limits apply."""
         self.lives_until = float("-inf")
         """Up to this monotonic time, the open page is known to outlive an event that is appended to it."""
 
@@ -43,14 +43,14 @@ class Binding:
         return self.backend.clock.timestamp()
 
     def page_size_for(self, record: bytes) -> int:
-        """How large the open page may become by this record. Readers and other writers cope with any size."""
+        """Returns the size in bytes up to which the open page may grow by `record`. Pages of any size are valid."""
         inline = self.backend.inline_size
         if EMPTY_SIZE + FEWEST_INLINE * len(record) <= inline:
             return min(inline, self.page_size)
         return self.page_size
 
     def encode(self, value: object) -> tuple[int, bytes]:
-        """The codec and the bytes of a record. Raises `InvalidValue` and `ValueTooLarge`."""
+        """Returns the codec number and the encoded bytes for an event. Raises `InvalidValue` or `ValueTooLarge`."""
         data = self.schema.encode(value)
         if isinstance(data, int):
             data = self.schema.codec.encode(data)
@@ -62,7 +62,7 @@ class Binding:
         return self._codec, data
 
     def decode(self, codec: int, data: bytes) -> Any:
-        """With the codec that wrote the record, so a log stays readable when its codec is changed."""
+        """Decodes an event with the codec that wrote it, so that a log stays readable when its codec is changed."""
         schema = self._schemas.get(codec)
         if schema is None:
             writer = get_codec(CODECS[codec]) if codec in CODECS else self.schema.codec

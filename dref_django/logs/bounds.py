@@ -1,4 +1,4 @@
-"""How much a log keeps, and what happens when a deploy changes that."""
+"""The retention limits of a log, and how a deploy changes them."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from dref_django.core.parsing import as_number
 
 SECOND: Final = 1_000_000
 GRACE: Final = 7 * 86_400 * SECOND
-"""Microseconds for which events stay stored after a declaration has stopped asking for them: a deploy may be undone."""
+"""Microseconds for which events stay stored after the limits were lowered, so that the deploy can be undone."""
 MARGIN: Final = 60 * SECOND
-"""Microseconds that may pass between a look at the open page's deadline and the append that relies on it."""
+"""Microseconds that may pass between reading the open page's expiry time and the append that relies on it."""
 FEWEST_BYTES: Final = 1000
 
 
 class Bounds(NamedTuple):
-    """An event is kept while it is within all of these. 0: there is no such bound."""
+    """A log's retention limits. An event is kept while it is within all of them. 0 means no limit."""
 
     keep: int = 0
     max_bytes: int = 0
@@ -30,7 +30,7 @@ class Bounds(NamedTuple):
         return ", ".join(f"{option}={value:.15g}" for option, value in shown.items() if value)
 
     def widened(self, other: Bounds) -> Bounds:
-        """The tightest bounds that keep all that either of the two keeps."""
+        """Returns the tightest limits that keep every event that `self` or `other` keeps."""
         return Bounds(*(max(pair) if all(pair) else 0 for pair in zip(self, other, strict=True)))
 
     def covers(self, other: Bounds) -> bool:
@@ -41,17 +41,17 @@ DEFAULT: Final = Bounds(keep=10_000)
 
 
 class Terms(NamedTuple):
-    """The bounds as a log stores them."""
+    """The retention limits that a log stores: the current ones and, for a grace period, the wider former ones."""
 
     bounds: Bounds = DEFAULT
-    """Of the latest declaration."""
+    """The limits of the latest declaration."""
     former: Bounds = Bounds()
     until: int = 0
     """The time up to which the events within `former` stay stored, too. 0: there are no former bounds."""
 
     @property
     def in_force(self) -> list[Bounds]:
-        """An event is removed when it is outside each of these."""
+        """The limits that currently apply. An event is removed only when it is outside all of them."""
         return [self.bounds, self.former] if self.until else [self.bounds]
 
     @property
@@ -59,7 +59,7 @@ class Terms(NamedTuple):
         return reduce(Bounds.widened, self.in_force).ttl
 
     def under(self, declared: Bounds | None, now: int) -> Terms:
-        """What a writer with this declaration stores. Without one, it leaves the bounds as they are."""
+        """Returns the limits that a writer stores if it declares `declared`. With None, the current limits stay."""
         bounds = declared or self.bounds
         earlier = self.in_force if now < self.until else [self.bounds]
         wider = [each for each in earlier if not bounds.covers(each)]
@@ -69,7 +69,7 @@ class Terms(NamedTuple):
 
 
 def declared_bounds(name: str, keep: Any, max_bytes: Any, ttl: Any) -> Bounds | None:
-    """Reads the options of a log; None if it has none of them. Raises ValueError."""
+    """Validates a log's options and returns them as `Bounds`, or None if none is given. Raises ValueError."""
     where = f"of the log {name!r}"
     if keep is not None:
         keep = whole_number(f"keep {where}", keep, 1, "keep=100_000 (for an age, use ttl=)")

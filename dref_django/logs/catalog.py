@@ -1,4 +1,4 @@
-"""Finds logs by their names, for the admin, the shell, pages and health."""
+"""Finds logs by name, for the admin, the shell, live pages and the health check."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from .log import Log, declared_logs, known_log, undeclared
 from .pages import PAGE_SIZE, REGISTER, open_name
 
 PROBE: Final = grouped("probe", "dref.health")
-"""Never has a value, so an Append to it changes nothing."""
+"""The entry on which the health check tries an Append. It never has a value, so the Append changes nothing."""
 
 
 def log_for(name: str, using: str = conf.DEFAULT_ALIAS) -> Log[Any]:
-    """The declared log of that name, or one without a type that has the stored bounds."""
+    """Returns the log that is declared as `name`, or else an untyped log that uses the stored retention limits."""
     return known_log(name, using) or undeclared(name, using)
 
 
 def declaring_alias(name: str) -> str | None:
-    """The first backend on which this process declares a log of that name."""
+    """Returns the alias of the first backend on which this process declares the log `name`, or None."""
     return next((alias for alias in conf.aliases() if known_log(name, alias)), None)
 
 
@@ -33,18 +33,18 @@ def is_stored(name: str, using: str = conf.DEFAULT_ALIAS) -> bool:
 
 
 def stored_names(prefix: str = "", using: str = conf.DEFAULT_ALIAS) -> list[str]:
-    """Sorted. It reads one row per log, and none of their pages."""
+    """Returns the sorted names of the stored logs. It reads one row per log, and none of the logs' pages."""
     found = pages(backends.get_backend(using), Scan(REGISTER + prefix, limit=1000))
     return [row.name.removeprefix(REGISTER) for rows in found for row in rows]
 
 
 def names(prefix: str = "", using: str = conf.DEFAULT_ALIAS) -> list[str]:
-    """Of all logs that are declared or stored, sorted."""
+    """Returns the sorted names of all declared or stored logs that begin with `prefix`."""
     return sorted({*stored_names(prefix, using), *(name for name in declared_logs(using) if name.startswith(prefix))})
 
 
 def why_unsupported(backend: backends.Backend, timeout: float) -> tuple[str, ...]:
-    """Why the logs that this process declares can take no event on this backend."""
+    """Returns a message if this process declares logs on `backend` and it cannot append events, or else `()`."""
     if not declared_logs(backend.params.alias):
         return ()
     error = lack_of(backend, Append(PROBE, b"probe", PAGE_SIZE, new_idempotency_key()), timeout)

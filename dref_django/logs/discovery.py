@@ -1,7 +1,6 @@
 """Imports the `logs.py` of those apps that declare logs or consumers.
 
-Many projects have a `logs.py` for something else, which may configure logging, or fail when it is imported this early.
-So the text of the module decides.
+So a module is imported only if its source looks like a declaration.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ def import_declaring() -> None:
 
 
 def not_imported() -> Iterator[ModuleSpec]:
-    """The `logs` modules of apps. A folder without `__init__.py` does not count: it usually holds log files."""
+    """Yields the spec of each app's unimported `logs` module. Skips folders without `__init__.py`: they hold logs."""
     for app in apps.get_app_configs():
         name = f"{app.name}.logs"
         if name not in sys.modules and module_has_submodule(app.module, "logs"):

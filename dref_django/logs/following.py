@@ -44,7 +44,7 @@ class Follower(Watcher[Event[T]]):
         self._read_at = 0.0
 
     def _open(self) -> Flow[None]:
-        """Also fixes where "the last events" begin, so that none after the start of a `with` block is missed."""
+        """Starts watching and fixes the start position, so that no event after entering a `with` block is missed."""
         if self._find_backend().is_joined():
             raise DRefError(
                 f"the log {self._cursor.binding.name!r} cannot be followed within join_transaction(), where events "
@@ -75,7 +75,7 @@ class Follower(Watcher[Event[T]]):
     def _read(self) -> Flow[None]:
         self._must_read = True
         self._hold((yield from self._cursor.fetch(AHEAD)))
-        self._has_delivered = True  # also with no event: a quiet log is no reason to fail at an outage
+        self._has_delivered = True  # even with no event: the follower of a quiet log must survive an outage
 
     def _hold(self, events: list[Event[T]]) -> None:
         self._ready.extend(events)

@@ -24,7 +24,7 @@ ITEM: Final = struct.Struct(">QQQIq?")
 
 
 class Filed(NamedTuple):
-    """A page as the index lists it."""
+    """The index's record of one filed page of a log."""
 
     first: int
     last: int
@@ -50,7 +50,7 @@ def unpacked(items: bytes) -> Iterator[Filed]:
 
 
 class Index:
-    """The pages that were filed before an open page. Each part is read once."""
+    """Looks up the filed pages that precede a log's open page. Each part of the index is read only once."""
 
     def __init__(self, open_page: LogPage) -> None:
         self._log, self._end = open_page.log, open_page.first
@@ -63,7 +63,7 @@ class Index:
             self.parts.update(zip(missing, replies, strict=True))
 
     def items(self, part: int, start: int = 0) -> bytes:
-        """Those of a part's pages that end at `start` or later. It may list `SPAN` pages, so they stay packed."""
+        """Returns the records in an index part of the pages that end at `start` or later, packed, as they are many."""
         data = self.parts[part].data or b""
         if isinstance(data, int) or len(data) % ITEM.size:
             raise damaged(self._log)
@@ -72,13 +72,13 @@ class Index:
         return data[low * ITEM.size : high * ITEM.size]
 
     def parts_for(self, start: int, count: int) -> range:
-        """The parts that list the pages of `count` events from `start` on, or of as many as one request can find."""
+        """Returns the index parts that list the pages of `count` events from `start`, at most `AT_ONCE` parts."""
         if start >= self._end:
             return range(0)
         return range(start // SPAN, min((start + count - 1) // SPAN + 1, start // SPAN + AT_ONCE - 1, self._top) + 1)
 
     def following(self, start: int, count: int = 1, since: int = 0) -> Flow[list[Filed]]:
-        """Up to `count` pages that have events from the number `start` and the time `since` on. Empty if none has."""
+        """Returns up to `count` filed pages that have events from the number `start` and the time `since` onwards."""
         while parts := self.parts_for(start, count):
             yield from self.load(parts)
             if found := list(islice(self._young(parts, start, since), count)):
@@ -90,7 +90,7 @@ class Index:
         return (each for part in parts for each in unpacked(self.items(part, start)) if each.newest >= since)
 
     def _first_living(self, low: int, since: int) -> Flow[int]:
-        """Skips the parts that have expired, by bisection: they expire in their order."""
+        """Returns the first index part from `low` with unexpired events. Bisects, since parts expire in order."""
         high = self._top + 1
         while low < high:
             middle = (low + high) // 2

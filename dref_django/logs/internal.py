@@ -1,4 +1,4 @@
-"""What the other packages of dref_django may ask of a log, beside its public API. Not for projects."""
+"""Access to a log's internals for the other packages of dref_django. Not for use in projects."""
 
 from __future__ import annotations
 
@@ -27,18 +27,18 @@ def declaration_of(log: Log[Any]) -> LogDeclaration:
 
 
 def binding_of(log: Log[Any]) -> Binding:
-    """The log with its backend and schema, as the recipes of `reading.py` take it."""
+    """Returns the log's `Binding` (its backend and schema), which the recipes of `reading.py` take."""
     return log._bind()
 
 
 def read_numbered(log: Log[T], first: int, count: int) -> list[Event[T]]:
-    """Like `read`, from the event with the number `first`."""
+    """Returns up to `count` events of the log, beginning with the event numbered `first`."""
     binding = log._bind()
     return drive(binding.backend, reading.read(reading.Cursor[T](binding, first=first), count))
 
 
 def read_lazily(log: Log[T], after: Position | str | None, last: int | None) -> Iterator[Event[T]]:
-    """Like `read`, but it holds only the events of one round trip in memory."""
+    """Yields the events that `Log.read` would return, holding only one round trip's events in memory."""
     cursor = log._cursor(after, last)
     while not cursor.is_at_end:
         yield from drive(log._bind().backend, cursor.fetch())

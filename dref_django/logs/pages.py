@@ -1,8 +1,8 @@
 """The stored form of a log: pages of events. See docs/internals/format.md.
 
 Events are appended to the entry `open`. When that is full, one batch files it unchanged as `page:<first number>`, lists
-it in the index (`index.py`), and begins the next. `open` ends with all else that there is to know about the log, so a
-compare-and-set on it guards every change.
+it in the index (`index.py`), and begins the next. `open` ends with all the other state of the log, so a compare-and-set
+on it guards every change.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from dref_django.exceptions import InvalidValue
 from .bounds import MARGIN, Bounds, Terms
 
 PREFIX: Final = LOGS + ":"
-"""With the name of a log, the group of its entries."""
+"""Followed by a log's name, this is the group of that log's entries."""
 REGISTER: Final = LOGS + "s" + GROUP_SEPARATOR
-"""With the name of a log, an entry that says that the log exists. Listing these does not walk over pages."""
+"""Followed by a log's name, this names an entry that marks the log as existing. Listing these reads no pages."""
 FORMAT: Final = 1
 PAGE_SIZE: Final = 8192
 """The most bytes of a page, unless it has only one event."""
@@ -27,7 +27,7 @@ NO_KEY: Final = bytes(OP_ID_SIZE)
 
 NUMBER: Final = struct.Struct(">Q")
 HEADER: Final = struct.Struct(">I8sqB")
-"""Of a record: the size of its value, its idempotency key, its time, its codec."""
+"""The header of a record: the size of its value, its idempotency key, its time and its codec."""
 TRAILER: Final = struct.Struct(">8s12QB")
 EMPTY_SIZE: Final = NUMBER.size + TRAILER.size
 
@@ -43,7 +43,10 @@ def entry_name(log: str, part: str) -> str:
 
 
 def open_name(log: str) -> str:
-    """It sorts before the log's other entries. PostgreSQL locks in that order, so writers cannot deadlock."""
+    """Returns the entry name of the log's open page.
+
+    It sorts before the log's pages and index. PostgreSQL locks in that order, so writers cannot deadlock.
+    """
     return entry_name(log, "open")
 
 
@@ -56,12 +59,12 @@ def index_name(log: str, part: int) -> str:
 
 
 def filed_prefix(log: str) -> str:
-    """What the names of the filed pages and of the index begin with."""
+    """Returns the prefix that the entry names of the log's filed pages and index share."""
     return entry_name(log, "page")
 
 
 def log_of(name: str) -> str | None:
-    """The log in whose group a stored entry is, if any."""
+    """Returns the name of the log that the entry `name` belongs to, or None."""
     group, separator, _ = name.partition(GROUP_SEPARATOR)
     return group.removeprefix(PREFIX) if separator and group.startswith(PREFIX) else None
 
@@ -78,25 +81,25 @@ def packed(key: bytes, time: int, codec: int, value: bytes) -> bytes:
 
 
 def key_of_start(time: int) -> bytes:
-    """The key of position 0 in a log with a `ttl`: the minute in which the log was begun, or was found absent."""
+    """Returns the key of position 0 in a log with a `ttl`: the minute in which the log was begun or found absent."""
     return NUMBER.pack(time // MARGIN)
 
 
 def may_have_expired(ttl: int, earlier: bytes, later: bytes) -> bool:
-    """Whether a whole log can have come and gone between two keys of position 0."""
+    """Whether a log can have been created and have expired between the times in two keys from `key_of_start`."""
     minutes = int.from_bytes(later) - int.from_bytes(earlier)
     return earlier != NO_KEY and 0 < 2 * ttl < minutes * MARGIN - MARGIN
 
 
 class LogPage(NamedTuple):
-    """The events `first` to `last`, and the state of the log when the page was begun. The defaults: an absent log."""
+    """A page of a log: the events `first` to `last`, and the log's state at its start. Defaults mean an absent log."""
 
     log: str
     last: int = 0
     body: bytes = b""
     """The records, the newest first."""
     key_before: bytes = NO_KEY
-    """Of the event before `first`, so that its position can be checked after the event is gone."""
+    """The key of the event before `first`, so that its position can be checked after the event is gone."""
     first: int = 1
     previous: int = 0
     """The first number of the page before this one; 0 if there is none."""
@@ -128,7 +131,7 @@ class LogPage(NamedTuple):
         return NUMBER.pack(self.last) + self.body + TRAILER.pack(*state, *bounds, *former, until, FORMAT)
 
     def records(self, start: int = 0) -> list[Record]:
-        """Those from the number `start` on, the oldest first."""
+        """Returns the page's records from the event number `start` onwards, oldest first."""
         body, place, found = self.body, 0, []
         try:
             for _ in range(max(start, self.first), self.last + 1):
@@ -143,7 +146,7 @@ class LogPage(NamedTuple):
         return found
 
     def since(self, start: int) -> tuple[bytes, list[Record]]:
-        """The key of the event before `start`, and the records from `start` on."""
+        """Returns the idempotency key of the event before number `start`, and the records from `start` onwards."""
         records = self.records(start - 1)
         return (self.key_before, records) if start == self.first else (records[0][0], records[1:])
 

@@ -1,4 +1,4 @@
-"""Reads a log on from a position, and marks each place where events are missing."""
+"""Reads a log from a position onwards, and marks each place where events are missing."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from .pages import LogPage, key_of_start, may_have_expired, page_name
 T = TypeVar("T")
 
 MOST_EVENTS: Final = (AT_ONCE - 2) * SPAN
-"""Of one `Cursor.fetch`."""
+"""The most events that one `Cursor.fetch` returns."""
 MOST_PAGES: Final = 100
-"""Of one request."""
+"""The most log pages that one request reads."""
 ELSEWHERE: Final = -1
 """Marks a position that is not in this log, as after a restore."""
 
@@ -55,15 +55,15 @@ class Cursor(Generic[T]):
     ) -> None:
         self.binding = binding
         self.position = after
-        """After all that was returned. None only before the first `fetch`."""
+        """The position after everything that was returned. None only before the first `fetch`."""
         self.is_at_end = False
-        """Whether there was nothing more when it last looked."""
+        """Whether the last read reached the end of the log."""
         self.version = 0
-        """Of the open page that `fetch` has read last."""
+        """The version of the open page that `fetch` read last."""
         self.last, self._first = last, first
 
     def fetch(self, limit: int = MOST_EVENTS) -> Flow[list[Event[T]]]:
-        """The next events and gaps: up to `limit`, and about `BATCH_BYTES`. Empty only at the end.
+        """Returns the next events and gaps, up to `limit` and about `BATCH_BYTES`. Empty only at the log's end.
 
         If it raises, the cursor has not moved.
         """
@@ -76,7 +76,7 @@ class Cursor(Generic[T]):
         return self._moved(walk, limit)
 
     def take(self, data: Data | None, limit: int = MOST_EVENTS) -> list[Event[T]] | None:
-        """Like `fetch` without a request, from a watcher's copy of the open page. None if `fetch` is needed.
+        """Returns the next events from `data`, a watcher's copy of the open page, or None if `fetch` is needed.
 
         A copy may be out of date, so it never proves a gap.
         """
@@ -98,12 +98,12 @@ class Cursor(Generic[T]):
 
 
 class _Walk:
-    """One pass over the pages of a log, as far as one state of its open page."""
+    """Collects events in one pass over a log's pages, up to the end of the given copy of its open page."""
 
     def __init__(self, binding: Binding, open_page: LogPage, after: Position | None, first: int = 1) -> None:
         self.events: list[Event[Any]] = []
         self.end: Position | None = None
-        """Set when the open page is read, too."""
+        """The position at the end of the log. None until the open page has been read."""
         self.index = Index(open_page)
         self._binding = binding
         self._now = binding.now()
@@ -128,7 +128,7 @@ class _Walk:
             self._next = max(self._oldest, self._expected)
 
     def run(self, count: int) -> Flow[None]:
-        """Reads until it has `count` events, or some and a request's worth of pages, or is at the end."""
+        """Reads batches of pages, aiming at `count` events, until it has any events or reaches the log's end."""
         while self.end is None and not self.events:
             filed = yield from self.index.following(self._next, count, self._since)
             if filed:
@@ -143,7 +143,7 @@ class _Walk:
                 self.finish()
 
     def finish(self) -> None:
-        """Reads the open page. `end` stays None if the walk must begin again."""
+        """Collects the events of the open page and sets `end`, which stays None if the pass must begin again."""
         page = self._open
         if self._add(page):
             self.end = Position(page.last, page.last_key, self._binding.checksum)
@@ -151,14 +151,14 @@ class _Walk:
                 self._add_gap(page.last, self.end.key)
 
     def _add(self, page: LogPage) -> bool:
-        """Takes the events of a page. False if the walk must begin again at the oldest event."""
+        """Collects the events of a log page. Returns False if the pass must begin again at the oldest event."""
         start = max(self._next, page.first)
         if start > page.last + 1:
             return True
         key, records = page.since(start)
         if start == self._expected and self._comes_from_elsewhere(start, key):
             self._expected = ELSEWHERE
-            if not self.events:  # there is no telling where the two histories part
+            if not self.events:  # it is unknown where the reader's history and the log's diverge
                 self._next = self._oldest
                 return False
         binding, since, events = self._binding, self._since, self.events

@@ -14,7 +14,7 @@ from dref_django.core.concurrency.jobs import await_job
 
 
 def close_broken() -> None:
-    """Closes this thread's connections that would fail the next event, or that a handler has left in a transaction."""
+    """Closes this thread's database connections that are unusable, or that a handler has left in a transaction."""
     for each in connections.all(initialized_only=True):
         if each.connection is None:
             continue
@@ -23,7 +23,7 @@ def close_broken() -> None:
 
 
 class Connections:
-    """Those of one worker's thread, and of the thread on which its async handler queries."""
+    """Manages the database connections of a worker's thread, and of the thread on which its async handler queries."""
 
     def __init__(self) -> None:
         self._loop = asyncio.Runner()  # one for all events, since clients that handlers keep are bound to it
@@ -31,14 +31,14 @@ class Connections:
         self._context: Context | None = None  # in which `_thread` is entered
 
     def run(self, job: Awaitable[Any]) -> object:
-        """Awaits an async handler. Until `release()`, all of them query on one thread."""
+        """Runs an async handler to its end. Until `release()`, all such handlers run their queries on one thread."""
         if self._context is None:
             self._context = copy_context()
             self._loop.run(self._thread.__aenter__(), context=self._context)  # type: ignore[no-untyped-call]
         return self._loop.run(await_job(job, close_broken), context=self._context.copy())
 
     def release(self) -> None:
-        """Treats them as Django does at the end of a request."""
+        """Closes old database connections as Django does after a request, and ends the thread for async queries."""
         close_old_connections()
         context, self._context = self._context, None
         if context is not None:

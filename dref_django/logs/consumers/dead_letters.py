@@ -1,7 +1,7 @@
-"""The dead letters of a consumer: a second log, which keeps the events that were set aside.
+"""Stores a consumer's dead-lettered events in a second log, the dead-letter log.
 
-An event is appended there first. It counts as set aside only when one write of the checkpoint moves past it and lists
-its entry. So whichever step fails, or loses a race, the event is neither lost nor handled twice.
+An event is appended there first. It counts as dead-lettered only when one write of the checkpoint moves past it and
+lists its entry. So whichever step fails, or loses a race, the event is neither lost nor handled twice.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ from .checkpoints import Checkpoint, Failure, Stored
 from .declared import label_of
 
 KEEP: Final = 1000
-"""Entries of the second log. No event is set aside if that would remove one that still waits."""
+"""The size of a dead-letter log, in events. No event is added if that would remove one that is still unresolved."""
 
 
 class Full(ValueError):
-    """The second log has no room."""
+    """Raised if dead-lettering another event would remove one that is still unresolved."""
 
 
 @dataclass(frozen=True)
 class StoredDeadLetter:
-    """The stored form. The event stays encoded, since that may be what fails."""
+    """A dead-lettered event as it is stored. The value stays encoded, since decoding may be what fails."""
 
     failure: Failure
     time: int
@@ -41,7 +41,7 @@ class StoredDeadLetter:
 
 @dataclass(frozen=True)
 class DeadLetter:
-    """An event that was set aside. `event` has its position in the first log, `place` is that in the second."""
+    """A dead-lettered event. `event.position` is in the original log, and `place` is in the dead-letter log."""
 
     event: Event[Any]
     failure: Failure
@@ -55,7 +55,7 @@ def dead_letter_log_name(log: Log[Any], consumer: str) -> str:
 
 
 def put(stored: Stored, before: Checkpoint, event: Event[Any], failure: Failure) -> bool:
-    """Sets the event aside that follows `before`. False if the consumer has moved meanwhile.
+    """Dead-letters `event`, which follows the checkpoint `before`. Returns False if the consumer has moved since.
 
     Raises `Full`, and `ValueTooLarge` for an event that leaves no room for its error within MAX_VALUE_SIZE.
     """
@@ -77,7 +77,7 @@ def put(stored: Stored, before: Checkpoint, event: Event[Any], failure: Failure)
 
 
 def read(log: Log[Any], checkpoint: Checkpoint, places: Sequence[Position]) -> list[DeadLetter]:
-    """Without those that are gone, because somebody has cleared the second log."""
+    """Returns the dead-lettered events at `places`, except those that the dead-letter log no longer has."""
     if not places:
         return []
     second, first, wanted = _second(log, checkpoint), min(places).number, set(places)

@@ -75,7 +75,7 @@ class Consumer:
         return tuple(dict.fromkeys((self.name, *self.formerly)))
 
     def pause_after(self, tries: int) -> float:
-        """Seconds until the next try of an event."""
+        """Returns the seconds to wait before retrying an event that has failed `tries` times."""
         return min(self.backoff * 2.0 ** min(tries - 1, 32), max(self.backoff, LONGEST_PAUSE))
 
 
@@ -83,7 +83,7 @@ DECLARED: Final[list[Consumer]] = []
 
 
 def label_of(log: Log[Any], name: str) -> str:
-    """What messages and commands call a consumer. Its own name has no colon."""
+    """Returns "log:consumer", the consumer's label in messages and commands. A consumer's name has no colon."""
     return f"{log.name}:{name}"
 
 
@@ -92,12 +92,12 @@ def election_of(log: Log[Any], name: str) -> Election:
 
 
 def consumers(using: str | None = None) -> list[Consumer]:
-    """The consumers that this process has declared, sorted by log and name."""
+    """Returns the consumers that this process has declared, sorted by log and name."""
     return sorted((each for each in DECLARED if using in (None, each.log.using)), key=lambda each: each.label)
 
 
 def consumers_of(log: Log[Any]) -> dict[str, Consumer]:
-    """By name."""
+    """Returns the consumers that this process has declared for `log`, by name."""
     return {each.name: each for each in consumers(log.using) if each.log.name == log.name}
 
 

@@ -141,7 +141,7 @@ def forget(log: Log[Any], name: str, *, actor: str = "") -> bool:
     own = _readable(stored)
     others = (_readable(Stored(log, [other])) for other in stored_names(log) if other != name)
     if own is not None and any(each is not None and each.aside_log == own.aside_log for each in others):
-        own = None  # it was renamed, and its second log is still in use
+        own = None  # it was renamed, and its dead-letter log is still in use
     if own is not None and own.aside:
         raise ValueError(
             f"the consumer {stored.label!r} has dead-lettered {counted(len(own.aside))}; discard them first"
@@ -183,7 +183,7 @@ def _position_of(log: Log[Any], to: Position | str) -> Position:
 
 
 def _places(stored: Stored, positions: Iterable[Position | str] | None) -> set[Position]:
-    """Where these events are in the second log."""
+    """Returns the positions in the dead-letter log of the unresolved events at `positions`, or of all for None."""
     if (checkpoint := stored.read()) is None:
         return set()
     if positions is None:

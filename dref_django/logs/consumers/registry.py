@@ -1,4 +1,4 @@
-"""Lists the logs that have consumers, so that health finds those of a renamed log without a look at every log."""
+"""Lists the logs that have consumers, so that the health check finds a renamed log's without reading every log."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ PREFIX: Final = grouped("", LOGS + "s.consumed")
 
 
 def add(log: Log[Any]) -> None:
-    """Each term of a consumer calls it. On a Redis Cluster the register has another node, which must not stop them."""
+    """Records that `log` has a consumer, whenever a process claims that consumer's checkpoint.
+
+    Outages are ignored: on a Redis Cluster the list may be on another node, which must not stop the consumer.
+    """
     with suppress(Unavailable, OutcomeUnknown):
         log._bind().backend.execute([Write(PREFIX + log.name, 1, ABSENT, None, new_idempotency_key())])
 

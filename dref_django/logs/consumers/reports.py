@@ -24,7 +24,7 @@ def report(
     error: BaseException | None = None,
     **fields: Any,
 ) -> None:
-    """`fields` are for a log collector."""
+    """Logs a message about the consumer `label`. `fields` become attributes of the record, for log collectors."""
     at = {} if position is None else {"dref_position": str(position)}
     extra = {"dref_event": f"consumer_{event}", "dref_name": label, **at, **fields}
     logger.log(level, "dref: consumer %r %s", label, text, exc_info=error, extra=extra)

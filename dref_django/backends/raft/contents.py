@@ -1,8 +1,8 @@
-"""Reads all entries at one moment, while the cluster goes on writing.
+"""Reads a consistent snapshot of all entries, while the cluster goes on writing.
 
 1. Subscribe to all changes. A node delivers them in the order of its log, and says so if it has left any out.
-2. Scan the entries into a temporary file. Each page is of another moment.
-3. Write a marker, and wait for its notification. The marker's place in the log is the moment.
+2. Scan the entries into a temporary file. Each page of the scan is read at a different time.
+3. Write a marker, and wait for its notification. The marker's place in the log is the moment of the snapshot.
 4. Bring each scanned row up to that moment with the changes that came before the marker.
 
 This needs only what the nodes of every release know, and no node keeps a second copy of its store. The reader keeps the
@@ -42,7 +42,7 @@ TRIES: Final = 5
 
 
 class Changes:
-    """Collects the changes up to the marker. The callbacks run on the raft loop."""
+    """Collects the changes that happen during a scan, up to the marker write. The callbacks run on the raft loop."""
 
     def __init__(self) -> None:
         self.marker = grouped(secrets.token_hex(8), MARKERS)
@@ -71,7 +71,7 @@ class Changes:
                 self.by_name[event.name] = [event]
 
     def applied_to(self, scanned: Iterable[Row], scanned_at: int) -> Iterator[Row]:
-        """The rows at the marker's moment."""
+        """Yields the scanned rows with the collected changes applied, so all are as they were at the marker write."""
         changed = (Row(name, ABSENT, 0, None, None) for name in sorted(self.by_name))
         for name, rows in groupby(heapq.merge(scanned, changed, key=attrgetter("name")), attrgetter("name")):
             _, version, _, left, data = next(rows)  # the scanned one, if there is one
@@ -109,7 +109,7 @@ def read_contents(backend: RaftBackend) -> Iterator[Contents]:
 
 
 def _scan(backend: RaftBackend, now: int, file: IO[bytes]) -> Changes:
-    """Steps 1 to 3."""
+    """Scans all entries into `file`, and returns the changes made meanwhile (steps 1 to 3 of the module docstring)."""
     changes, attachment, timeout = Changes(), backend.attach(), backend.params.timeout
     # Not a feed: after an overrun it may deliver later changes before it reports that it has dropped some.
     subscriber = Subscriber(backend.params.key_prefix, changes.marker, changes.up, changes.down, changes.receive)

@@ -31,7 +31,7 @@ class Subscriber:
 
     space: str
     owner: str
-    """`Wake` events for this owner's waiters are delivered without a subscription."""
+    """The process's id as a lease owner. `Wake` events for its waiters are delivered without a subscription."""
     up: Callable[[str], None]
     down: Callable[[str], None]
     events: Callable[[Sequence[Event]], None]
@@ -53,7 +53,7 @@ class Subscriber:
 
 
 class Notifier:
-    """The subscribers of a node."""
+    """Passes a node's changes and its up or down state on to its subscribers."""
 
     def __init__(self) -> None:
         self.epoch = ""
@@ -76,7 +76,7 @@ class Notifier:
                 subscriber.events(wanted)
 
     def up(self, epoch: str) -> None:
-        """Notifies the subscribers even if it is up already; the call then means that changes were missed."""
+        """Tells all subscribers that notifications are flowing. If they already were, it means some were missed."""
         self.epoch, self.is_up = epoch, True
         for subscriber in self._subscribers:
             subscriber.up(epoch)
@@ -89,7 +89,7 @@ class Notifier:
 
 
 class RaftFeed:
-    """See `base.Feed`. Runs on the background loop; its subscriber lives on the raft loop."""
+    """The Raft backend's listener (see `base.Feed`). Runs on the background loop, its subscriber on the raft loop."""
 
     def __init__(self, attach: Callable[[], Attachment], space: str, owner: str, sink: Sink) -> None:
         self._attach = attach
@@ -103,7 +103,7 @@ class RaftFeed:
 
     @cached_property
     def _attachment(self) -> Attachment:
-        """Cached, so that the feed keeps its attachment even after the backend is closed."""
+        """The process's `Attachment`. Cached, so that the feed keeps it even after the backend is closed."""
         return self._attach()
 
     async def run(self) -> None:

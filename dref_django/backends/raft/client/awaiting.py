@@ -15,7 +15,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 RESOLUTION: Final = 0.01
-"""Seconds between two searches for overdue calls, at least."""
+"""Minimum seconds between two searches for overdue calls."""
 
 
 class Awaited:
@@ -31,7 +31,7 @@ class Awaited:
         self._waiters = waiters
         self._is_set = False
         self.future: asyncio.Future[bytes | BaseException] = loop.create_future()
-        """An error is a result, too: asyncio would log an exception that a cancelled task has not retrieved."""
+        """Receives the reply or the error as its result: asyncio would log an exception that no task has retrieved."""
 
     def done(self) -> bool:
         return self._is_set
@@ -45,7 +45,7 @@ class Awaited:
         self._waiters.post(self, exception)
 
     async def result(self, timeout: float) -> bytes:
-        """Raises the call's error, or `TimeoutError` after `timeout` seconds."""
+        """Waits for the call's encoded replies. Raises its error, or `TimeoutError` after `timeout` seconds."""
         try:
             self._waiters.add(self, timeout)
             outcome = await self.future
@@ -95,7 +95,7 @@ class _Waiters:
 
     def _expire(self) -> None:
         self._timer, self._due = None, math.inf
-        self._deliver()  # after a blocked loop, an answer that has come counts
+        self._deliver()  # if the loop was blocked, answers that arrived meanwhile must not time out
         now, following = self._loop.time(), math.inf
         for awaited, deadline in self.deadlines.copy().items():
             if deadline > now:
@@ -107,4 +107,4 @@ class _Waiters:
 
 
 _by_loop: Final[WeakValueDictionary[int, _Waiters]] = WeakValueDictionary()
-"""By the id of the loop, so that nothing here keeps a loop alive. Its calls and its timer keep an entry alive."""
+"""The `_Waiters` by id of their loop, so that no loop is kept alive. An entry lives as long as its calls or timer."""

@@ -13,7 +13,8 @@ logger = logging.getLogger("dref_django")
 
 
 def join(alias: str) -> None:
-    """Does not block. Logs errors, so that a server starts as it would without this."""
+    """Starts the Raft node of `alias` in the background, if it has other hosts to vote with. Errors are only logged, so
+    that the server still starts."""
     if conf.is_test_run():
         return
     try:

@@ -24,7 +24,7 @@ async def find_places(options: RaftOptions) -> frozenset[str]:
 
 
 async def look_up_places(options: RaftOptions) -> tuple[frozenset[str], dict[str, OSError]]:
-    """As `find_places`, and the error of each service that could not be looked up."""
+    """Returns the addresses as `find_places` does, and the error of each service that could not be looked up."""
     found, errors = set(options.nodes), dict[str, OSError]()
     for service in options.services:
         host, port = split_address(service)
@@ -37,7 +37,7 @@ async def look_up_places(options: RaftOptions) -> tuple[frozenset[str], dict[str
 
 
 def own_address(options: RaftOptions, port: int, places: Iterable[str] = ()) -> str:
-    """Where others reach this node, "host:port": ADVERTISE, or BIND, or the source address of its route to `places`.
+    """Returns the "host:port" at which others reach this node: ADVERTISE, BIND, or its own address towards `places`.
 
     `port` is the listening port. Only IP addresses in `places` are used; host names are skipped.
     """

@@ -21,7 +21,7 @@ from dref_django.backends.raft.core.messages import Members, node_ids
 
 NOBODY: frozenset[str] = frozenset()
 MAX_NAMED = 5
-"""Addresses that a reason for waiting names."""
+"""Maximum addresses that are listed in a reason for waiting."""
 
 
 class News(NamedTuple):
@@ -78,9 +78,10 @@ def decide(
     others: Mapping[str, News],
     unanswered: Mapping[str, str] | None = None,
 ) -> FoundingDecision:
-    """`others`: the latest news of each reachable node. `promised`: this node's promise; empty if it has made none.
+    """Returns the next step for a node with an empty disk: wait, promise, found the cluster, or join one.
 
-    `unanswered`: the addresses from which there is no news, each with the reason.
+    `others` has the latest announcement of each reachable node. `promised` is this node's promised set of founders, if
+    any. `unanswered` has the addresses that have sent no announcement, each with the reason.
     """
     if any(news.has_state for news in others.values()):
         return FoundingDecision(FoundingStep.JOIN)

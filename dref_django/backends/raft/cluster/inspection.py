@@ -1,4 +1,4 @@
-"""Asks each node about itself, and reads the folder of one that does not run. Needs no leader, and creates no data."""
+"""Gets each node's status by asking it, or from its folder if it is stopped. Needs no leader, and creates no data."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from dref_django.backends.raft.client.attachment import Attachment
 
 NodeStatus: TypeAlias = dict[str, Any]
-"""As `Node.status` makes it. Nodes of earlier releases lack some keys."""
+"""The dict that `Node.status` returns. Nodes of earlier releases lack some keys."""
 
 STOPPED: Final = "stopped"
 """The role in a status that was read from a node's folder."""
@@ -55,7 +55,7 @@ def no_node(options: RaftOptions) -> str:
 
 @contextmanager
 def visiting(backend: RaftBackend) -> Iterator[RaftBackend]:
-    """The backend for a tool: `backend`, or a client of the other hosts if this one has no node yet.
+    """Yields a backend that creates no node: `backend`, or a client of the other hosts if this host has no node yet.
 
     Raises `Unavailable` if there are no other hosts either.
     """
@@ -70,7 +70,7 @@ def visiting(backend: RaftBackend) -> Iterator[RaftBackend]:
 
 
 def all_statuses(backend: RaftBackend, timeout: float) -> dict[str, NodeStatus]:
-    """By node id: of this host's node, the nodes in the settings, and the nodes that any of them knows."""
+    """Returns, by node id, the status of this host's node, the nodes in the settings, and any node that those know."""
     found = {} if backend.options.role is ConfiguredRole.CLIENT else _local(backend, timeout)
     if not backend.options.is_alone:
         found |= statuses_at(backend, (), timeout, with_settings=True)
@@ -86,7 +86,7 @@ def known_addresses(statuses: dict[str, NodeStatus]) -> dict[str, str]:
 def statuses_at(
     backend: RaftBackend, addresses: Collection[str], timeout: float, *, with_settings: bool = False
 ) -> dict[str, NodeStatus]:
-    """By node id. Omits nodes that do not answer within `timeout` seconds."""
+    """Returns the status of the nodes at `addresses`, by node id. Omits those that take more than `timeout` seconds."""
     if not addresses and not with_settings:
         return {}
 
@@ -125,7 +125,7 @@ async def _ask_node(options: RaftOptions, address: str, timeout: float) -> NodeS
 
 
 def status_through(attachment: Attachment, timeout: float, *, of_leader: bool = False) -> NodeStatus | None:
-    """Asks the node that serves this process, once. None if there is no answer within `timeout` seconds."""
+    """Returns the status of this process's node, or the leader's. Asks once; None without an answer in `timeout`."""
     try:
         answer, body = attachment.caller.put(Question(Ask.STATUS, ("leader",) if of_leader else ())).result(timeout)
     except (TimeoutError, RuntimeError):  # RuntimeError: the attachment has just stopped
@@ -135,7 +135,10 @@ def status_through(attachment: Attachment, timeout: float, *, of_leader: bool = 
 
 
 def _local(backend: RaftBackend, timeout: float) -> dict[str, NodeStatus]:
-    """Tries again while a process has the folder and does not answer: its node is starting, or fails to."""
+    """Returns the status of this host's node, by its id, from the running node or else from its folder.
+
+    Retries while a process has locked the folder and does not answer: its node is starting, or failing to start.
+    """
     deadline = time.monotonic() + timeout
     while time.monotonic() < deadline:
         if status := status_through(backend.attach(), timeout) or _read_folder(backend.options):
@@ -145,7 +148,8 @@ def _local(backend: RaftBackend, timeout: float) -> dict[str, NodeStatus]:
 
 
 def _read_folder(options: RaftOptions) -> NodeStatus | None:
-    """None if the folder is in use or cannot be read. The attachment's `trouble` then says why."""
+    """Returns a stopped node's status from its data folder, or None if that is missing, in use or unreadable. The
+    attachment's `trouble` then says why."""
     try:
         if lacks_node(options) or (lock := HostLock.take(options.data_dir)) is None:
             return None

@@ -21,17 +21,17 @@ from dref_django.backends.raft.core.messages import AddLearner, Change, Demote, 
 from dref_django.backends.raft.core.ready import RaftStatus, Role
 
 FLOOR: Final = 3
-"""No fewer voters are left: a learner is promoted before the third loses its vote. Two voters would be stuck for good
-if one of them were lost, even when the third was only restarting."""
+"""The minimum number of voters: a learner is promoted before the third voter is demoted. Two voters would be stuck for
+good if one of them were lost, even when the third was only restarting."""
 MAX_AWAY: Final = 10
-"""Maximum learners that are away. Each new leader counts their silence anew, so frequent deploys would pile them up."""
+"""Maximum disconnected learners. Each new leader counts their silence anew, so frequent deploys would pile them up."""
 
 
 class MembershipRules(NamedTuple):
     voters: int
-    """How many should vote."""
+    """How many members should be voters."""
     away_ticks: int
-    """A member is away if it is disconnected, or has not replied for this long."""
+    """A member counts as down if it is disconnected, or has not replied for this many ticks."""
     lost_ticks: int
     """A learner that is disconnected, and has not replied for this long, is removed."""
 
@@ -41,17 +41,18 @@ class MembershipRules(NamedTuple):
 
 
 def is_extra(*, is_host: bool, listed: int, needed: int) -> bool:
-    """Whether a program that is no management command counts as a one-off command.
+    """Whether a process that is not a management command is treated as a one-off script, which normally gets no vote.
 
     A script looks like a task queue's worker, which must keep its vote. So the settings decide: if they list all hosts
-    that the site needs, any other node is extra. `is_host`: this node is listed, or is known to last. `listed`: the
-    addresses that the settings lead to. `needed`: the founders that they ask for, or the voters that run, if more.
+    that the site needs, any other node is extra. `is_host`: this node is listed, or is known to be long-running.
+    `listed`: the addresses that the settings lead to. `needed`: the founders that they ask for, or the voters that run,
+    if more.
     """
     return not is_host and listed >= needed
 
 
 class Situation:
-    """What a leader knows of the nodes, and what follows from it.
+    """The leader's current view of the nodes, from which it derives the next membership change.
 
     `reachable`: the connected nodes. `preferred`: nodes whose ROLE is "voter". `leaving`: nodes that are about to stop.
     `one_off`: nodes that run in a one-off command. The last three may include the leader.
@@ -76,7 +77,8 @@ class Situation:
         self._ready = {node for node, peer in status.peers.items() if peer.caught_up} & self._learners & self._staying
 
     def next_change(self) -> Change | None:
-        """Votes are taken away before others are given: with a dead voter, one more voter only raises the majority."""
+        """Returns the next membership change to propose, or None. Demotions come before promotions: with a dead voter,
+        one more voter only raises the majority that is needed."""
         status = self._status
         if status.role is not Role.LEADER or status.pending_change or status.transferring_to is not None:
             return None
@@ -89,9 +91,9 @@ class Situation:
         return self._status.pending_change or (node in self._voters and can_be_spared)
 
     def settled(self) -> frozenset[str]:
-        """The members that have their place: the voters, and the learners that have caught up and get no vote.
+        """Returns the members whose role is final: the voters, and the caught-up learners that will not be promoted.
 
-        Nobody has while votes are about to change, since a deploy must not stop another voter then.
+        The set is empty while the voters are about to change, since a deploy must not stop another voter then.
         """
         peers = [peer for node, peer in self._status.peers.items() if node in self._voters & self._present]
         may_be_away = any(not peer.match or peer.silent_ticks > self._rules.away_ticks // 4 for peer in peers)
@@ -110,7 +112,7 @@ class Situation:
         return self._demote_one_of(spare)
 
     def _hand_over(self) -> Change | None:
-        """Goes below the floor, if a one-off command would otherwise take the majority with it."""
+        """Returns a demotion, even below `FLOOR`, if a stopping one-off command would otherwise end the majority."""
         living, ending = self._voters & self._staying, self._voters & self._leaving & self._one_off
         if ending and living - self._one_off and len(living) < quorum(self._voters):
             return self._demote_one_of([*sorted(self._voters - self._present), *self._leader_last(ending)])
@@ -120,7 +122,7 @@ class Situation:
         return next((Demote(node) for node in nodes if self._has_majority(self._voters - {node})), None)
 
     def _displaced(self) -> list[str]:
-        """The voters that may make room, after a preferred node was promoted beyond the number that should vote."""
+        """Returns the voters that may be demoted because promoting a preferred node has left too many voters."""
         living = self._voters & self._staying
         if len(living) > self._rules.voters and living & self._preferred:
             return self._leader_last(living - self._preferred)
@@ -141,7 +143,8 @@ class Situation:
         return Promote(node) if (free > 0 or displaces) and self._has_majority(self._voters | {node}) else None
 
     def _eligible(self, candidates: set[str]) -> set[str]:
-        """Those that may get a vote. A single voter stays alone until there can be three: two need each other."""
+        """Returns the `candidates` that may become voters. A sole voter normally stays alone until there can be three,
+        because two voters tolerate no failure."""
         living, lasting = self._voters & self._staying, candidates - self._one_off
         if len(self._voters) == 1:
             is_ending = self._voters <= self._leaving & self._one_off

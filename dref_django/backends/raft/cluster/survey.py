@@ -37,7 +37,10 @@ NO_ADDRESS: Final = (socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI
 
 
 class Survey:
-    """Runs on the network's loop. `answered(address, peer)` is called for each answer that `identity` has noted."""
+    """Keeps probing the configured addresses, to learn which node runs at each. Runs on the network's loop.
+
+    `answered(address, peer)` is called for each answer, after `identity` has recorded it.
+    """
 
     def __init__(
         self,
@@ -64,7 +67,8 @@ class Survey:
         self._errors: dict[str, Exception] = {}  # of the last probe, by listed address
 
     def unanswered(self, heard: Collection[str]) -> dict[str, str]:
-        """The addresses that may have a cluster, each with the reason. `heard`: the nodes that have sent their news."""
+        """Returns the addresses that block founding, because a cluster may exist there, each with the reason. `heard`
+        are the nodes that have sent their announcement."""
         found = self._identity.found
         is_site = self._options.is_lasting() and not self._options.is_one_off
         may_be_empty = bool(self._listed) or is_site  # else the site is stopped, and has the values
@@ -77,11 +81,11 @@ class Survey:
         return reasons | {at: "its node is not connected yet" for at, peer in found.items() if peer.node not in heard}
 
     def spare(self) -> list[str]:
-        """The addresses that are written in the settings, and have no node."""
+        """Returns the addresses that are written in the settings, and at which no node answers."""
         return sorted(self._silent().intersection(self._options.nodes + self._options.services))
 
     def is_listed(self) -> bool:
-        """Whether the settings lead to this node."""
+        """Whether this node is at one of the addresses that NODES or SERVICES resolve to."""
         return not self._listed.isdisjoint(self.own_places | self._found_self())
 
     def _silent(self) -> frozenset[str]:
@@ -91,7 +95,8 @@ class Survey:
         return {at for at, peer in self._identity.found.items() if self._identity.kinship(peer) is Kinship.SELF}
 
     def _is_vacant(self, address: str) -> bool:
-        """Whether the settings explain why no node answers there.
+        """Whether the settings explain why no node answers at `address`: it is a spare host, or of the other IP
+        version.
 
         A stopped host refuses connections as a spare one does. If it returns, `identity.py` decides who serves.
         """
@@ -102,7 +107,7 @@ class Survey:
         return options.bind != "::" and address.startswith("[") != (":" in options.bind)
 
     def include(self, address: str) -> None:
-        """Probes this address too, for as long as it answers."""
+        """Adds `address` to the probed addresses, for as long as a node answers there."""
         self._told.add(address)
 
     async def run(self) -> None:
@@ -131,7 +136,7 @@ class Survey:
             await asyncio.sleep(backoff.next())
 
     async def _probe_all(self, addresses: Collection[str], places: set[str]) -> None:
-        """`places`: all addresses that this round knows of. Probes the new ones that nodes tell, too."""
+        """Probes `addresses`, and new ones named in the answers. `places` has all addresses known in this round."""
         await asyncio.gather(*(self._probe(address, places) for address in addresses))
 
     async def _probe(self, address: str, places: set[str]) -> None:
@@ -168,7 +173,7 @@ def _is_unknown(error: Exception | None) -> bool:
 
 
 async def answer_probe(channel: Channel, addresses: Mapping[str, str]) -> None:
-    """`addresses`: where nodes are, by their ids. Returns when the other end has closed the connection."""
+    """Answers a probe with the nodes' `addresses`, by node id, and waits until the other end closes the connection."""
     channel.deliver_to(lambda frame: None)
     if Peer.of(channel.peer).life:
         channel.send(msgpack.packb(addresses))

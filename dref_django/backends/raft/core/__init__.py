@@ -1,4 +1,4 @@
-"""Consensus: what a Raft node decides, and nothing else. No I/O, no clock, no randomness of its own.
+"""The Raft consensus algorithm as pure logic. It does no I/O, reads no clock, and is given its randomness.
 
 A cluster of Django processes has to agree on one sequence of commands, although any of its hosts may stop, come back,
 or be cut off at any moment. Raft does that with a leader: it numbers the commands, sends them to the others, and a

@@ -1,4 +1,4 @@
-"""A node that asks for votes: first whether it would be elected (pre-vote, section 9.6), then for real."""
+"""The candidate role: asks first whether the node would be elected (pre-vote, section 9.6), then for real votes."""
 
 from __future__ import annotations
 
@@ -70,6 +70,6 @@ class CandidateRole:
             replica.follow(replica.term, None)
 
     def _on_leader(self, message: AppendEntries | Heartbeat | SnapshotChunk) -> None:
-        """Someone else was elected in this term (or, for a pre-candidate, still leads it)."""
+        """Becomes a follower of the sender, who was elected in this term (or, for a pre-candidate, still leads it)."""
         self._replica.follow(message.term, message.sender)
         self._replica.role.handlers[type(message)](message)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 
 class RaftError(Exception):
-    """The core refuses, and the message says why. Nothing has changed."""
+    """The consensus core has rejected a request, and the message says why. Nothing has changed."""
 
 
 class NotLeader(RaftError):
-    """Requires a leader that is not transferring leadership. `leader` is the node to ask, or None if unknown."""
+    """This node is not the leader, or is transferring leadership. `leader` is the node to ask, or None if unknown."""
 
     def __init__(self, leader: str | None) -> None:
         super().__init__(f"not the leader; the leader is {leader}" if leader else "not the leader; no leader is known")

@@ -1,4 +1,4 @@
-"""A node that takes the log from a leader; also a learner, and a node that belongs to no cluster yet."""
+"""The follower role: receives the log from a leader. Learners and nodes without a cluster have this role too."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ class FollowerRole:
                 return
 
     def _acknowledge(self, message: AppendEntries | SnapshotChunk, index: int) -> None:
-        """Uses the outbox, so the reply is sent only after all changes so far are on disk."""
+        """Queues a reply that confirms the log up to `index`. It is sent only after all changes so far are on disk."""
         replica = self._replica
         replica.outbox.append(AppendEntriesReply(replica.node_id, message.sender, replica.term, True, index, 0, 0))
 

@@ -35,7 +35,7 @@ class LeaderRole:
     def __init__(self, replica: Replica) -> None:
         self.leader: str | None = replica.node_id
         self.dirty = True
-        """`flush` may have something to send."""
+        """Whether `flush` may have something to send."""
         self.now = 0
         self.progress: dict[str, Progress] = {}
         self.transfer_to: str | None = None
@@ -62,7 +62,7 @@ class LeaderRole:
         self._append([(EntryKind.NOOP, b"")])
 
     def _append(self, items: Sequence[tuple[EntryKind, bytes]]) -> int:
-        """Returns the index of the first new entry."""
+        """Appends entries of this term to the log, and returns the index of the first."""
         replica = self._replica
         first = replica.log.last_index + 1
         replica.append([LogEntry(index, replica.term, kind, data) for index, (kind, data) in enumerate(items, first)])
@@ -104,7 +104,8 @@ class LeaderRole:
         return index
 
     def read(self, context: object, witness: str) -> None:
-        """`witness`: a node that was still in this term after the read was requested; "" if there is none."""
+        """Starts to confirm a linearizable read. `witness` is a node that was still in this term after the read was
+        requested, or "" if there is none."""
         if witness and self._is_quorum_with(witness) and self._knows_commit():
             self._replica.reads.append((self._replica.log.commit, context))
         else:
@@ -151,7 +152,7 @@ class LeaderRole:
         self._hand_over()
 
     def _has_quorum(self, voters: frozenset[str]) -> bool:
-        """Check-quorum: a leader that is cut off must step down, so that its clients try another node."""
+        """Whether a majority of `voters` is alive. A leader without one steps down, so that clients move on."""
         return sum(map(self._is_alive, voters)) >= quorum(voters)
 
     def _is_alive(self, node: str) -> bool:
@@ -161,7 +162,7 @@ class LeaderRole:
         return progress is not None and self.now - progress.replied_at < self._replica.config.election_ticks
 
     def _has_caught_up(self, progress: Progress) -> bool:
-        """Compares with the commit index of the last heartbeat: under load a peer never reaches the last entry."""
+        """Whether a peer has all that was committed at the last heartbeat. Under load it never has the last entry."""
         return progress.state is ReplicationState.REPLICATE and progress.match >= self._commit_at_heartbeat
 
     def has_active_leader(self) -> bool:
@@ -208,7 +209,7 @@ class LeaderRole:
     # Commit
 
     def on_persisted(self) -> None:
-        """Called when more of this node's own log is on disk."""
+        """Advances the commit index if possible, after more of this node's own log has reached the disk."""
         if self._replica.log.persisted > self._replica.log.commit:
             self._count_commit()
 
@@ -223,7 +224,8 @@ class LeaderRole:
                 self._resign()
 
     def _may_commit(self, index: int) -> bool:
-        """An earlier term's entry may be on a quorum's disks and still be replaced (figure 8 of the Raft paper)."""
+        """Whether the entry at `index` is of this term, and so may be committed once a quorum has it. An earlier term's
+        entry may be on a quorum's disks and still be replaced (figure 8 of the Raft paper)."""
         return self._replica.log.term_at(index) == self._replica.term
 
     def _match(self, voter: str) -> int:
@@ -244,8 +246,11 @@ class LeaderRole:
     # Reads
 
     def _is_quorum_with(self, peer: str) -> bool:
-        """A read that `peer` relays in this term proves as much as a heartbeat reply: when the read was requested, the
-        peer had not voted in a later term. With three voters, leader and peer are a quorum, so no round is needed."""
+        """Whether this node and `peer` are a quorum (as with three voters), so that a read needs no heartbeat round.
+
+        A read that `peer` relays in this term proves as much as a heartbeat reply: when the read was requested, the
+        peer had not voted in a later term.
+        """
         voters = self._replica.members.voters
         return len({self._replica.node_id, peer} & voters) >= quorum(voters)
 

@@ -11,7 +11,7 @@ ENTRY_OVERHEAD = 16
 
 
 class RaftLog:
-    """Entries `base + 1 ... last_index`. At most one batch at a time is on its way to the disk.
+    """The Raft log in memory: entries `base + 1 ... last_index`. Only one batch at a time is being written to disk.
 
     Invariants: base <= applied <= commit <= last_index (during the restoration of a snapshot applied lags behind
     base); persisted <= offered <= last_index; what is committed is never truncated.
@@ -47,7 +47,7 @@ class RaftLog:
         return self.entries[-1].term if self.entries else self.base_term
 
     def term_at(self, index: int) -> int | None:
-        """None if the index is not in the log. The term of the last compacted entry is still known."""
+        """Returns the term of the entry at `index`, or None if that is neither in the log nor the last compacted."""
         at = index - self.base
         if at > 0:
             return self.entries[at - 1].term if at <= len(self.entries) else None
@@ -67,7 +67,7 @@ class RaftLog:
             self.persisted = min(self.persisted, index - 1)
 
     def slice(self, first: int, max_bytes: int) -> tuple[LogEntry, ...]:
-        """Entries from `first` on, up to `max_bytes` in total. The first entry is included even if it is larger."""
+        """Returns the entries from `first` on, up to `max_bytes` in total, but the first one even if it is larger."""
         entries = self.entries
         start = end = first - self.base - 1
         size = 0
@@ -79,12 +79,15 @@ class RaftLog:
         return tuple(entries[start:end])
 
     def between(self, after: int, until: int) -> tuple[LogEntry, ...]:
-        """Entries after `after` up to and including `until`."""
+        """Returns the entries after index `after`, up to and including `until`."""
         return tuple(self.entries[after - self.base : until - self.base])
 
     def last_agreement(self, index: int, term: int) -> tuple[int, int]:
-        """The last (index, term) up to `index` whose term is at most `term`. After it, a log with `term` at `index`
-        must differ from this log. If there is none, returns the base, or (index, 0) for an index before the base."""
+        """Returns the last (index, term) at which this log could match another log that has `term` at `index`.
+
+        That is the last entry up to `index` whose term is at most `term`. If there is none, returns the base, or
+        (index, 0) for an index before the base.
+        """
         index = min(index, self.last_index)
         while index > self.base and self.entries[index - self.base - 1].term > term:
             index -= 1
@@ -96,7 +99,7 @@ class RaftLog:
         return last_term > own or (last_term == own and last_index >= self.last_index)
 
     def compact(self, index: int) -> None:
-        """Forget entries up to `index`, which are applied."""
+        """Drops the entries up to `index`, which must have been applied."""
         if index > self.base:
             self.base_term = self.term_at(index) or 0
             del self.entries[: index - self.base]

@@ -14,17 +14,17 @@ from .messages import AddLearner, Change, Demote, EntryKind, LogEntry, Members, 
 
 
 def quorum(voters: frozenset[str]) -> int:
-    """How many of these voters make a majority."""
+    """Returns how many of these voters make a majority."""
     return len(voters) // 2 + 1
 
 
 def reached_by_quorum(values: Iterable[int], voters: frozenset[str]) -> int:
-    """The largest number that a majority of the voters has reached; one value per voter."""
+    """Returns the largest number that a majority of the voters has reached. `values` has one number per voter."""
     return sorted(values, reverse=True)[quorum(voters) - 1]
 
 
 def changed(members: Members, change: Change) -> Members:
-    """The members after a change. At most one voter differs, so that any two quorums, old and new, overlap."""
+    """Returns the members after a change. At most one voter differs, so that any two quorums, old and new, overlap."""
     voters, learners, node = members.voters, members.learners, change.node
     match change:
         case AddLearner():

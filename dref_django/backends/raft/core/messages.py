@@ -35,8 +35,8 @@ class LogEntry:
 
 @dataclass(frozen=True, slots=True)
 class HardState:
-    """What a node must never forget. `term` and `vote` are durable before any message that depends on them; `commit`
-    is a hint that saves work after a restart, and may lag."""
+    """The state that a node keeps on disk besides its log. `term` and `vote` are durable before any message that
+    depends on them; `commit` is a hint that saves work after a restart, and may lag."""
 
     term: int = 0
     vote: str = ""
@@ -46,7 +46,7 @@ class HardState:
 
 @dataclass(frozen=True, slots=True)
 class Members:
-    """Who belongs to the cluster: voters elect and count for commits, learners only receive the log."""
+    """The nodes of the cluster: voters elect the leader and count for commits, learners only receive the log."""
 
     voters: frozenset[str] = frozenset()
     learners: frozenset[str] = frozenset()
@@ -55,13 +55,13 @@ class Members:
         return node in self.voters or node in self.learners
 
     def encode(self) -> bytes:
-        """The same bytes for the same members, on every node."""
+        """Returns the members as bytes. Equal members give equal bytes on every node."""
         encoded: bytes = msgpack.packb([sorted(self.voters), sorted(self.learners)])
         return encoded
 
     @classmethod
     def decode(cls, data: bytes) -> Members:
-        """Raises ValueError if `data` is not a valid encoding of members."""
+        """Returns the members that `data` encodes. Raises ValueError if it is not a valid encoding."""
         try:
             voters, learners = msgpack.unpackb(data)
             members = cls(node_ids(voters), node_ids(learners))
@@ -91,7 +91,7 @@ class Snapshot:
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """What every message begins with."""
+    """The base class of the messages between nodes, with the fields that all of them have."""
 
     sender: str
     to: str
@@ -108,7 +108,7 @@ class PreVote(Message):
 
 @dataclass(frozen=True, slots=True)
 class PreVoteReply(Message):
-    """`term` is the requested term if granted, otherwise the sender's own."""
+    """The reply to a `PreVote`. `term` is the requested term if granted, otherwise the sender's own."""
 
     granted: bool
 
@@ -129,7 +129,7 @@ class VoteReply(Message):
 
 @dataclass(frozen=True, slots=True)
 class AppendEntries(Message):
-    """The entries after (prev_index, prev_term), and how far this leader knows the log to be committed."""
+    """The leader's request to append `entries` after (prev_index, prev_term). It also carries the commit index."""
 
     prev_index: int
     prev_term: int
@@ -139,7 +139,9 @@ class AppendEntries(Message):
 
 @dataclass(frozen=True, slots=True)
 class AppendEntriesReply(Message):
-    """`success`: all entries up to `index` are on the sender's disk and match the log of the leader of `term`.
+    """The reply to `AppendEntries`, and to the last chunk of a snapshot.
+
+    With `success`, all entries up to `index` are on the sender's disk and match the log of the leader of `term`.
 
     Otherwise `index` is the refused prev_index, and (hint_index, hint_term) is the last entry of the sender's log at
     which the two logs might still agree (hint_term 0: unknown).
@@ -153,7 +155,7 @@ class AppendEntriesReply(Message):
 
 @dataclass(frozen=True, slots=True)
 class Heartbeat(Message):
-    """The leader is alive. `commit` never goes beyond what `to` has acknowledged to this leader.
+    """Tells a follower that the leader is alive. `commit` never exceeds what `to` has acknowledged to this leader.
 
     `round` counts up within a term. A reply repeats it, which proves that the follower still accepted this leader after
     the round began. Round 0 only carries the commit index and is not answered.
@@ -182,7 +184,8 @@ class SnapshotChunk(Message):
 
 @dataclass(frozen=True, slots=True)
 class SnapshotReply(Message):
-    """The sender has the first `offset` bytes of the snapshot at `index`. AppendEntriesReply confirms the end."""
+    """The reply to a `SnapshotChunk`: the sender has the first `offset` bytes of the snapshot at `index`. The last
+    chunk is confirmed with an `AppendEntriesReply` instead."""
 
     index: int
     offset: int
@@ -190,33 +193,33 @@ class SnapshotReply(Message):
 
 @dataclass(frozen=True, slots=True)
 class TimeoutNow(Message):
-    """Leadership transfer: the receiver must campaign at once."""
+    """Tells the receiver to campaign at once, which transfers leadership to it."""
 
 
 @dataclass(frozen=True, slots=True)
 class AddLearner:
-    """`node` receives the log from now on and has no vote yet."""
+    """A membership change that adds `node` as a learner: it receives the log, but has no vote yet."""
 
     node: str
 
 
 @dataclass(frozen=True, slots=True)
 class Promote:
-    """The learner `node` becomes a voter; refused until it has caught up."""
+    """A membership change that makes the learner `node` a voter. It is rejected until the learner has caught up."""
 
     node: str
 
 
 @dataclass(frozen=True, slots=True)
 class Demote:
-    """`node`, a voter, becomes a learner."""
+    """A membership change that makes the voter `node` a learner."""
 
     node: str
 
 
 @dataclass(frozen=True, slots=True)
 class Remove:
-    """`node`, a voter or a learner, is no longer a member."""
+    """A membership change that removes `node`, a voter or a learner, from the cluster."""
 
     node: str
 

@@ -69,7 +69,7 @@ class Progress:
         self._flight_bytes = 0
 
     def probe(self) -> None:
-        """Returns to PROBE after messages were dropped."""
+        """Switches back to the PROBE state, after messages to the follower were dropped."""
         self._enter(ReplicationState.PROBE, self.match + 1)
 
     # Messages to the follower
@@ -138,7 +138,8 @@ class Progress:
             self._enter(ReplicationState.REPLICATE, self.match + 1)
 
     def _agrees(self, index: int) -> bool:
-        """Whether an acknowledged `index` ends the search for where the logs agree; an old answer does not."""
+        """Whether the acknowledged `index` shows where the logs agree, so that normal replication can start. An
+        outdated reply does not."""
         if self._snapshot is None:
             return index == self.match
         return self.match >= min(self._snapshot.index, self._replica.log.base)
@@ -157,7 +158,7 @@ class Progress:
         self._enter(ReplicationState.PROBE, min(message.index, index + 1))
 
     def heartbeat_answered(self, number: int) -> None:
-        """The follower is alive, so appends that may have been lost are retried."""
+        """Records a heartbeat reply. The follower is alive, so appends that may have been lost are retried."""
         self.round = max(self.round, number)
         self._probing = False
         if self.state is ReplicationState.REPLICATE and self._inflight and self._last_match == self.match:
@@ -165,7 +166,7 @@ class Progress:
         self._last_match = self.match
 
     def chunk_answered(self, message: SnapshotReply) -> None:
-        """Continues at the follower's offset, which goes back if the follower was restarted."""
+        """Continues the snapshot transfer at the offset in the follower's reply, which goes back after its restart."""
         if self._snapshot is None or self._snapshot.index != message.index:
             return
         if message.offset != self._offset:  # ignore a duplicate reply: it would duplicate all later chunks

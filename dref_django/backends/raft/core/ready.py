@@ -1,4 +1,4 @@
-"""What the core hands to its driver: settings, the work of a turn, its status."""
+"""The types that the core and its driver exchange: settings, the work of one turn, and the node's status."""
 
 from __future__ import annotations
 
@@ -36,14 +36,15 @@ class Config:
 
 class Role(Enum):
     FOLLOWER = "follower"
-    """Also a learner, and a node that is no member."""
+    """Also the role of a learner, and of a node that is not a member."""
     PRE_CANDIDATE = "pre-candidate"
     CANDIDATE = "candidate"
     LEADER = "leader"
 
 
 class Ready(NamedTuple):
-    """One turn of work, to be done in the order of the fields; then `Raft.advance(ready)`.
+    """The driver's work for one turn: what to save, send and apply, in the order of the fields. The driver then calls
+    `Raft.advance(ready)`.
 
     When `must_sync`, first put `hard_state`, `truncate_from`, `snapshot` and `entries` on disk in one transaction and
     make sure that it is durable; `early_messages` may travel meanwhile; then send `messages`; then restore
@@ -53,20 +54,20 @@ class Ready(NamedTuple):
     hard_state: HardState | None
     """The state to save; None if unchanged."""
     must_sync: bool
-    """False: there is nothing to write, or only a new `commit`, which may wait for the next write, or be lost."""
+    """Whether to write to disk now. If not, at most `commit` is new, which may wait for the next write, or be lost."""
     truncate_from: int | None
     """Entries from this index on are void: delete them before writing `entries`."""
     entries: tuple[LogEntry, ...]
-    """To be appended to the log on disk."""
+    """The entries to append to the log on disk."""
     snapshot: Snapshot | None
     """A snapshot from the leader. It replaces the state machine, the log up to its index, and the snapshot on disk.
     (The whole log is invalid then; `truncate_from` deletes the part after the snapshot.)"""
     early_messages: tuple[Message, ...]
-    """May be sent at once, in parallel to the disk."""
+    """Messages that may be sent at once, while the disk is written."""
     messages: tuple[Message, ...]
-    """To be sent only after the state in the fields above is durable."""
+    """Messages to send only after the state in the fields above is durable."""
     committed: tuple[LogEntry, ...]
-    """To be applied in this order. A `Raft` instance returns each entry once."""
+    """The committed entries to apply, in order. A `Raft` instance returns each entry once."""
     reads: tuple[Any, ...]
     """Contexts of confirmed reads, to be served after `committed` is applied."""
     failed_reads: tuple[Any, ...]
@@ -77,7 +78,7 @@ class Ready(NamedTuple):
 
 
 class PeerStatus(NamedTuple):
-    """How a leader sees another member."""
+    """The replication status of another member, as the leader sees it."""
 
     state: str
     """"probe", "replicate" or "snapshot"."""
@@ -100,9 +101,9 @@ class RaftStatus(NamedTuple):
     snapshot_index: int
     members: Members
     pending_change: bool
-    """A change of members is in the log and not yet committed."""
+    """Whether a membership change is in the log and not yet committed."""
     transferring_to: str | None
     peers: Mapping[str, PeerStatus]
-    """Empty unless this node leads."""
+    """The status of each other member. Empty unless this node leads."""
     last_term: int = 0
     """The term of the last entry."""

@@ -50,9 +50,9 @@ class Replica:
         self.received: Snapshot | None = None
         """A snapshot from the leader that is installed, but not yet given to the driver."""
         self.outbox: list[Message] = []
-        """To be sent once everything up to now is on disk."""
+        """Messages to send once all changes so far are on disk."""
         self.early: list[Message] = []
-        """To be sent at once."""
+        """Messages to send at once."""
         self.reads: list[tuple[int, object]] = []
         """Confirmed reads: the index that must be applied first, and the context."""
         self.failed_reads: list[object] = []
@@ -123,7 +123,7 @@ class Replica:
         self.outbox.append(VoteReply(self.node_id, message.sender, self.term, granted))
 
     def may_vote(self, candidate: str) -> bool:
-        """A node has one vote per term, and repeats it when the same candidate asks again."""
+        """Whether this node may vote for `candidate`. It has one vote per term, and repeats it if asked again."""
         return self.vote == candidate or (not self.vote and self.role.leader is None)
 
     # Changes of role

@@ -1,4 +1,4 @@
-"""Converts a node's file that 0.1.0 (a825627) wrote.
+"""Converts a node's file that the first of the two 0.1.0 releases (a825627) wrote.
 
 That release calls its layout 1, too. But it has other checksums, keeps the snapshot in one row, and abbreviates the
 requests in the log. Each entry keeps its index and term and is converted by its bytes alone, so the logs of a cluster
@@ -42,7 +42,7 @@ def is_needed(connection: sqlite3.Connection) -> bool:
 
 @contextmanager
 def converting(connection: sqlite3.Connection, path: Path) -> Iterator[None]:
-    """The block sees the new form, which is committed unless the block raises. Raises `rows.Damaged`.
+    """Converts the file in a transaction that commits unless the `with` block raises. Raises `rows.Damaged`.
 
     After an error the caller must close the connection, which rolls the transaction back.
     """
@@ -64,13 +64,13 @@ def converting(connection: sqlite3.Connection, path: Path) -> Iterator[None]:
 
 
 def _copy(connection: sqlite3.Connection, target: Path) -> None:
-    """Not shutil: closing any handle of the file would drop SQLite's lock on it."""
+    """Copies the database to `target`. Not with shutil: closing any handle of the file would drop SQLite's lock."""
     _remove(target)
     target.touch(0o600)
     with closing(sqlite3.connect(target, isolation_level=None)) as copy:
         copy.executescript("PRAGMA locking_mode = EXCLUSIVE; PRAGMA synchronous = FULL; PRAGMA fullfsync = ON")
         connection.backup(copy)
-        # The copy is complete without a write-ahead log. If it were marked as open, its release would ask for one.
+        # The copy is complete without a write-ahead log. If it were marked as open, 0.1.0 would demand that log.
         copy.execute("UPDATE meta SET value = ?, checksum = ? WHERE key = 'open'", (b"no", crc32(b"open" + b"no")))
 
 

@@ -1,4 +1,4 @@
-"""The data directory: how it is made, whose its files are, and how their names become durable."""
+"""Creates the data directory, sets the owner of its files, and syncs it to disk."""
 
 import os
 import stat
@@ -13,7 +13,7 @@ NODE_FILES: Final = "node.*"
 
 
 def make_directory(path: Path) -> None:
-    """Creates it if it is missing. What root creates goes to the owner of the folder above. Raises OSError."""
+    """Creates the data directory if missing. Under root, it gets the owner of its parent folder. Raises OSError."""
     missing = [folder for folder in (path, *path.parents) if not folder.exists()]
     try:
         path.mkdir(parents=True, mode=0o700)
@@ -27,7 +27,7 @@ def make_directory(path: Path) -> None:
 
 
 def give_to_owner(directory: Path, *more: Path) -> None:
-    """In a process of root: gives the node's files, and `more`, to the user whose processes share the node.
+    """Changes the owner of the node's files, and of `more`, from root to the node's user. Only acts when run as root.
 
     That is the directory's owner or, in a directory of root that others may write to, the owner of its files.
     """
@@ -43,7 +43,7 @@ def give_to_owner(directory: Path, *more: Path) -> None:
 
 def _give(paths: Iterable[Path], owner: os.stat_result) -> None:
     for path in paths:
-        with suppress(OSError):  # it is gone, or the file system has no owners; who cannot use it then says so
+        with suppress(OSError):  # the file is gone, or the file system has no owners; its user reports any problem
             found = path.lstat()
             is_link = stat.S_ISLNK(found.st_mode) or (found.st_nlink > 1 and not stat.S_ISDIR(found.st_mode))
             if found.st_uid == ROOT != owner.st_uid and not is_link:  # a link may lead to any file of root

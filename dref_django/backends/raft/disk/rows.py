@@ -35,7 +35,7 @@ _SCHEMA: Final = (
 
 
 class Damaged(Exception):
-    """The file is not as it was written."""
+    """The node's database file is corrupt, incomplete, or not a dref_django file."""
 
 
 class NewerLayout(Exception):
@@ -48,7 +48,7 @@ PIECE: Final = 256 << 10
 
 
 def _checksum(data: object, *fields: object) -> int:
-    """The checksum of one row. A damaged row may contain values of any type."""
+    """Returns the checksum of one row. A damaged row may contain values of any type."""
     return crc32(data, crc32(repr(fields).encode())) if isinstance(data, bytes) else -1
 
 
@@ -151,7 +151,7 @@ def read_entries(connection: sqlite3.Connection) -> list[LogEntry]:
 
 
 def pieces_of(snapshot: Snapshot) -> int:
-    """The number of rows that the snapshot's data needs."""
+    """Returns the number of rows that the snapshot's data needs."""
     return -(-len(snapshot.data) // PIECE)
 
 

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
 MAGIC: Final = 0x377F0682
-"""The lowest bit is also set if the checksums use big-endian words."""
+"""The first word of a write-ahead log. Its lowest bit is also set if the checksums use big-endian words."""
 VERSION: Final = 3007000
 PAGE_SIZES: Final = frozenset(1 << power for power in range(9, 17))
 _header = struct.Struct(">8I")
@@ -84,7 +84,7 @@ def _frames(file: BinaryIO, page_size: int) -> Iterator[WalFrame]:
 
 
 def checksum(data: bytes, big: bool, sums: Sums) -> Sums:
-    """SQLite's running checksum over pairs of 32-bit words."""
+    """Returns SQLite's running checksum, continued from `sums` over the pairs of 32-bit words in `data`."""
     words = array("I", data)
     if big == (sys.byteorder == "little"):
         words.byteswap()

@@ -19,7 +19,7 @@ PROC: Final = Path("/proc")
 
 
 def clock_id(database: Path) -> str:
-    """Identifies this process's monotonic clock, as used with this very file. Empty if the system cannot tell."""
+    """Returns an id for this process's monotonic clock together with this database file, or "" if it is unknown."""
     boot = boot_id()
     if not boot:
         return ""
@@ -30,7 +30,8 @@ def clock_id(database: Path) -> str:
 
 
 def _namespace_offsets() -> str:
-    """A container with a time namespace has the host's boot id, but its clock may be shifted."""
+    """Returns the clock offsets of this process's time namespace. A container has its host's boot id, but its clock may
+    be shifted."""
     try:
         offsets = (PROC / "self/timens_offsets").read_text()
     except FileNotFoundError:  # this kernel has no time namespaces
@@ -41,13 +42,13 @@ def _namespace_offsets() -> str:
 
 
 def _shift() -> int:
-    """Seconds by which a library such as libfaketime has moved this process's clock away from the kernel's."""
+    """Returns the seconds by which a library such as libfaketime has moved this process's clock from the kernel's."""
     uptime, _ = (PROC / "uptime").read_text().split()
     return round(clock.monotonic() / 1e6 - float(uptime))
 
 
 def _file_id(database: Path) -> str:
-    """Differs in a copy of the folder, which lacks the renewals that the original has received since.
+    """Returns an id of the database file that differs in any copy, since a copy lacks later lease renewals.
 
     Inode numbers are reused, so this also has the change time of an empty file, which no copy can preserve.
     """

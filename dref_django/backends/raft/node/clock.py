@@ -30,7 +30,7 @@ def monotonic() -> int:
 
 
 class LeaderClock:
-    """Shows 0 while it is stopped. An entry with this stamp gets the time of the entry before it."""
+    """The leader's clock. It shows 0 while stopped; an entry stamped 0 gets the previous entry's time."""
 
     def __init__(self) -> None:
         self._offset: int | None = None
@@ -51,13 +51,13 @@ class LeaderClock:
 
 
 class ClockReading(NamedTuple):
-    """A wall clock minus this node's monotonic clock. It is a range, because the reading took time to arrive."""
+    """The offset of a node's wall clock from our monotonic clock. It is a range, as the reading took time to arrive."""
 
     low: int
     high: int
 
     def ahead_of(self, other: ClockReading) -> int:
-        """The certain difference; negative if this clock is behind, and 0 if the two agree."""
+        """Returns by how much this clock is certainly ahead of `other`: negative if behind, 0 within `TOLERANCE`."""
         difference = max(0, self.low - other.high) + min(0, self.high - other.low)
         return difference if abs(difference) > TOLERANCE else 0
 
@@ -65,11 +65,11 @@ class ClockReading(NamedTuple):
 class ClockEstimate(NamedTuple):
     now: int
     is_agreed: bool
-    """Whether a majority of the voters shows this time. If not, it is the cautious choice: the earlier one."""
+    """Whether a majority of the voters' clocks show this time. If not, it is the cautious choice: the earlier time."""
 
 
 class WallClocks:
-    """The wall clocks of the members, as this node has last read them. A reading outlives the member's process."""
+    """The members' wall clocks, as this node last read them. A reading is kept after the member's process has ended."""
 
     def __init__(self, node_id: str) -> None:
         self._node_id = node_id
@@ -86,7 +86,8 @@ class WallClocks:
         self._readings = {node: reading for node, reading in self._readings.items() if node in members}
 
     def verdict(self, voters: frozenset[str], since: int) -> ClockEstimate | None:
-        """The time by the voters' clocks. None: a leader that has waited `since` (monotonic) should wait longer."""
+        """Returns the current time according to the voters' clocks, or None if the leader should wait for more
+        readings. `since` is the monotonic time at which it began to wait."""
         readings = self._of(voters | {self._node_id})
         own = readings[self._node_id]
         majority, is_agreed = _majority(readings, voters)
@@ -96,7 +97,7 @@ class WallClocks:
         return ClockEstimate(monotonic() + (majority if own.ahead_of(majority) else own).low, is_agreed)
 
     def offsets(self, voters: frozenset[str], nodes: Collection[str]) -> tuple[dict[str, int], bool]:
-        """How far the clock of each of `nodes` is ahead of the voters' time, and whether a majority agrees on that."""
+        """Returns how far each node's clock is ahead of the voters' time, and whether a majority agrees on it."""
         readings = self._of({*nodes, self._node_id})
         majority, is_agreed = _majority(readings, voters)
         return {node: reading.ahead_of(majority) for node, reading in readings.items()}, is_agreed
@@ -108,7 +109,8 @@ class WallClocks:
 
 
 def _majority(readings: dict[str, ClockReading], voters: frozenset[str]) -> tuple[ClockReading, bool]:
-    """The time that a majority has reached (with fewer readings, the earliest), and whether a majority shows it."""
+    """Returns the time that a majority of the voters' clocks have reached (with fewer readings, the earliest), and
+    whether a majority agrees with it."""
     counted = [readings[node] for node in voters if node in readings] or list(readings.values())
     place = min(quorum(voters), len(counted))
     majority = ClockReading(sorted(each.low for each in counted)[-place], sorted(each.high for each in counted)[-place])

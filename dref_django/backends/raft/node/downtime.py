@@ -1,4 +1,4 @@
-"""Counts the time in which no process ran a cluster's only voter against its leases.
+"""Makes leases expire on time in a cluster with one voter, by measuring how long no process ran the node.
 
 If only short commands run the node, nearly all time is such downtime, and a dead holder's lease would never expire. The
 wall clock cannot measure it, since it may have been set. So each process records how the cluster's clock relates to its
@@ -33,27 +33,30 @@ logger = logging.getLogger("dref_django")
 NOTE: Final = "clock.1"
 """The key of the record among the storage's notes. Another format needs another number."""
 MAX_WARNINGS: Final = 20
-"""Per start of the node."""
+"""Maximum warnings about overdue leases per start of the node."""
 
 Key: TypeAlias = tuple[str, str]
 """The space and the name of a lease."""
 
 
 class Record(NamedTuple):
-    """What a process knew when it began to lead. All times are microseconds."""
+    """The clock and leases when a process began to lead, stored for the node's next process. Times are microseconds."""
 
     term: int
     clock_id: str
     offset: int
     """The cluster's time minus the monotonic clock."""
     deadlines: dict[Key, int]
-    """Of the leases that it inherited. A lease that still has this deadline was not renewed since."""
+    """The deadlines of the leases that the process inherited. A lease with the same deadline was not renewed since."""
     expected: dict[Key, int]
     """When these leases would have expired if the wall clock could be trusted."""
 
 
 class Downtime:
-    """For one start of the node. The driver calls `measure` before its first entries, and `finish` after them."""
+    """Measures how long the only voter was stopped before this start, so that this time counts against its leases.
+
+    The driver calls `measure` before it proposes its first entries, and `finish` after they are applied.
+    """
 
     def __init__(self, clock_id: str, noted: bytes | None, last_term: int, dead_sessions: Iterable[int] = ()) -> None:
         self.dead_sessions = sorted(dead_sessions)
@@ -69,7 +72,7 @@ class Downtime:
     def measure(self, machine: StateMachine, wall: int) -> int | None:
         """Returns a time that the previous leader's clock has certainly reached, or None if it cannot be read."""
         reached = None
-        step = 0  # of the wall clock, as far as it is known
+        step = 0  # how far the wall clock is known to have jumped forward
         if self._clock_id and self._clock_id == self._record.clock_id:
             reached = self._record.offset + clock.monotonic()
             step = max(wall - reached, 0)

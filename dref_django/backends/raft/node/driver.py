@@ -56,12 +56,12 @@ SNAPSHOT_REST: Final = 0.001
 
 
 class Driver:
-    """Runs on one event loop."""
+    """Carries out what the consensus core decides: saves, sends and applies entries. Runs on one event loop."""
 
     def __init__(
         self, raft: Raft, storage: Storage, disk: Disk, machine: StateMachine, downtime: Downtime | None = None
     ) -> None:
-        """`machine` must hold the state of the storage's snapshot. Only a cluster's sole voter has a `downtime`."""
+        """Starts from `machine`, the state in the storage's snapshot. Only a cluster's sole voter has a `downtime`."""
         self.raft = raft
         self.notifier = Notifier()
         self.machine = machine
@@ -90,7 +90,7 @@ class Driver:
         self._failure: asyncio.Future[NoReturn] = self._loop.create_future()
         self._is_scheduled = False
         self.saving: Ready | None = None
-        """The turn that waits for the disk."""
+        """The `Ready` that is being written to disk, if any."""
         self._proposals: list[Proposal] = []
         self._proposed_bytes = 0
         self._queued = 0  # number of proposals in `_proposals` and `_waiting`
@@ -152,16 +152,18 @@ class Driver:
         self._schedule()
 
     def tick(self) -> None:
-        """Only a leader ticks while it waits for its disk, or elections on slow disks would cut each other off."""
+        """Advances the core's time by one tick. While a disk write is pending, only a leader does so: otherwise
+        elections on slow disks would keep interrupting each other."""
         if self.saving is None or self.role is Role.LEADER:
             self.raft.tick()
         status = self.raft.status()
-        if status.role is not Role.LEADER:  # while the disk hangs no turn says so, and clients need the new leader
+        if status.role is not Role.LEADER:  # a hanging disk delays the next Ready, but clients need the new leader now
             self._note_role(status.role, status.term, status.leader)
         self._schedule()
 
     def collect(self) -> None:
-        """Proposes a TIME entry when there is garbage to collect, or an inherited lease runs down.
+        """Proposes a TIME entry when there is garbage to collect, or a lease from an earlier leader is still not
+        renewed.
 
         The next leader counts only the time up to the last entry against such a lease.
         """
@@ -173,7 +175,8 @@ class Driver:
     # --- time ---------------------------------------------------------------------------------------------------
 
     def note_clock(self, node: str, shown: int | None, asked_at: int) -> None:
-        """See `WallClocks.note`. A leader that started too early, for lack of a majority of clocks, starts again."""
+        """Records a reading of `node`'s wall clock (see `WallClocks.note`). If this leader started its clock without a
+        majority of agreeing clocks, and now turns out to be behind, it restarts the clock."""
         self.wall_clocks.note(node, shown, asked_at)
         if self._leads and not self._is_time_agreed and (verdict := self._verdict()) and verdict.is_agreed:
             self._is_time_agreed = True
@@ -183,7 +186,7 @@ class Driver:
             self._schedule()
 
     def time_ahead(self) -> int:
-        """Microseconds by which this leader's clock is ahead of the voters' wall clocks; 0 on other nodes."""
+        """Returns how many microseconds this leader's clock is ahead of the voters' wall clocks; 0 on other nodes."""
         now = self._clock.now()
         return now - verdict.now if self._leads and (verdict := self._verdict()) else 0
 
@@ -203,7 +206,7 @@ class Driver:
         entries += first_entries(self.machine, last_index + 1 + len(entries), now, reached)
         try:
             term, index = self.raft.propose(entries)
-        except NotLeader:  # it hands over; if that fails, a later tick gets here again
+        except NotLeader:  # leadership is being transferred; if that fails, a later tick retries
             return
         self._clock.start(now)
         self._is_time_agreed = verdict.is_agreed
@@ -250,7 +253,7 @@ class Driver:
             self._reads.submit(self.raft)
 
     def _is_ready(self) -> bool:
-        """False from a won election until the leader has proposed its first entries, which this attempts."""
+        """Whether proposals may go to the core. A new leader's first entries must come first; this proposes them."""
         status = self.raft.status()
         if status.role is not Role.LEADER:
             return True
@@ -280,12 +283,12 @@ class Driver:
             proposal.answered(Answer.LATER, b"")
 
     async def run(self) -> NoReturn:
-        """Runs until an error, such as a failed write, and raises it. The node must then stop."""
+        """Runs the driver until an error, such as a failed write, and raises that. The node must then stop."""
         self._schedule()
         await self._failure
 
     def _take_turns(self) -> None:
-        """Runs turns until no work is left or a turn must wait for the disk."""
+        """Processes one `Ready` of the core after another, until none is left or one must wait for the disk."""
         while self.raft.has_ready():
             ready = self.raft.ready()
             self._note_role(ready.role, ready.term, ready.leader)
@@ -300,7 +303,8 @@ class Driver:
             self.send(ready.messages + ready.early_messages)
 
     def _save(self, hard_state: HardState | None, ready: Ready) -> StateMachine | None:
-        """Runs on the disk thread. Also restores the state machine from a received snapshot, because that is slow."""
+        """Writes `ready` to disk, and returns the state machine restored from its snapshot, if it has one. Runs on the
+        disk thread, because restoring is slow too."""
         self._storage.save(hard_state, ready.truncate_from, ready.entries, ready.snapshot)
         if ready.snapshot is None:
             return None
@@ -321,7 +325,7 @@ class Driver:
         self._pump()
 
     def _finish(self, ready: Ready) -> None:
-        """Completes a turn after its state is saved. The caller sends the messages."""
+        """Applies the committed entries of `ready` and answers its reads, once saved. The caller sends messages."""
         for entry in ready.committed:
             self._apply(entry)
         for query in ready.reads:
@@ -434,12 +438,12 @@ class Driver:
         self._fail_on_error(task)
 
     async def finish_snapshot(self, timeout: float) -> None:
-        """Waits for a snapshot that is under way. A node that only short commands run would otherwise never get one."""
+        """Waits for a single node's unfinished snapshot. A node run only by short commands would never get one."""
         if self._snapshotting is not None and self._is_alone():
             await asyncio.wait([self._snapshotting], timeout=timeout)
 
     def close(self) -> None:
-        """Call this after `run` was cancelled."""
+        """Fails all waiting requests and stops any snapshot. Call this after `run` was cancelled."""
         self._stop_leading()
         if self._snapshotting is not None:
             self._snapshotting.cancel()

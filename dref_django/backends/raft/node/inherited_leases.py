@@ -1,4 +1,4 @@
-"""What a new leader does about the leases of earlier leaders.
+"""Builds a new leader's first entries, which carry over the leases granted by earlier leaders.
 
 LEAD gives every lease its whole `ttl` again, so that no jump of the time can end it early. If that were all, a dead
 holder's lease would last for as long as leaders change more often than `ttl`. So a lease that was not renewed under the
@@ -29,7 +29,7 @@ RENEWALS: Final = 100
 
 
 def first_entries(machine: StateMachine, index: int, now: int, reached: int | None = None) -> list[bytes]:
-    """The entries, from `index` on, with which a leader starts its clock at `now`. The last one is LEAD.
+    """Returns the entries, from `index` on, with which a leader starts its clock at `now`. The last one is LEAD.
 
     `machine` must have applied all entries before `index`. `reached` is the previous leader's clock, if it is known.
     """
@@ -47,7 +47,7 @@ def first_entries(machine: StateMachine, index: int, now: int, reached: int | No
 
 
 def _renewals(spaces: dict[str, list[Lease]], index: int, now: int) -> list[bytes]:
-    """The entries, from `index` on, that renew these leases for what they have left at `now`."""
+    """Returns the entries, from `index` on, that renew these leases for the time that they have left at `now`."""
     entries: list[bytes] = []
     for space, leases in spaces.items():
         renewals = [Renew(each.name, each.owner, each.token, each.deadline - now) for each in leases]

@@ -55,7 +55,7 @@ CHANGES: Final[dict[str, type[Change]]] = {"add": AddLearner, "promote": Promote
 
 
 class Node:
-    """Answers the processes of this machine."""
+    """One member of the cluster. Answers or relays clients' requests, and exchanges messages with the other nodes."""
 
     def __init__(self, driver: Driver, network: Network, options: RaftOptions, *, founded: bool) -> None:
         self.driver = driver
@@ -138,7 +138,7 @@ class Node:
             answered(Answer.REFUSED, b"an operation of another version")
 
     def status(self) -> dict[str, Any]:
-        """What `manage.py dref cluster` shows; plain values."""
+        """Returns this node's status as plain values, for `manage.py dref cluster`."""
         status = self.driver.raft.status()
         peers = {
             peer: {"state": state, "match": match, "silent": silent_ticks * TICK, "ready": caught_up}
@@ -212,7 +212,7 @@ class Node:
     # --- running ------------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Runs until an error, such as a failed write, and raises it. The node must then stop."""
+        """Runs the node until an error, such as a failed write, and raises that. The node must then stop."""
         members = self.driver.raft.status().members
         if members.voters == {self.node_id} or (self._founded and self.node_id == min(members.voters)):
             for _ in range(2 * ELECTION_TICKS):  # campaign at once: this is the only voter, or the first founder
@@ -226,7 +226,7 @@ class Node:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _tick(self) -> None:
-        """Counts one tick per wake-up, however late: a delay in this process does not mean that peers have failed."""
+        """Ticks the node forever, once per wake-up however late: a delay here does not mean that peers have failed."""
         while True:
             seconds = TICK / SPEEDUP if self._should_tick_faster() else TICK
             await asyncio.sleep(seconds)
@@ -258,7 +258,7 @@ class Node:
                 self.driver.raise_version()
 
     def _changed(self) -> None:
-        """Called when the role, term, leader or cluster id has changed."""
+        """Fails the relayed requests and updates subscribers, after a change of role, term, leader or cluster id."""
         self._relay.lose()
         if self.driver.leader not in ("", self.node_id):
             self._handed_over.set()

@@ -31,12 +31,12 @@ class PendingRead:
 
 
 class Reads:
-    """The reads under way. Each is answered once, even if the core hands it back after it was given up."""
+    """The leader's pending reads. Each is answered once, even if the core confirms it after it has failed."""
 
     def __init__(self, move_time: Callable[[Answered], None], downtime: Downtime | None) -> None:
-        """`move_time` proposes a TIME entry."""
+        """Takes `move_time`, a function that proposes a TIME entry."""
         self.queued: list[PendingRead] = []
-        """Not yet given to the core."""
+        """The reads that have not been given to the core yet."""
         self._move_time = move_time
         self._downtime = downtime
         self._open: dict[PendingRead, None] = {}  # an ordered set

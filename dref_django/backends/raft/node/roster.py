@@ -1,4 +1,4 @@
-"""Proposes the changes of members that `cluster/membership.py` decides on; lets this node join and leave in order."""
+"""Proposes the membership changes that `cluster/membership.py` decides on, and lets this node join and leave safely."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ from .driver import Driver
 logger = logging.getLogger("dref_django")
 
 AWAY_AFTER: Final = 2.0
-"""Seconds without a reply after which a member counts as away, although it is connected."""
+"""Seconds without a reply after which a member counts as down, although it is connected."""
 REMOVE_AFTER: Final = 600.0
 """Seconds without a reply after which a learner counts as permanently lost."""
 LEAVE_TIMEOUT: Final = 2.0
-"""Seconds that a node that stops waits to be rid of its vote. The leader remembers its request for as long."""
+"""Seconds that a stopping node waits to be demoted from voter. The leader remembers its request for as long."""
 LEAVE_RETRY: Final = 0.02
 """Seconds between two requests to leave."""
 
 
 class Roster:
-    """Runs on the node's loop. `tick` is the number of seconds between two ticks of the core."""
+    """Keeps the cluster's members up to date. Runs on the node's loop. `tick` is the seconds per tick of the core."""
 
     def __init__(self, driver: Driver, network: Network, options: RaftOptions, tick: float) -> None:
         self.ask: Callable[[Question, Answered], None] = lambda question, answered: answered(Answer.REFUSED, b"")
@@ -43,10 +43,10 @@ class Roster:
         self._leaving: dict[str, float] = {}  # nodes that are about to stop, and when their request ends
         status = driver.raft.status()
         self._node_id = status.node_id
-        self._is_joining = not status.last_index  # it began with an empty disk, and has not taken its place yet
+        self._is_joining = not status.last_index  # it began with an empty disk, and its role is not final yet
 
     def status(self) -> dict[str, Any]:
-        """This part of `Node.status`."""
+        """Returns the membership fields of `Node.status`."""
         settled = self._situation().settled() if self._driver.role is Role.LEADER else ()
         return {
             "most_voters": self._rules.voters,
@@ -56,7 +56,7 @@ class Roster:
         }
 
     def keep(self) -> None:
-        """Proposes the next change, if this node leads and one is due. Called at each tick."""
+        """Proposes the next membership change, if this node leads and one is due. Called at each tick."""
         if self._is_joining:
             self.ask(Question(Ask.STATUS, ("leader",)), self._note_place)
         if self._driver.role is not Role.LEADER or (change := self._situation().next_change()) is None:
@@ -83,12 +83,13 @@ class Roster:
                 self._is_joining = False
 
     def let_leave(self, node: str, answered: Answered) -> None:
-        """On the leader: `node` is about to stop. Answers LATER for as long as it should wait."""
+        """Records on the leader that `node` is about to stop. Answers LATER for as long as that node should wait."""
         self._leaving[node] = self._loop.time() + LEAVE_TIMEOUT
         answered(Answer.LATER if self._situation().should_wait(node) else Answer.DONE, b"")
 
     async def leave(self) -> None:
-        """Gives this node's vote away, if the cluster can do without it. So several nodes may stop at the same time."""
+        """Asks the leader to demote this node before it stops, if the cluster can do without its vote. So several nodes
+        may stop at the same time."""
         members = self._driver.raft.status().members
         is_one_off = self._node_id in self._network.one_off()
         if len(members.voters) <= self._rules.floor and not members.learners and not is_one_off:

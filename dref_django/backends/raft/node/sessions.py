@@ -22,7 +22,7 @@ WINDOW: Final = 1024
 RESULT_LIMIT: Final = 512
 """Maximum bytes of a stored result. For a larger result the session only records that the request was applied."""
 SESSION_TTL: Final = 3_600_000_000
-"""Microseconds."""
+"""Microseconds after which an unused session expires."""
 MAX_SESSIONS: Final = 10_000
 """Above this number, the least recently used session ends."""
 
@@ -31,7 +31,7 @@ MAX_SESSIONS: Final = 10_000
 class ClientSession:
     last_use: int
     floor: int = 0
-    """The client is done with all lower request numbers."""
+    """The client no longer needs the results of requests with a lower number."""
     results: dict[int, bytes | None] = field(default_factory=dict)
     holders: set[tuple[str, str]] = field(default_factory=set)
     """(space, owner prefix) of the leases of the session's process."""
@@ -93,7 +93,7 @@ class Sessions:
             session.last_use += now - before
 
     def next_end(self) -> int | None:
-        """The time at which the next session expires, unless it is used before."""
+        """Returns the time at which the next session expires unless it is used, or None if there are no sessions."""
         return next(iter(self._sessions.values())).last_use + SESSION_TTL if self._sessions else None
 
     def expire(self, now: int) -> None:

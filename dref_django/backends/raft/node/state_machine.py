@@ -118,7 +118,7 @@ class Capture(NamedTuple):
     spaces: dict[str, Image]
 
     def encode(self, rest: Callable[[], None] = lambda: None) -> bytes:
-        """Calls `rest` after each piece, so that the caller can let other threads run."""
+        """Encodes the snapshot. Calls `rest` after each piece, so that the caller can let other threads run."""
         data = io.BytesIO()  # grows without copying its whole content
         for piece in self._pieces():
             data.write(piece)
@@ -147,7 +147,7 @@ class Capture(NamedTuple):
 
 class StateMachine:
     def __init__(self, known_version: int = VERSION) -> None:
-        """`known_version`: the latest version of the rules that this node knows."""
+        """Creates an empty state. `known_version` is the latest protocol version that this node knows."""
         self.known_version = known_version
         self.version = 1
         """The version of commands and rules in effect; the same on all nodes."""
@@ -161,7 +161,8 @@ class StateMachine:
         self._led_at = 0  # the time of the last LEAD; not replicated, so after a restore it is the snapshot's time
 
     def apply(self, index: int, data: bytes, checked: Sequence[Sequence[Command]] = ()) -> list[ApplyResult]:
-        """Returns one outcome; for BATCH, one per request. The leader passes its decoded commands as `checked`.
+        """Applies a log entry, and returns its results: one per request for BATCH, otherwise one. The leader passes the
+        commands that it has already decoded as `checked`.
 
         Raises `CannotApply`.
         """
@@ -271,19 +272,19 @@ class StateMachine:
         return store is not None and store.expires_between(names, self.now, now)
 
     def leases_in_use(self) -> list[tuple[str, Lease]]:
-        """The leases that have a holder or a queue, each with its space."""
+        """Returns the leases that have a holder or waiters, each with its space (key prefix)."""
         return [(space, lease) for space, store in self._spaces.items() for lease in store.leases_in_use(self.now)]
 
     def held_leases(self) -> list[tuple[str, Lease]]:
         return [(space, lease) for space, lease in self.leases_in_use() if lease.owner and lease.deadline > self.now]
 
     def unrenewed(self) -> dict[str, list[Lease]]:
-        """By space, the held leases that were not renewed since the last LEAD."""
+        """Returns the held leases that were not renewed since the last LEAD entry, by space (key prefix)."""
         found = {space: store.unrenewed(self._led_at, self.now) for space, store in self._spaces.items()}
         return {space: leases for space, leases in found.items() if leases}
 
     def is_due(self, now: int) -> bool:
-        """Whether a TIME entry would collect something."""
+        """Whether a session has expired or garbage is due for collection at `now`, so that a TIME entry is needed."""
         ends = [self._sessions.next_end(), *(store.next_sweep() for store in self._spaces.values())]
         return any(end is not None and end <= now for end in ends)
 
@@ -298,7 +299,7 @@ class StateMachine:
 
     @classmethod
     def restore(cls, data: bytes, known_version: int = VERSION) -> StateMachine:
-        """Raises `UpgradeNeeded`, `SnapshotError`."""
+        """Returns the state machine that the snapshot `data` encodes. Raises `UpgradeNeeded`, `SnapshotError`."""
         unpacker = msgpack.Unpacker(io.BytesIO(data), use_list=False, strict_map_key=False, max_buffer_size=0)
         machine = cls(known_version)
         try:

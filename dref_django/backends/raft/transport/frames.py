@@ -19,7 +19,7 @@ from typing import Final
 from dref_django.exceptions import DRefError
 
 MAX_FRAME: Final = 64 * 1024 * 1024
-"""Bytes of a body."""
+"""Maximum bytes of a frame's body."""
 CODE_SIZE: Final = 16
 
 _length = struct.Struct(">I")
@@ -56,12 +56,12 @@ def take_plain(buffer: bytearray, limit: int) -> bytes | None:
 
 
 def sealed_length(size: int) -> bytes:
-    """How the length of a body is written in a sealed frame."""
+    """Encodes the length of a body for the header of an authenticated frame."""
     return bytes((size,)) if size < LONG else b"\xff" + _length.pack(size)
 
 
 class Sealer:
-    """The sending end of one direction."""
+    """Adds the length and the authentication code to each outgoing frame of a connection."""
 
     def __init__(self, key: bytes) -> None:
         self._keyed = blake2b(key=key, digest_size=CODE_SIZE)
@@ -76,10 +76,10 @@ class Sealer:
 
 
 class Opener:
-    """The receiving end of one direction."""
+    """Splits a connection's incoming bytes into frames, and verifies each frame's authentication code."""
 
     def __init__(self, key: bytes, rest: bytearray) -> None:
-        """`rest`: the bytes already received after the handshake."""
+        """Starts with `rest`, the bytes already received after the handshake."""
         self._keyed = blake2b(key=key, digest_size=CODE_SIZE)
         self._received = 0
         self._buffer = rest

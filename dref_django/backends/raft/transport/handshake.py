@@ -28,7 +28,7 @@ MAX_SECRETS: Final = 8
 MAX_HELLO: Final = 512
 """Maximum bytes of an encoded `Hello`."""
 MAX_PLAIN: Final = 1024
-"""Bytes of a frame of the handshake."""
+"""Maximum bytes of a handshake frame."""
 NONCE_SIZE: Final = 32
 MAGIC: Final = b"dref"
 
@@ -91,7 +91,7 @@ class Secrets:
     """The cluster's shared secrets. The first is preferred; the others are accepted during a rotation."""
 
     def __init__(self, secrets: Sequence[str], cluster: str) -> None:
-        """Without secrets, anyone who can reach the port is accepted; this is for loopback only."""
+        """Derives a key from each secret. Without secrets, anyone is accepted, which is for loopback only."""
         if len(secrets) > MAX_SECRETS:
             raise ValueError(f"at most {MAX_SECRETS} secrets are accepted at a time")
         label = b"dref_django raft\0" + cluster.encode()
@@ -104,7 +104,7 @@ class Secrets:
 
 
 def dialer(secrets: Secrets, hello: Hello, nonce: bytes) -> Exchange:
-    """The end that connects. Raises `HandshakeError`."""
+    """Runs the connecting side of the handshake, as a generator of messages. Raises `HandshakeError`."""
     own_hello = _packed(hello)
     opening = _hello.pack(MAGIC, VERSION, secrets.tag, nonce)
     challenge = yield opening
@@ -126,7 +126,7 @@ def dialer(secrets: Secrets, hello: Hello, nonce: bytes) -> Exchange:
 
 
 def acceptor(secrets: Secrets, hello: Hello, nonce: bytes) -> Exchange:
-    """The end that accepts. Raises `HandshakeError`, whose reason may be sent to the dialer (see `refusal`)."""
+    """Runs the accepting side of the handshake. Raises `HandshakeError`, whose reason `refusal` can encode."""
     own_hello = _packed(hello)
     opening = yield b""
     if len(opening) < 5 or not opening.startswith(MAGIC):
@@ -157,7 +157,7 @@ def acceptor(secrets: Secrets, hello: Hello, nonce: bytes) -> Exchange:
 
 
 def refusal(reason: RefusalReason) -> bytes:
-    """The last message to a refused dialer. It is not authenticated, so use it only for error messages."""
+    """Encodes the message that tells a rejected peer why. It is not authenticated, so only show it in errors."""
     return _REFUSED + bytes((reason,))
 
 
@@ -194,6 +194,6 @@ def _unpacked(peer_hello: bytes) -> dict[str, str | int | bool]:
         raise HandshakeError(RefusalReason.GARBAGE)
     if not all(isinstance(value, (str, int, bool)) for value in hello.values()):
         raise HandshakeError(RefusalReason.GARBAGE)
-    if "insists" in hello:  # a node of 0.1.0 (a825627): it names the same version, but would misread our messages
+    if "insists" in hello:  # a node of the first 0.1.0: it names the same version, but would misread our messages
         raise HandshakeError(RefusalReason.VERSION)
     return hello

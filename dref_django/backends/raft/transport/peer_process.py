@@ -20,7 +20,7 @@ _CREDENTIALS: Final = struct.Struct("3i")  # pid, uid, gid
 
 
 class PeerProcess:
-    """Holds a pidfd, so it must be closed."""
+    """The process at the other end of a Unix socket. Close it, because it holds a pidfd."""
 
     def __init__(self, pidfd: int | None) -> None:
         self._pidfd = pidfd

@@ -1,4 +1,4 @@
-"""Looks up host names, again at each use, as nodes move.
+"""Parses addresses and looks up host names. Nothing is cached, because nodes move.
 
 Each lookup runs on its own thread. Not asyncio's executor: an exiting process waits for the executor's threads, however
 long the name server takes.
@@ -16,14 +16,13 @@ from typing import Final
 from dref_django.core.concurrency.threads import start_thread
 
 MAX_LOOKUPS: Final = 16
-"""Lookups under way; more fail at once."""
+"""Maximum concurrent lookups; further ones fail at once."""
 
 _lookups = threading.BoundedSemaphore(MAX_LOOKUPS)
 
 
 def split_address(address: str, default_port: int | None = None) -> tuple[str, int]:
-    """Host and port of "host:port" or "[2001:db8::1]:port"; the port may be missing if there is a default. Raises
-    ValueError."""
+    """Splits "host:port" or "[2001:db8::1]:port". The port may be missing if there is a default. Raises ValueError."""
     bare, bracket, rest = address[1:].partition("]") if address.startswith("[") else (address, "", "")
     if bracket:
         host, colon, port = bare, rest[:1], rest[1:]
@@ -45,7 +44,7 @@ def join_address(host: str, port: int) -> str:
 
 
 async def resolve(host: str) -> list[str]:
-    """All addresses of a host, sorted, each once. Raises OSError."""
+    """Returns all IP addresses of a host, sorted and without duplicates. Raises OSError."""
     try:
         ipaddress.ip_address(host)
     except ValueError:

@@ -1,4 +1,4 @@
-"""Finds limits and their keys for the admin and the shell, and what keeps them from working."""
+"""Finds rate limits and their keys for the admin and the shell, and reports why they cannot count."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from .limit import Limit, declared_limits
 from .outages import outages_of
 
 PROBE: Final = Take(grouped("probe", PREFIX), 1, (Window(1000, 1),))
-"""Only a Take shows whether the server knows the command. Its entry expires at once."""
+"""The command that tests whether the server supports rate limits; only a Take shows that. Its entry expires at once."""
 
 
 def load() -> list[str]:
-    """Imports the views, which declare limits. Returns what is wrong with the rates of Django REST framework."""
+    """Imports the views, so that their limits are declared. Returns the errors in Django REST framework's rates."""
     if getattr(settings, "ROOT_URLCONF", None):
         get_resolver().url_patterns  # noqa: B018
     throttling = sys.modules.get("dref_django.limits.throttling")
@@ -36,20 +36,20 @@ def limits(using: str) -> list[Limit]:
 
 
 def typed_key(limit: Limit, text: str) -> str:
-    """The key that an operator means. An IPv6 address means its network, unless the text itself has counts."""
+    """Returns the key for an operator's input. An IPv6 address becomes its network, unless `text` has counts."""
     address = parsed(text.strip())
     meant = text.strip() if address is None else key_text(address)
     return text if meant == text or any(each.used for each in limit.usage(text)) else meant
 
 
 def why_unsupported(backend: Backend, timeout: float) -> str:
-    """Why the limits that this process declares can never count on this backend; "" if they can."""
+    """Returns why the limits that this process declares can never count on `backend`, or "" if they can."""
     is_used = any(each.using == backend.params.alias for each in declared_limits())
     error = lack_of(backend, PROBE, timeout) if is_used else None
     return "" if error is None else f"rate limits cannot count calls: {error}"
 
 
 def why_failing(backend: Backend, timeout: float) -> tuple[str, ...]:
-    """For the health check."""
+    """Returns a message for the health check if rate limits cannot count calls on `backend`, or else `()`."""
     reason = why_unsupported(backend, timeout) or outages_of(backend).trouble()
     return (reason,) if reason else ()

@@ -15,13 +15,13 @@ from dref_django.core.parsing import as_seconds, bare
 Rate: TypeAlias = str | tuple[int, Duration]
 
 MOST_RATES: Final = 8
-"""Of one limit. Each makes the entry of every key longer."""
+"""The most rates that one limit may have. Each rate makes the entry of every key longer."""
 
 _UNEVEN: Final = {
     **dict.fromkeys(("mo", "mon", "month", "months"), "30d"),
     **dict.fromkeys(("y", "yr", "year", "years"), "365d"),
 }
-"""Other libraries disagree on these: Django REST framework reads "month" as a minute, `limits` a year as 360 days."""
+"""Rejected units. Libraries disagree: REST framework reads "month" as a minute, `limits` a year as 360 days."""
 
 _RATE: Final = re.compile(
     r"""
@@ -39,7 +39,7 @@ _EXAMPLES: Final = 'Write a whole number without separators, and a period: "1000
 
 
 def windows_of(rates: Iterable[Rate]) -> tuple[Window, ...]:
-    """The windows of these rates, the shortest first. Of two with one period the lower holds. Raises ValueError."""
+    """Parses rates into windows, shortest first. Of two rates with one period, the lower applies. Raises ValueError."""
     limits: dict[int, int] = {}
     for rate in rates:
         for period, limit in _of_text(rate) if isinstance(rate, str) else [_of_pair(rate)]:
@@ -50,13 +50,13 @@ def windows_of(rates: Iterable[Rate]) -> tuple[Window, ...]:
 
 
 def spelt(window: Window) -> str:
-    """The rate of a window, as in "10/5m"."""
+    """Formats a window as a rate, such as "10/5m"."""
     times, unit = largest_unit(window.period)
     return f"{window.limit}/{'' if times == 1 else times}{unit}"
 
 
 def is_rate(text: str) -> bool:
-    """Whether a text begins with a rate that has a unit. "7/3" may well be a name."""
+    """Whether `text` begins with a rate that has a unit. Without one, as in "7/3", it may well be a name."""
     match = _RATE.fullmatch(_BETWEEN.split(text)[0].strip())
     return match is not None and match["unit"].lower() in UNITS.keys() - _UNEVEN
 

@@ -1,4 +1,4 @@
-"""Caches refusals for a moment, so that a client who keeps asking costs the backend one request a second."""
+"""Caches rejections briefly, so that a client who keeps asking costs the backend only one request per second."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from dref_django.core.commands import Take
 from dref_django.core.process.lifecycle import PerBackend, Stage
 
 LONGEST: Final = 1_000_000
-"""How long a refusal is cached, in microseconds. A `reset` in another process can take this long to work."""
+"""How long a rejection is cached, in microseconds. A `reset` in another process can take this long to work."""
 MAX_ENTRIES: Final = 10_000
-"""Refusals of one process and backend. When there are more, all are forgotten, which only costs round trips."""
+"""The most cached rejections per process and backend. At that size all are dropped, which only costs round trips."""
 
 
 class Refusal(NamedTuple):
@@ -22,7 +22,10 @@ class Refusal(NamedTuple):
 
 
 class RefusalCache:
-    """Needs no mutex: each step is one operation of a dict. Times are microseconds of the backend's `clock`."""
+    """Caches the calls that one backend has just rejected. Times are microseconds of the backend's `clock`.
+
+    It needs no mutex, because each step is one operation of a dict.
+    """
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
@@ -32,7 +35,7 @@ class RefusalCache:
         return len(self._by_name)
 
     def recall(self, take: Take) -> tuple[int, int] | None:
-        """What remains and the wait, if this very command was refused a moment ago."""
+        """Returns the calls left and the microseconds to wait if the same `take` was just rejected, or else None."""
         refusal = self._by_name.get(take.name)
         if refusal is None or refusal.take != take:
             return None

@@ -34,18 +34,18 @@ _DEFAULTS: Final[dict[str, Any]] = {
 
 
 class Proxies(NamedTuple):
-    """Who may say for whom it forwards."""
+    """The proxies that are trusted to report the address of their client."""
 
     networks: tuple[IPv4Network | IPv6Network, ...] = ()
     unix: bool = False
     nearest: int = 0
-    """So many hops are trusted, whatever their addresses."""
+    """This many of the nearest proxies are trusted, whatever their addresses."""
 
 
 class LimitSettings(NamedTuple):
     proxies: Proxies | None
     header: str
-    """As `request.META` spells it."""
+    """The name of the proxy header, as a key of `request.META`."""
     ipv6_prefix: int
     unavailable: WhenUnavailable
     response: Callable[..., Any] | None
@@ -55,7 +55,7 @@ class LimitSettings(NamedTuple):
 
 @cache
 def configured() -> LimitSettings:
-    """Raises ImproperlyConfigured with a message that explains the fix."""
+    """Returns the parsed `DREF_LIMITS`. Raises ImproperlyConfigured with a message that explains the fix."""
     given = getattr(settings, "DREF_LIMITS", {})
     if not isinstance(given, Mapping):
         raise ImproperlyConfigured(f"DREF_LIMITS must be a dict, it is a {type(given).__name__}.")

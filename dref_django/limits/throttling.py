@@ -37,9 +37,9 @@ _USE_A_LIMIT: Final = (
 
 
 class _KeyFormat(str):
-    """Leaves out the throttle's own scope, which is in the limit's name: an operator looks up the bare address or user.
+    """A `cache_format` that omits the throttle's own scope, so that operators can look up a bare address or user.
 
-    Another scope stays, such as one for each view.
+    That scope is already in the limit's name. Any other scope, such as one for each view, stays in the key.
     """
 
     scope: str | None
@@ -49,7 +49,7 @@ class _KeyFormat(str):
 
 
 class _NoCache:
-    """Stands in for Django's cache, in which the originals keep their counts."""
+    """A throttle's `cache`, which raises an error when used: unlike DRF's throttles, ours keep no counts there."""
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_") or not hasattr(BaseCache, name):
@@ -58,7 +58,7 @@ class _NoCache:
 
 
 class SimpleRateThrottle(throttling.SimpleRateThrottle):
-    """Counts under the key that `get_cache_key` returns. `unavailable` and `using` are those of `Limit`."""
+    """Throttles requests by the key from `get_cache_key`. `unavailable` and `using` work as in `Limit`."""
 
     unavailable: WhenUnavailable | None = None
     using: str = conf.DEFAULT_ALIAS
@@ -68,7 +68,7 @@ class SimpleRateThrottle(throttling.SimpleRateThrottle):
 
     @classproperty
     def THROTTLE_RATES(cls) -> Any:  # noqa: N802, N805
-        """Read at each request, so that `override_settings` works."""
+        """The rates by scope, read from the settings at each request so that `override_settings` works."""
         return api_settings.DEFAULT_THROTTLE_RATES
 
     @cached_property
@@ -94,7 +94,7 @@ class SimpleRateThrottle(throttling.SimpleRateThrottle):
         return None if self.verdict is None else self.verdict.retry_after
 
     def parse_rate(self, rate: Rate | None) -> tuple[int | None, float | None]:
-        """Returns the count and the seconds of the shortest period, and keeps the others."""
+        """Returns the count and the seconds of the rate with the shortest period, and stores the other rates."""
         if rate is None:
             return None, None
         try:
@@ -104,11 +104,11 @@ class SimpleRateThrottle(throttling.SimpleRateThrottle):
         return shortest
 
     def get_ident(self, request: Any) -> str:
-        """Unlike the original, it trusts no forwarded address unless TRUSTED_PROXIES or NUM_PROXIES is set."""
+        """Returns the client's address. Unlike DRF, it reads proxy headers only with TRUSTED_PROXIES or NUM_PROXIES."""
         return address_behind(request.META, configured().proxies or Proxies(nearest=api_settings.NUM_PROXIES or 0))
 
     def _limit_name(self) -> str:
-        """Classes that set `rate` and inherit their scope must not count each other's requests."""
+        """Returns the limit's name: the scope or, if a class sets only `rate`, its path, so that it counts alone."""
         nearest = next(each for each in type(self).__mro__ if vars(each).keys() & {"scope", "rate"})
         if "scope" in vars(self) or vars(nearest).get("scope"):
             return f"drf.{self.scope}"
@@ -124,7 +124,7 @@ class UserRateThrottle(throttling.UserRateThrottle, SimpleRateThrottle):
 
 
 class ScopedRateThrottle(throttling.ScopedRateThrottle, SimpleRateThrottle):
-    """Like `UserRateThrottle`, at the rate of the view's `throttle_scope`."""
+    """Limits each user, and anonymous visitors by their address, at the rate of the view's `throttle_scope`."""
 
 
 @lru_cache(maxsize=1024)  # also keeps the limits declared
@@ -133,7 +133,7 @@ def _limit(name: str, rates: tuple[Rate, ...], unavailable: WhenUnavailable | No
 
 
 def declare_scopes() -> list[str]:
-    """Declares the limit of each scope, before its first request. Returns what is wrong with their rates."""
+    """Declares a limit for each throttle scope before its first request. Returns a message for each invalid rate."""
     kinds = [each for each in api_settings.DEFAULT_THROTTLE_CLASSES if issubclass(each, SimpleRateThrottle)]
     kinds += _derived(SimpleRateThrottle)
     scoped = next(each for each in kinds if issubclass(each, ScopedRateThrottle))
@@ -149,7 +149,7 @@ def declare_scopes() -> list[str]:
 
 
 def relying_on_the_cache() -> list[str]:
-    """Describes the subclasses that may expect to keep the counts themselves."""
+    """Returns a warning for each throttle subclass that overrides `cache` or `throttle_success`."""
     return [
         f"{kind.__module__}.{kind.__qualname__} overrides {name}. {_USE_A_LIMIT}"
         for kind in dict.fromkeys(_derived(SimpleRateThrottle))
@@ -159,5 +159,5 @@ def relying_on_the_cache() -> list[str]:
 
 
 def _derived(base: type[object]) -> list[type[object]]:
-    """All subclasses, each before its bases."""
+    """Returns all subclasses of `base`, direct or not, each before its own bases."""
     return [each for direct in base.__subclasses__() for each in (*_derived(direct), direct)]

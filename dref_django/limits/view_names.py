@@ -1,9 +1,9 @@
 """Names the limit of a view that was given no name: "shop.views.login:ip".
 
-All processes must come to the same name, and a deploy should keep it, so it holds no rate, line number or address in
-memory. Where different limits would get one name, the later ones are numbered in the order of their declaration. The
-order of requests differs between processes, so it never decides: what it alone could tell apart shares a name, and the
-log says so.
+All processes must compute the same name, and a deploy should keep it, so it has no rate, line number or memory address.
+Where different limits would get one name, the later ones are numbered in the order of their declaration. The order of
+requests differs between processes, so it is never used: limits that only it could tell apart share a name, and a
+warning is logged.
 """
 
 from __future__ import annotations
@@ -38,7 +38,10 @@ _mutex = new_mutex()
 
 
 def default_name(view: Callable[..., Any], by: str | Callable[..., Any], options: Hashable, caller: FrameType) -> str:
-    """`options` tells apart the limits of one method, which `method_decorator` applies anew for each request."""
+    """Returns the name for a view's unnamed limit, such as "shop.views.login:ip".
+
+    `options` tells apart the limits of one method, which `method_decorator` applies anew for each request.
+    """
     name = f"{_path(view)}:{by if isinstance(by, str) else _path(by).rpartition('.')[2]}"
     if (owner := _class_of_method(view)) is not None:
         number = _number_in_class(name, owner, options)
@@ -54,12 +57,12 @@ def default_name(view: Callable[..., Any], by: str | Callable[..., Any], options
 
 
 def innermost(view: Any) -> Any:
-    """The view below its decorators. A partial ends the search: that of `method_decorator` knows the instance."""
+    """Returns the view without its decorators. It stops at a partial, since `method_decorator`'s has the instance."""
     return inspect.unwrap(view, stop=lambda each: isinstance(each, partial) or inspect.ismethod(each))
 
 
 def _class_of_method(view: Any) -> type | None:
-    """The class whose method `method_decorator` has given us, else None."""
+    """Returns the view's class if `view` is a method that `method_decorator` has wrapped, or else None."""
     inner = innermost(view)
     if isinstance(inner, partial) and hasattr(inner, "__wrapped__") and inspect.ismethod(inner.func):
         return type(inner.func.__self__)
@@ -67,7 +70,7 @@ def _class_of_method(view: Any) -> type | None:
 
 
 def _number_in_module(name: str, module: dict[str, Any]) -> int:
-    """Each decoration gets a number of its own. A module that is reloaded gets the same ones again."""
+    """Returns the number that tells this use of `@limit` from others named `name`. It survives a module's reload."""
     called, spec = module.get("__name__"), module.get("__spec__")
     with _mutex:
         if called not in _imports or _imports[called][0] is not spec:
@@ -90,7 +93,7 @@ def _number_in_class(name: str, owner: type, options: Hashable) -> int:
 
 
 def _running_module(frame: FrameType | None) -> dict[str, Any] | None:
-    """The globals of the module whose top level has led to this frame; None if a request has, or a thread."""
+    """Returns the globals of the module whose top-level code led to `frame`, or None if a request or a thread did."""
     while frame is not None and frame.f_code.co_name != "<module>":
         named, star, _, values = inspect.getargvalues(frame)
         rest = values.get(star or "")

@@ -1,4 +1,4 @@
-"""Asks the project's function for a visitor's attributes, also where there is no request."""
+"""Calls the project's `DREF_VISITOR_ATTRIBUTES` function, with or without a request."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SETTING: Final = "DREF_VISITOR_ATTRIBUTES"
 
 
 class _Unknown:
-    """A part of a request that does not exist. What is read from it is unknown too; deciding by it is refused."""
+    """A placeholder for a missing part of a request. Reading from it gives itself; testing it raises `MissingFact`."""
 
     def __getattr__(self, name: str) -> Self:
         if name.startswith("__"):
@@ -40,7 +40,7 @@ UNKNOWN: Final = _Unknown()
 
 
 class UserOnly:
-    """Takes the place of the request in a task. Attributes that the project reads from `user` come out as on a page.
+    """A stand-in for the request where there is only a user, as in a task, for the project's attributes function.
 
     With an empty `HttpRequest`, a missing header would read as "no". Here it reads as `UNKNOWN`, which is reported.
     """
@@ -62,7 +62,7 @@ def is_configured() -> bool:
 
 
 def attributes_of(request: Any) -> dict[str, Any]:
-    """Calls the project's function, which may be a coroutine function. Not for use on an event loop."""
+    """Returns the visitor's attributes from the project's sync or async function. Do not call it on an event loop."""
     function = imported(SETTING, getattr(settings, SETTING))
     with ExitStack() as stack:
         for connection in connections.all(initialized_only=True):
@@ -73,7 +73,7 @@ def attributes_of(request: Any) -> dict[str, Any]:
 
 
 def _in_savepoint(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: dict[str, Any]) -> Any:
-    """On PostgreSQL a query that fails would break the request's transaction, and so fail the request after all."""
+    """Runs a query in a savepoint, since on PostgreSQL a failed query would break the request's transaction."""
     if str(sql).startswith(("SAVEPOINT", "RELEASE", "ROLLBACK")):
         return execute(sql, params, many, context)
     with transaction.atomic(context["connection"].alias):

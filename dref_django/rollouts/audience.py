@@ -1,4 +1,4 @@
-"""Compares the groups and users that a rollout names with those that the database can have."""
+"""Checks the groups and users that a rollout names against the database and its models."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def _groups() -> Any:
 
 
 def with_group_names(rules: Any) -> Any:
-    """The arguments of `roll_out()` with each group's primary key replaced by its name. Raises `InvalidValue`."""
+    """Returns the arguments of `roll_out()` with each group's primary key replaced by its name. Raises InvalidValue."""
     lists = [rule for rule in GROUP_RULES if rule in rules and not isinstance(rules[rule], str)]
     return {**rules, **{rule: [_name_of(rule, group) for group in items_of(rules[rule])] for rule in lists}}
 
@@ -35,7 +35,7 @@ def _name_of(rule: str, group: Any) -> Any:
 
 
 def may_be_user_key(text: str) -> bool:
-    """Whether a user's primary key can be written so. Not so a name, an address, or a UUID without hyphens."""
+    """Whether `text` is a well-formed primary key of a user, unlike a name, an email or a UUID without hyphens."""
     if not apps.is_installed("django.contrib.auth"):
         return True
     try:
@@ -45,7 +45,7 @@ def may_be_user_key(text: str) -> bool:
 
 
 def unknown_groups(rollout: Rollout | None) -> list[str]:
-    """The names in the rules that no group has. Empty if the database cannot say: flags must work without it."""
+    """Returns the rollout's group names that no group has. Empty if the query fails: flags must work without it."""
     names = frozenset() if rollout is None else rollout.groups | rollout.exclude_groups
     if not names or not apps.is_installed("django.contrib.auth"):
         return []

@@ -11,7 +11,7 @@ import pytest
 
 @pytest.fixture
 def override_flag() -> Iterator[Callable[..., None]]:
-    """`override_flag("new-checkout", on=True)` holds until the end of the test."""
+    """Provides a function that overrides a flag until the test ends: `override_flag("new-checkout", on=True)`."""
     from . import testing
 
     with ExitStack() as stack:

@@ -1,4 +1,4 @@
-"""Lets rollouts follow a group that is renamed, since they store its name.
+"""Updates rollouts when a group is renamed, since they store the group's name.
 
 Every project loads this module, so it imports the flags only when a name has changed.
 """
@@ -34,7 +34,7 @@ def _note_name(sender: Any, instance: Any, using: str, raw: bool, update_fields:
 
 
 def _follow(sender: Any, instance: Any, using: str, **_: Any) -> None:
-    """Until the database commits, the rules have both names, so that no answer changes."""
+    """Updates rollouts after a group's rename. Until the commit they have both names, so that no result changes."""
     old, new = vars(instance).pop("_dref_stored_name", None), instance.name
     if old is None or old == new:
         return
@@ -46,7 +46,7 @@ def _follow(sender: Any, instance: Any, using: str, **_: Any) -> None:
 
 
 def _rename(old: str, names: set[str]) -> bool:
-    """Replaces the name in all rollouts, and returns whether any has it. A failure must not fail the group's save."""
+    """Replaces the group `old` with `names` in all rollouts, and returns whether any had it. Errors are only logged."""
     from dref_django.backends.settings import aliases
 
     from .audience import GROUP_RULES

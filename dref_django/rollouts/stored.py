@@ -1,4 +1,4 @@
-"""The stored form of a rollout, which processes of release 0.1.0 read and rewrite beside ours.
+"""The stored form of a rollout, which processes of release 0.1.0 may read and rewrite too.
 
 They know neither exclusions nor `percent_by`. A rollout with such rules is stored so that they
 
@@ -29,7 +29,7 @@ _CLOSED: Final = {"start": NEVER, "until": LONG_AGO}
 
 @dataclass(frozen=True, slots=True)
 class StoredRollout:
-    """The fields of release 0.1.0, and `added`: all other rules, and the true times, each written as a condition."""
+    """A rollout as stored: the fields of 0.1.0, and `added`, with the newer rules and real times as conditions."""
 
     percent: float | None = None
     users: frozenset[str] = frozenset()
@@ -76,7 +76,7 @@ def from_stored(stored: StoredRollout) -> Rollout:
             (rules[name],) = values
         elif name in _CLOSED:
             (times[name],) = map(datetime.fromisoformat, values)
-        else:  # a later release's: it stays a condition, which nobody meets
+        else:  # a rule of a later release: it stays a condition, which nobody meets
             where.append(condition)
     # Any other time was set by a process of 0.1.0, and counts.
     rules |= {name: times.get(name) for name, closed in _CLOSED.items() if rules[name] == closed}
@@ -99,7 +99,7 @@ class _RolloutSchema(Schema):
 
 
 class RolloutRef(DRef[Rollout | None]):
-    """The ref of a flag's rules."""
+    """The ref that stores a flag's rollout rules, converting them to and from `StoredRollout`."""
 
     def _make_schema(self, backend: Backend) -> Schema:
         params = backend.params

@@ -1,4 +1,4 @@
-"""The texts by which rules name values: a rule is stored as text, and an attribute may be any object."""
+"""Converts values to strings for comparison: a rule is stored as strings, but an attribute may be any object."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dref_django.exceptions import InvalidValue
 
 
 def items_of(value: Any) -> list[Any]:
-    """The items of a list, set, queryset or related manager; any other value is one item."""
+    """Returns the items of a list, set, queryset or related manager. Any other value counts as one item."""
     if hasattr(value, "splitlines") or hasattr(value, "pk"):  # not `isinstance`: a lazy translation is text too
         return [value]
     if hasattr(value, "get_queryset"):
@@ -20,17 +20,17 @@ def items_of(value: Any) -> list[Any]:
 
 
 def text_of(item: Any) -> str:
-    """A model instance by its primary key, anything else by `str()`."""
+    """Returns a model instance's primary key as a string, or `str()` of anything else."""
     return str(getattr(item, "pk", item))
 
 
 def key_of(item: Any) -> str:
-    """`text_of` for an attribute's value. 7.0 is 7: the clients of some languages send every number as a float."""
+    """Returns an attribute's value as a string. 7.0 gives "7", since some clients send every number as a float."""
     return text_of(int(item) if isinstance(item, float) and item.is_integer() else item)
 
 
 def spellings(value: Any) -> set[str]:
-    """The texts by which a rule may name an attribute's value, or any of its items."""
+    """Returns all strings by which a rule may name an attribute's value, or any of its items."""
     if type(value) is str:
         return {value}
     found = set()
@@ -46,7 +46,7 @@ def spellings(value: Any) -> set[str]:
 
 
 def read_conditions(texts: Iterable[str]) -> dict[str, list[str]]:
-    """Reads texts like "country = at, de", as people type them in the admin and in a shell. Raises `InvalidValue`."""
+    """Parses conditions such as "country = at, de", as typed in the admin or a shell. Raises `InvalidValue`."""
     conditions: dict[str, list[str]] = {}
     for text in texts:
         attribute, _, values = map(str.strip, text.partition("="))

@@ -1,4 +1,4 @@
-"""Refs that are no flags, as values for OpenFeature: texts, numbers and structures."""
+"""Reads refs other than flags as values for OpenFeature: strings, numbers and structures."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from dref_django.refs.ref import DRef
 
 
 def plain_value(ref: DRef[Any]) -> Any:
-    """This process's copy of the value, in the types of JSON; None if there is none. Raises `InvalidValue`."""
+    """Returns the ref's value from the near cache as JSON types, or None if it has none. Raises `InvalidValue`."""
     try:
         return _plain(ref, ref.peek())
     except NotFound:
@@ -39,7 +39,7 @@ def _plain(ref: DRef[Any], value: Any) -> Any:
 
 
 def is_setting(ref: DRef[Any]) -> bool:
-    """Whether the ref is declared as one boolean, text or number, and is no counter, which changes all the time."""
+    """Whether the ref is declared as one boolean, string or number, and is not a counter, which changes constantly."""
     return not isinstance(ref, Counter | BufferedCounter) and _is_scalar(value_type_of(ref))
 
 

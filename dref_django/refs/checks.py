@@ -34,7 +34,10 @@ def check_types(**_: Any) -> list[checks.CheckMessage]:
 
 
 def _problem_of(ref: BaseRef[Any]) -> str:
-    """Does not call a callable default, which may need a database that has not been migrated yet."""
+    """Returns why the ref's type or default cannot be stored, or "" if no problem is found.
+
+    It does not check a callable default, which may need a database that has not been migrated yet.
+    """
     default = UNSET if callable(ref._default) else ref._default
     if default is UNSET and ref._type is None:
         return ""

@@ -16,14 +16,14 @@ NAME: Final = re.compile(
     r"(?P<label>(?>\w+)\.(?>\w+))\.(?>(?P<pk>.*)\.)(?P<column>(?>\w+))",
     re.DOTALL,
 )
-"""What follows the prefix, such as "shop.ticket.7.status"."""
+"""The pattern of a live column's name after `PREFIX`, such as "shop.ticket.7.status"."""
 
 listed: Final[set[tuple[str, str]]] = set()
 """The model's label and the field's name of each live column. `track()` adds them."""
 
 
 def lacks_prefix(name: str, using: str) -> bool:
-    """Whether this is a live column's name without `PREFIX`. A ref may have such a name too, so check for a value."""
+    """Whether `name` looks like a live column's without `PREFIX`. It may still be a ref's, so check for a value."""
     found = NAME.fullmatch(name)
     if found is None or (found["label"], found["column"]) not in listed:
         return False

@@ -27,19 +27,19 @@ _first: Refs = weakref.WeakValueDictionary()
 _others: Refs = weakref.WeakValueDictionary()
 """Later refs with the same name, by (mark, id). They may outlive the first one."""
 _marks: weakref.WeakValueDictionary[tuple[str, str], _Mark] = weakref.WeakValueDictionary()
-"""Has each (backend alias, name) that is among `_others`, whose keys keep its mark alive."""
+"""The mark of each (backend alias, name) that has refs in `_others`. The keys of `_others` keep it alive."""
 _attributes: Refs = weakref.WeakValueDictionary()
-"""By id: attributes of classes, whose names depend on Django's app registry and are not known yet."""
+"""Refs that are class attributes and have no name yet, because that needs Django's app registry. Keyed by id."""
 _classes: weakref.WeakValueDictionary[str, type[Any]] = weakref.WeakValueDictionary()
-"""By dotted path: the classes that have refs as attributes."""
+"""The classes that have refs as attributes, by dotted path."""
 
 Finder: TypeAlias = "Callable[[str, str], BaseRef[Any] | None]"
-"""From a stored name and the alias of a backend to the ref, if there is one."""
+"""A function that takes a stored name and a backend's alias, and returns the ref or None."""
 _finders: list[Finder] = []
 
 
 class _Mark:
-    """A plain `object()` cannot be referred to weakly."""
+    """An empty placeholder for use in weak dictionaries, which cannot hold a plain `object()`."""
 
 
 def declare(ref: BaseRef[Any], name: str) -> None:
@@ -56,19 +56,19 @@ def declare_class(owner: type[Any]) -> None:
 
 
 def declared_classes() -> dict[str, type[Any]]:
-    """The classes that have refs as attributes, by their dotted paths."""
+    """Returns the classes that have refs as attributes, by their dotted paths."""
     return dict(_classes.copy())
 
 
 def known_ref(name: str, using: str = conf.DEFAULT_ALIAS) -> BaseRef[Any] | None:
-    """The declared ref, or the ref of a model's row, that has this stored name (group included), if any."""
+    """Returns the declared ref or the ref of a model's row that has this stored name (group included), or None."""
     if (declared := declared_ref(name, using)) is not None:
         return declared
     return next((ref for find in _finders if (ref := find(name, using)) is not None), None)
 
 
 def declared_ref(name: str, using: str = conf.DEFAULT_ALIAS) -> BaseRef[Any] | None:
-    """The ref that this process declared under that stored name, if any; the first of several."""
+    """Returns the ref that this process declared under this stored name, the first if there are several, or None."""
     _name_attributes()
     if (first := _first.get((using, name))) is not None:
         return first
@@ -79,17 +79,17 @@ def declared_ref(name: str, using: str = conf.DEFAULT_ALIAS) -> BaseRef[Any] | N
 
 
 def register_finder(find: Finder) -> None:
-    """For refs that are not declared one by one, such as those of model rows."""
+    """Adds a function that `known_ref` uses to find refs that are not declared one by one, such as those of rows."""
     _finders.append(find)
 
 
 def declared_names(prefix: str = "", using: str = conf.DEFAULT_ALIAS) -> list[str]:
-    """The stored names of all declared refs with the prefix, sorted."""
+    """Returns the stored names of all declared refs that begin with `prefix`, sorted."""
     return sorted({ref.name for ref in _all() if ref.using == using and ref.name.startswith(prefix)})
 
 
 def clashes() -> dict[str, list[str]]:
-    """Returns each name that attributes of several classes derive (and so share by mistake), with those attributes.
+    """Returns each ref name that several class attributes get by mistake, with the dotted paths of those attributes.
 
     Classes inside functions do not count: they are made anew at each call.
     """
@@ -107,7 +107,7 @@ def _all() -> Iterator[BaseRef[Any]]:
 
 
 def _living(refs: Refs) -> list[BaseRef[Any]]:
-    """Replaces `values()`, which fails if another thread creates a ref during the iteration."""
+    """Returns the refs in a weak dictionary. Its `values()` would fail if another thread created a ref meanwhile."""
     return [ref for reference in refs.valuerefs() if (ref := reference()) is not None]
 
 

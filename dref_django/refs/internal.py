@@ -1,4 +1,4 @@
-"""What the other packages of dref_django may ask of a ref, beside its public API. Not for projects.
+"""Gives the other packages of dref_django access to a ref's private members. Projects must not use it.
 
 These are functions, so that they do not show among a ref's methods. Only subclasses use its underscore members.
 """
@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 
 def label_of(ref: BaseRef[Any]) -> str:
-    """Its `label=` in the current language, or ""."""
+    """Returns the ref's `label=` in the current language, or ""."""
     return str(ref._label)
 
 
@@ -38,17 +38,17 @@ def help_text_of(ref: BaseRef[Any]) -> str | Promise:
 
 
 def choices_of(ref: BaseRef[Any]) -> Iterable[tuple[Any, Any]]:
-    """Pairs of value and label. Only the ref of a model field has any."""
+    """Returns the ref's choices as (value, label) pairs. Only the ref of a model field has any."""
     return ref._choices()
 
 
 def codec_of(ref: BaseRef[Any]) -> str | None:
-    """Its `codec=`. None: that of the backend."""
+    """Returns the ref's `codec=`, or None if it uses the backend's codec."""
     return ref._codec
 
 
 def value_type_of(ref: BaseRef[Any]) -> object | None:
-    """Its `type=`, else the type of its default. None: any value."""
+    """Returns the ref's `type=`, else the type of its default, or None if it accepts any value."""
     return ref._value_type()
 
 
@@ -56,21 +56,21 @@ def has_default(ref: BaseRef[Any]) -> bool:
     return ref._default is not UNSET
 
 
-# --- with its backend, which these look up but do not ask --------------------------------------------------------
+# --- these look up the backend, but send it no request ------------------------------------------------------------
 
 
 def default_of(ref: BaseRef[T]) -> T:
-    """A copy that the caller may change. Raises `NotFound` if there is none."""
+    """Returns a copy of the ref's default, which the caller may change. Raises `NotFound` if there is no default."""
     return ref._decode_or_fail(None)
 
 
 def decode_or_fail(ref: BaseRef[T], data: Data | None) -> T:
-    """What `get()` returns for stored data, or raises."""
+    """Decodes stored data as `get()` does: None gives the default. Raises `NotFound` or `InvalidValue`."""
     return ref._decode_or_fail(data)
 
 
 def decode_watched(ref: BaseRef[T], data: Data | None) -> T:
-    """What a watcher sees for stored data: None, not an error, if there is neither a value nor a default."""
+    """Decodes stored data for a watcher. Returns None, not an error, if there is neither a value nor a default."""
     return ref._decode(ref.name, data)
 
 
@@ -86,15 +86,15 @@ def hub_of(ref: BaseRef[Any]) -> Hub:
 
 
 def run_recipe(ref: BaseRef[Any], flow: Flow[T]) -> T:
-    """Runs it as the ref runs its own operations: within the caller's transaction, if there is one."""
+    """Runs a recipe on the ref's backend, as part of the caller's `transaction()` if there is one."""
     return ref._run(flow)
 
 
 def incrementing(counter: Counter, amount: int) -> Flow[int]:
-    """The recipe of `increment`."""
+    """Returns the recipe that does `counter.increment(amount)`."""
     return counter._add(amount)
 
 
 def incrementing_unbuffered(counter: BufferedCounter, amount: int) -> Flow[int]:
-    """The recipe that adds to the stored value at once, as for a plain `Counter`."""
+    """Returns a recipe that adds to a buffered counter's stored value at once, bypassing the buffer."""
     return Counter._count(cast("Counter", counter), amount)

@@ -11,10 +11,10 @@ from typing import Any
 
 
 class ClassAttribute:
-    """A ref as the attribute of a class."""
+    """A base class of refs that warns when a class attribute that holds a ref is overwritten with a plain value."""
 
     def __set_name__(self, owner: type[Any], attribute: str) -> None:
-        # Python tells nobody of an assignment to a class. But the replaced ref is freed, unless something else has it.
+        # Python has no hook for assigning to a class attribute. But the replaced ref is freed, unless still in use.
         finalizer = weakref.finalize(self, _check_class, weakref.ref(owner), attribute)
         finalizer.atexit = False
 

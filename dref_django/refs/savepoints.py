@@ -26,7 +26,7 @@ class Savepoint:
     outer: Savepoint | None = None
     failed: bool = False
     is_open: bool = False
-    """Of an inner block: it has not been left yet."""
+    """Whether this is an inner block that has not been left yet."""
 
     @property
     def is_unfinished(self) -> bool:
@@ -40,14 +40,17 @@ class Savepoint:
 class JournalStep(NamedTuple):
     scope: Savepoint
     effect: Command
-    """The command without its condition: a replay gives other provisional versions."""
+    """The command without its expected version, because a replay produces other provisional versions."""
     found: Data | None
     is_blind: bool
-    """A `set()`, which does not depend on what it found."""
+    """Whether the step is a `set()`, which does not depend on the value that it found."""
 
 
 class UndoJournal:
-    """The uses of one ref, from its first change by an inner block."""
+    """Records the reads and changes of one ref, so that those of a failed inner `transaction()` can be undone.
+
+    It begins with the ref's first change while an inner block is open.
+    """
 
     def __init__(self, tracked: TrackedValue) -> None:
         self._start = tracked.copy()
@@ -73,7 +76,7 @@ class UndoJournal:
         return any(step.scope.is_unfinished and not isinstance(step.effect, Read) for step in self._steps)
 
     def replay(self) -> tuple[TrackedValue, list[Savepoint]]:
-        """Returns the value without the steps of undone blocks, and the other blocks that relied on such a step."""
+        """Returns the ref's value without the steps of failed inner blocks, and the blocks that relied on those."""
         tracked, misled = self._start.copy(), []
         steps, self._steps = self._steps, []
         for step in steps:

@@ -24,7 +24,7 @@ from dref_django.core.splices import make_splice
 from dref_django.core.store import Store
 
 UNREAD: Final = Reply(Status.APPLIED)
-"""In place of the stored value, when a transaction sets a ref that it has not read."""
+"""The placeholder for the stored value, when a transaction sets a ref that it has not read."""
 
 
 class TrackedValue:
@@ -34,7 +34,7 @@ class TrackedValue:
         self.name = name
         self.seen = seen
         self.unread = unread
-        """Set without having been read: whatever is stored is replaced."""
+        """Whether the ref was set without having been read, so that whatever is stored gets replaced."""
         self.changed = False
         self._ttl: Ttl = KEEP
         # The store's clock stands still at the version that was read. So the time to live stays the same, and each
@@ -68,15 +68,15 @@ class TrackedValue:
 
     @property
     def is_known(self) -> bool:
-        """False if it was neither read nor set."""
+        """Whether the transaction has read or set the value."""
         return self.changed or not self.unread
 
     def is_current(self, reply: Reply) -> bool:
-        """Whether a later read found the same value."""
+        """Whether `reply`, from a later read, shows that the stored value is still the one that was read first."""
         return reply.version == self.seen.version or (not reply.existed and self.seen.data is None)
 
     def final_command(self) -> Command:
-        """The command that the end of the transaction sends for this ref."""
+        """Returns the command that the commit sends for this ref: `Check` if unchanged, else `Write` or `Delete`."""
         data = self.data if self.changed else None
         stays_absent = data is None and self.seen.data is None and not self.unread
         if not self.changed or stays_absent:

@@ -60,7 +60,7 @@ def start_schedules(*, threads: int = THREADS, stop_within: Duration = STOP_WITH
 
 
 def stop_schedules() -> None:
-    """Stops starting new runs, and waits up to `stop_within` seconds for running functions to end."""
+    """Stops this process's schedulers from starting runs, and waits up to `stop_within` seconds for running ones."""
     _services.stop()
 
 
@@ -72,7 +72,7 @@ def _stop_at_exit() -> None:
 
 
 def _import_urls() -> None:
-    """Declares the schedules that the URLs import, as the checks of a command do, without waiting for a request."""
+    """Imports the URLconf, as a command's checks do, so that its schedules are declared before the first request."""
     if isinstance(urls := getattr(settings, "ROOT_URLCONF", None), str):
         try:
             import_module(urls)

@@ -29,7 +29,7 @@ class BackendClock:
         return self._monotonic() - self._measured > MEASURE_EVERY
 
     def measure(self) -> None:
-        """Takes the server's time for the time of the reply, which makes this clock a little late, and never early."""
+        """Measures the offset from the server's clock. The reply's delay makes this clock slightly late, not early."""
         time = server_time(self._backend)
         self._measured = self._monotonic()
         self._offset = time / 1e6 - self._measured

@@ -26,11 +26,11 @@ BRIEF: Final = frozenset(
         "version",
     ]
 )
-"""Commands that serve nothing, besides those of `django.core`."""
+"""Commands that are neither servers nor workers, besides those of `django.core`."""
 
 
 def loading_command() -> list[str]:
-    """The command and its arguments, if it is setting Django up or running the checks in this thread. Else empty."""
+    """Returns the management command and its arguments if it is running setup or checks in this thread, else `[]`."""
     frames = [frame for frame, _ in traceback.walk_stack(sys._getframe())]
     is_checking = any(frame.f_globals.get("__name__") == "django.core.checks.registry" for frame in frames)
     if apps.ready and not is_checking:
@@ -42,7 +42,7 @@ def loading_command() -> list[str]:
 
 
 def is_brief(command: list[str]) -> bool:
-    """Whether the command is known not to be a server or worker. Nor is the process that only restarts `runserver`."""
+    """Whether the command is known not to be a server or worker. That includes the autoreloader of `runserver`."""
     name = command[0]
     if name == "runserver":
         return "--noreload" not in command and os.environ.get(DJANGO_AUTORELOAD_ENV) != "true"

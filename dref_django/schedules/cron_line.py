@@ -1,6 +1,6 @@
-"""Reads cron lines as people write them, and spells them in the way that cronsim reads.
+"""Parses cron expressions as people write them, and rewrites them in the form that cronsim accepts.
 
-What cronsim understands is passed on unchanged. A line that other programs read in different ways is refused.
+What cronsim understands is passed on unchanged. A line that other programs read in different ways is rejected.
 """
 
 from __future__ import annotations
@@ -56,13 +56,13 @@ class Line(NamedTuple):
     fields: str = ""
     """Five or six fields for cronsim; "" for `@every`."""
     zone: str | None = None
-    """What `CRON_TZ=` names."""
+    """The time zone that `CRON_TZ=` names, if any."""
     every: float | None = None
     """The seconds of `@every`."""
 
 
 def read_line(typed: str) -> Line:
-    """Raises ValueError with the cause. Whether the values are in range is left to cronsim."""
+    """Parses a cron expression. Raises ValueError with the cause, but leaves range checks to cronsim."""
     text, zone = _plain(typed), None
     if named := _ZONE.match(text):
         text, zone = text[named.end() :], bare(named[1])
@@ -84,7 +84,7 @@ def read_line(typed: str) -> Line:
 
 
 def doubts(fields: str) -> list[str]:
-    """Says where these valid fields probably do not mean what their author thinks."""
+    """Returns a warning for each part of a valid cron expression that probably does not mean what was intended."""
     words = fields.split()
     found = [
         f"a step cannot be longer than its field, so {word!r} matches only a single {field.name}; use every= for such "
@@ -101,14 +101,14 @@ def doubts(fields: str) -> list[str]:
 
 
 def spelled(values: Iterable[int]) -> str:
-    """The values as a field: "1-5,9"."""
+    """Formats numbers as a cron field, such as "1-5,9"."""
     runs = groupby(enumerate(sorted(set(values))), key=lambda pair: pair[1] - pair[0])
     ranges = [[value for _, value in run] for _, run in runs]
     return ",".join(f"{each[0]}-{each[-1]}" if len(each) > 1 else str(each[0]) for each in ranges)
 
 
 def _plain(typed: str) -> str:
-    """Removes what comes with copied text: quotes, a comment, invisible characters, typographic dashes, spaces."""
+    """Cleans up pasted text: quotes, a comment, invisible characters, typographic dashes and extra spaces."""
     text = "".join(each for each in unicodedata.normalize("NFKC", typed) if unicodedata.category(each) != "Cf")
     text = re.sub(r"(?m)(^|\s)#.*", "", re.sub(r"[\u2010-\u2015\u2212]", "-", text))
     text = bare(re.sub(r"[`\u2018\u2019\u201c\u201d]", '"', text))
@@ -163,7 +163,7 @@ def _term(field: Field, term: str) -> str:
 
 
 def _named(field: Field, word: str) -> int | None:
-    """The value whose name begins with these three or more letters."""
+    """Returns the number of the month or weekday whose name begins with `word` (three or more letters), or None."""
     found = (value for value, name in enumerate(field.names, field.values.start) if name.startswith(word.lower()))
     return next(found, None) if len(word) >= 3 else None
 

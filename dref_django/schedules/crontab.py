@@ -17,7 +17,7 @@ _ATTRIBUTES: Final = {
 
 
 class Crontab(Protocol):
-    """`celery.schedules.crontab`. It also has the `_ATTRIBUTES`: sets of numbers, which Celery has parsed."""
+    """The type of `celery.schedules.crontab`. It also has the `_ATTRIBUTES`: sets of numbers, parsed by Celery."""
 
     app: Any
     nowfun: Any
@@ -31,12 +31,12 @@ def is_crontab(value: object) -> TypeGuard[Crontab]:
 
 
 def pin_app(crontab: Crontab) -> None:
-    """Keeps the app whose time zone counts. Celery's current app is another one in each thread, such as a scheduler."""
+    """Binds the crontab to the current Celery app, for its time zone. A scheduler's thread would see another app."""
     crontab.app = crontab.app
 
 
 def fields_of(crontab: Crontab) -> str:
-    """The five fields. Unlike in a cron line, the day of the month and the day of the week must both match."""
+    """Returns the crontab as five cron fields. Unlike in cron, the day of the month and of the week must both match."""
     return " ".join(_field(field, getattr(crontab, name)) for name, field in _ATTRIBUTES.items())
 
 

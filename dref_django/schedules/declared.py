@@ -28,7 +28,7 @@ GRACE: Final = 60.0
 
 
 class _Default(str):
-    """Equal to its text, but not the same: it shows that the caller has not given the option."""
+    """An option's default string, which `is` can tell from an equal string that the caller has passed."""
 
 
 _SKIP: Final = cast("Overlap", _Default("skip"))
@@ -54,14 +54,14 @@ class Schedule:
     time_limit: float | None = None
     formerly: tuple[str, ...] = ()
     declared: Schedule | None = None
-    """If this is a schedule at changed times: the one that was declared."""
+    """The schedule as it was declared, if this is a copy with the times that an operator has set."""
 
     def __repr__(self) -> str:
         return f"<schedule {self.name!r}>"
 
     @cached_property
     def timetable(self) -> Timetable:
-        """Raises ValueError for a wrong expression or time zone, ImportError without cronsim."""
+        """When the schedule is due. Raises ValueError for a bad expression or zone, ImportError without cronsim."""
         return read_timetable(self.expression, every=self.every, timezone=self.timezone)
 
     @property
@@ -75,7 +75,7 @@ class Schedule:
 
     @property
     def follows_tasks(self) -> bool:
-        """Whether `overlap` applies to the tasks in the queue. Only if it is given: most queues keep no results."""
+        """Whether `overlap` also waits for or skips queued tasks. Only if it is given: most queues keep no results."""
         return self.overlap is not _SKIP and self.overlap != "allow" and self.is_task
 
 
@@ -94,7 +94,7 @@ def find_schedule(name: str) -> Schedule | None:
 
 @lru_cache(maxsize=1)
 def _by_name(newest: Schedule) -> dict[str, Schedule]:
-    """`newest` is the key of the cache, so the index is made again after a declaration."""
+    """Returns all declared schedules by name. `newest` is the cache key, so a new declaration rebuilds the result."""
     return {each.name: each for each in reversed(DECLARED.copy())}
 
 

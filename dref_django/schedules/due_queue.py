@@ -19,12 +19,12 @@ class DueCheck(NamedTuple):
 
 
 class DueQueue:
-    """A time for each name. The earliest ones are found without walking the others."""
+    """A priority queue of schedule names, ordered by the time at which each must next be checked."""
 
     def __init__(self) -> None:
         self._by_name: dict[str, DueCheck] = {}
         self._heap: list[DueCheck] = []
-        """Also has replaced checks, until they come first or outnumber the others."""
+        """A heap of the checks. Replaced checks stay in it until they come first or outnumber the current ones."""
 
     def __getitem__(self, name: str) -> datetime:
         return self._by_name[name].at if name in self._by_name else EPOCH
@@ -41,7 +41,7 @@ class DueQueue:
         return self._heap[0].at if self._heap else None
 
     def due(self, now: datetime, most: int) -> list[str]:
-        """The names that have been due longest. They stay due until they are given a later time."""
+        """Returns up to `most` due names, longest overdue first. They stay due until they are given a later time."""
         found: list[DueCheck] = []
         while len(found) < most and (at := self.first()) is not None and at <= now:
             found.append(heappop(self._heap))

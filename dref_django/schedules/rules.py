@@ -10,8 +10,8 @@ before the run does, the run counts as lost.
                       |--session ends--> LOST, or with `retry` RETRIED: it waits to be claimed again
                       |--give_back--> it was never started, and waits to be claimed again
 
-Schedulers of earlier releases read and write the same states. They refuse an unknown `Outcome`, and drop unknown fields
-when they write. So what must last, such as changed times, is stored elsewhere.
+Schedulers of earlier releases read and write the same states. They reject an unknown `Outcome`, and drop unknown fields
+when they write. So what must last, such as the times that an operator has set, is stored elsewhere.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ KEPT_RUNS: Final = 5
 MOST_MISSED: Final = 100
 """The most missed occurrences that `missed="all"` runs."""
 MOST_ATTEMPTS: Final = 3
-"""The most starts per occurrence with `retry`, so that a job that crashes its host does not repeat for ever."""
+"""The most starts per occurrence with `retry`, so that a job that crashes its host does not repeat forever."""
 LONGEST_ERROR: Final = 500
 INSTANT: Final = timedelta(microseconds=1)
 CLOCK_ERROR: Final = timedelta(minutes=1)
-"""Hosts' estimates of the server's time differ by less. If a state's `after` is further ahead, that clock was wrong."""
+"""The most that hosts' estimates of the server's time differ. If `after` is further ahead, that clock was wrong."""
 
 
 class Outcome(StrEnum):
@@ -54,7 +54,7 @@ class Outcome(StrEnum):
 
 @dataclass(frozen=True)
 class Run:
-    """One occurrence that was claimed, or left out. All times are UTC, by the backend's clock."""
+    """The record of one occurrence that was claimed or skipped. All times are UTC, by the backend's clock."""
 
     planned: datetime
     token: int
@@ -85,7 +85,7 @@ class RunRequest:
 
 @dataclass(frozen=True)
 class Queued:
-    """What a run has put into a task queue: the ids of the results, and when."""
+    """The result ids of the tasks that a run has put into a task queue, and when it did so."""
 
     ids: tuple[str, ...]
     since: datetime
@@ -103,7 +103,7 @@ class ScheduleState:
     """Who paused it; "" while it is not paused."""
     requests: tuple[RunRequest, ...] = ()
     runs: tuple[Run, ...] = ()
-    """The newest last."""
+    """The running and the most recent runs, newest last."""
     queued: Queued | None = None
     """The newest task, if `overlap` applies to the tasks of this schedule."""
 
@@ -137,12 +137,15 @@ def adopt(schedule: Schedule, state: ScheduleState, now: datetime) -> ScheduleSt
 
 
 def _declared_key(schedule: Schedule) -> str:
-    """Not that of changed times: after a rollback the timetable would count as new, and a due occurrence be lost."""
+    """Returns the key of the schedule's declared timetable, even if an operator has set other times.
+
+    Otherwise, after rolling back a deploy, the timetable would count as new, and a due occurrence would be lost.
+    """
     return (schedule.declared or schedule).timetable.key
 
 
 def leave_times(schedule: Schedule, state: ScheduleState, now: datetime) -> ScheduleState:
-    """Prepares for other times, which apply from now on. What is due by the present times will still be started."""
+    """Returns the state for a switch to other times now. Occurrences that are already due become run requests."""
     due: list[RunRequest] = []
     first = first_due(schedule, state) if state.timetable and not state.paused_by else None
     while first is not None and first <= now:
@@ -154,7 +157,10 @@ def leave_times(schedule: Schedule, state: ScheduleState, now: datetime) -> Sche
 
 
 def first_due(schedule: Schedule, state: ScheduleState) -> datetime | None:
-    """The first occurrence that is not handled. A changed one is, if an earlier release ran it at its declared time."""
+    """Returns the time of the first occurrence that is neither claimed nor skipped, or None.
+
+    An occurrence at an operator's times is left out if an earlier release has already run it at its declared time.
+    """
     after, timetable = state.after, schedule.timetable
     if schedule.declared is not None and any(run.planned == after for run in state.runs):
         after = max(after, _counterpart(after, schedule.declared.timetable, timetable) or after)
@@ -162,9 +168,9 @@ def first_due(schedule: Schedule, state: ScheduleState) -> datetime | None:
 
 
 def replaced_at(schedule: Schedule, state: ScheduleState) -> datetime | None:
-    """The declared occurrence that the last changed one has replaced, if it comes later.
+    """Returns the declared due time that the last occurrence at an operator's times replaced, if it is still ahead.
 
-    The state's `after` has to pass it. Else an earlier release would take it for missed, and run the job twice.
+    The state's `after` has to pass it. Otherwise an earlier release would treat it as missed, and run the job twice.
     """
     if schedule.declared is None or (last := schedule.timetable.last(state.after)) is None:
         return None
@@ -173,7 +179,7 @@ def replaced_at(schedule: Schedule, state: ScheduleState) -> datetime | None:
 
 
 def _counterpart(moment: datetime, own: Timetable, other: Timetable) -> datetime | None:
-    """The occurrence of `other` that corresponds to this one of `own`: each is the nearest to the other."""
+    """Returns the due time of `other` that matches `moment` of `own`, each being nearest to the other, or None."""
     found = _nearest(other, moment)
     return found if found is not None and _nearest(own, found) == moment else None
 
@@ -192,14 +198,14 @@ def wake_at(schedule: Schedule, state: ScheduleState) -> datetime | None:
 
 
 def _must_wait(schedule: Schedule, state: ScheduleState, planned: datetime) -> bool:
-    """Whether the occurrence waits for the current run. With "skip" it does if requested, or due before that run."""
+    """Whether the occurrence waits for the current run. With "skip", only if requested or due before that run began."""
     if schedule.overlap == "allow" or not state.running:
         return False
     return bool(state.requests) or not _skips(schedule) or planned < state.running[-1].started
 
 
 def _skips(schedule: Schedule) -> bool:
-    """A task's run only enqueues it. If that takes long, the queue is away, and later occurrences must not be lost."""
+    """Whether overlapping runs are skipped. Not for tasks: a slow enqueue means an outage, and must lose no runs."""
     return schedule.overlap == "skip" and not schedule.is_task
 
 
@@ -317,14 +323,13 @@ def give_back(state: ScheduleState, run: Run) -> ScheduleState | None:
 
 
 def is_late(schedule: Schedule, state: ScheduleState, now: datetime) -> bool:
-    """Whether an occurrence is overdue by more than `grace`, or future ones will be delayed because the server's clock
-    was ahead when the last one started."""
+    """Whether an occurrence is overdue by more than `grace`, or a server clock that was ahead delays the next ones."""
     at = wake_at(schedule, state)
     return at is not None and (now - at > timedelta(seconds=schedule.grace) or state.after - now > CLOCK_ERROR)
 
 
 def stuck_at(schedule: Schedule, run: Run) -> datetime | None:
-    """When the run counts as stuck: after `time_limit`, or else when it has held up an occurrence for `grace`."""
+    """Returns when the run counts as stuck: after `time_limit`, or else after delaying an occurrence for `grace`."""
     if schedule.time_limit is not None:
         return run.started + timedelta(seconds=schedule.time_limit)
     following = None if schedule.overlap == "allow" else schedule.timetable.next(run.started)
@@ -332,19 +337,19 @@ def stuck_at(schedule: Schedule, run: Run) -> datetime | None:
 
 
 def stuck_run(schedule: Schedule, state: ScheduleState, now: datetime) -> Run | None:
-    """The oldest run that counts as stuck."""
+    """Returns the oldest run that counts as stuck at `now`, or None."""
     return next((run for run in state.running if (at := stuck_at(schedule, run)) is not None and now > at), None)
 
 
 def pause(state: ScheduleState, actor: str) -> ScheduleState | None:
-    """Returns None if it is paused already. The token is set above 0 for `keep_pause`."""
+    """Returns the state paused by `actor`, or None if already paused. The token is set above 0 for `keep_pause`."""
     return None if state.paused_by else replace(state, paused_by=actor, token=max(state.token, 1))
 
 
 def keep_pause(before: ScheduleState, state: ScheduleState) -> ScheduleState | None:
-    """Pauses the schedule again if the backend has lost the state `before`. Returns None if it has not.
+    """Returns `state` paused again if the backend has lost the paused state `before`, or else None.
 
-    Another scheduler may have begun a new state already. That is known by its token, which otherwise never falls.
+    Another scheduler may have begun a new state already. Its token shows that, since a token otherwise never falls.
     """
     is_lost = state.token == 0 and (before.token > 0 or not state.timetable)
     if is_lost and before.paused_by and not state.paused_by:

@@ -17,7 +17,7 @@ class _NoCache(dict[Any, Any]):
 
 
 class _JobSignal(Signal):
-    """Takes any job as its sender, also one that cannot be hashed, such as a Celery signature.
+    """A signal that accepts any job as its sender, even an unhashable one such as a Celery signature.
 
     Django matches senders by identity. It hashes them only to look into a cache, even if that is switched off.
     """

@@ -11,28 +11,28 @@ from django.db import router
 ENQUEUE: Final = ("enqueue", "delay", "send", "defer")
 """The name of the enqueue method in: django.tasks; Celery and RQ; Dramatiq; Procrastinate."""
 MOST_IDS: Final = 100
-"""Of a group of tasks, the last so many are asked whether they have ended."""
+"""Of a group of tasks, only this many of the last are checked for having ended."""
 MISTAKES: Final = (TypeError, ValueError, LookupError, AttributeError, ImportError, AssertionError)
-"""Errors that waiting does not cure."""
+"""Errors that a retry would not fix."""
 CUT_OFF: Final = (TimeoutError, ConnectionResetError, ConnectionAbortedError)
 """Errors after which the queue may have the task."""
 
 
 def enqueuer(job: Any) -> Callable[[], Any] | None:
-    """The method that enqueues the job, if it is a task."""
+    """Returns the method that enqueues `job` if it is a task, or else None."""
     found = (getattr(job, name, None) for name in ENQUEUE)
     return next((method for method in found if callable(method)), None)
 
 
 def enqueue(job: Any) -> Any:
-    """Returns what the queue returns."""
+    """Enqueues the task, and returns the queue's result object."""
     if _is_signature(job):
         job = job.clone()  # Celery notes the ids of a chain's tasks in the signature, and would use them again
     return (enqueuer(job) or job)()
 
 
 def may_try_again(job: Any, error: BaseException, *, may_double: bool) -> bool:
-    """Whether to enqueue again after this error. `may_double`: also if the queue may have got the task."""
+    """Whether to retry enqueueing after `error`. With `may_double`, even if the queue may already have the task."""
     if isinstance(error, MISTAKES) or (_is_celery(job) and job.app.conf.task_always_eager):  # eager: the task failed
         return False
     causes = list(_causes(error))
@@ -64,7 +64,7 @@ def tells_ends(job: Any) -> bool:
 
 
 def ids_of(result: Any) -> tuple[str, ...]:
-    """The ids of what `enqueue` has returned, for a job that `tells_ends`."""
+    """Returns the task ids in a result of `enqueue`. The job's queue must store results; see `tells_ends`."""
     members = getattr(result, "results", None)  # of a group of Celery
     if members is None:
         return (str(result.id),)
@@ -91,7 +91,7 @@ def _is_signature(job: Any) -> bool:
 
 
 def database_of(job: Any) -> str | None:
-    """The alias of the database in which a task of django.tasks is enqueued; None when it is enqueued elsewhere.
+    """Returns the alias of the database in which a django.tasks task is enqueued, or None for any other queue.
 
     A task backend counts as a database backend if it belongs to an installed app with models.
     """

@@ -1,4 +1,4 @@
-"""When a schedule is due: `Every` so many seconds, or as a `Cron` expression says, in its time zone.
+"""Computes when a schedule is due: at a fixed interval (`Every`), or by a cron expression in a time zone (`Cron`).
 
 An occurrence is a moment in UTC, so it is unique. When local time changes (daylight saving time):
 
@@ -33,25 +33,25 @@ LONGEST_FOLD: Final = timedelta(hours=3)
 
 
 class Every:
-    """Every so many seconds, counted from 1970 in UTC: the same moments on every host, and after a restart."""
+    """A timetable with a fixed interval, counted from 1970 in UTC, so it is the same on every host and restart."""
 
     def __init__(self, seconds: float) -> None:
         self._step = timedelta(seconds=seconds)
         self.key = f"every {seconds:g} s"
-        """Equal for equal timetables, in every process."""
+        """A string that is equal for equal timetables, in every process."""
         self.words = f"Every {_in_words(self._step)}"
 
     def next(self, after: datetime) -> datetime:
-        """The first occurrence after that moment, in UTC."""
+        """Returns the first due time after `after`, in UTC."""
         return self.last(after) + self._step
 
     def last(self, until: datetime) -> datetime:
-        """The newest occurrence up to that moment and including it."""
+        """Returns the latest due time at or before `until`."""
         return until - (until - EPOCH) % self._step
 
 
 def _in_words(period: timedelta) -> str:
-    """Not `str()`, whose "3:00:00" reads like a time of day."""
+    """Formats a period like "1 day 3 h". `str()` would give "3:00:00", which reads like a time of day."""
     parts = {
         "day" if period.days == 1 else "days": period.days,
         "h": period.seconds // 3600,
@@ -62,11 +62,11 @@ def _in_words(period: timedelta) -> str:
 
 
 class Cron:
-    """Five or six fields, read by cronsim. Raises ImportError without it, ValueError for wrong fields.
+    """A timetable for a cron expression of five or six fields. Raises ValueError, or ImportError without cronsim.
 
     `both_days`: the day of the month and the day of the week must both match, as in Celery. In cron one is enough.
 
-    cronsim gets only naive local times: it may loop for ever in time zones whose clocks change by half an hour.
+    cronsim gets only naive local times: it may loop forever in time zones whose clocks change by half an hour.
     """
 
     def __init__(self, expression: str, zone: tzinfo, *, both_days: bool = False) -> None:
@@ -84,13 +84,13 @@ class Cron:
         self.words = f"{explanation.explain()} ({zone})"
         self.key = f"{expression} {zone}" + (" both days" if self._both_days else "")
         self.doubts = doubts(expression)
-        """Where the fields probably do not mean what their author thinks."""
+        """Warnings about fields that probably do not mean what was intended."""
         self._expression = expression
         self.zone = zone
         self._every_hour = len(read.hours) == 24
 
     def next(self, after: datetime) -> datetime | None:
-        """The first occurrence after that moment, or None if there is none."""
+        """Returns the first due time after `after`, or None if there is none."""
         start = self._local(after)
         if self._is_set_back(after, after + LONGEST_FOLD):
             start -= LONGEST_FOLD  # these local times will repeat
@@ -140,7 +140,7 @@ class Cron:
         return [] if self._every_hour else [self._end_of_gap(second, first)]
 
     def _end_of_gap(self, before: datetime, after: datetime) -> datetime:
-        """The moment between these two at which the clock is set forward; to the second."""
+        """Returns the moment between `before` and `after` at which the clocks are set forward, to the second."""
         offset = before.astimezone(self.zone).utcoffset()
         while after - before > timedelta(seconds=1):
             middle = before + (after - before) / 2
@@ -157,7 +157,7 @@ Timetable: TypeAlias = Every | Cron
 def read_timetable(
     expression: str | Crontab | None, *, every: float | None = None, timezone: str | tzinfo | None = None
 ) -> Timetable:
-    """The timetable for these arguments of `schedule()`. Raises ValueError, or ImportError without cronsim."""
+    """Returns the timetable for these arguments of `schedule()`. Raises ValueError, or ImportError without cronsim."""
     if expression is None:
         return Every(every or SHORTEST)
     if not isinstance(expression, str):
@@ -177,7 +177,7 @@ def read_timetable(
 
 
 def _zone(given: str | tzinfo) -> tzinfo:
-    """A time zone whose `str()` is the same on every host."""
+    """Converts `given` to a time zone whose `str()` is the same on every host. Raises ValueError."""
     if isinstance(given, timezone):
         return timezone(given.utcoffset(None))  # without a name of its own
     name = getattr(given, "key", None) or getattr(given, "zone", given)  # zoneinfo, pytz

@@ -42,7 +42,7 @@ class UndeclaredSchedule:
 
 
 def find(using: str) -> list[UndeclaredSchedule]:
-    """Sorted by name."""
+    """Returns the schedules that are stored on the backend but not declared in this process, sorted by name."""
     known = {GROUP, TIMES, RECENT, *(name for schedule in schedules(using) for name in schedule.names)}
     stored = pages(backends.get_backend(using), Scan(PREFIX, limit=PAGE, values=False))
     names = {row.name.removeprefix(PREFIX) for page in stored for row in page}
@@ -58,7 +58,7 @@ def _describe(name: str, using: str) -> UndeclaredSchedule:
 
 
 def report(using: str) -> None:
-    """Only logs, so one damaged entry does not keep a scheduler from starting."""
+    """Logs a warning for each stored, undeclared schedule. Errors are only logged, so the scheduler still starts."""
     try:
         found = find(using)
     except DRefError as error:

@@ -28,18 +28,18 @@ KEPT: Final = 16
 class Intervention:
     names: tuple[str, ...]
     follows: int
-    """The counter's version before. Its value would not do: that repeats after the backend has lost data."""
+    """The counter's previous version. Its value would not do, since values repeat after the backend has lost data."""
     count: int
     """The counter's value afterwards."""
 
 
 def recent(using: str) -> DRef[list[Intervention]]:
-    """The newest last."""
+    """Returns the ref that lists operators' latest changes to schedules, newest last."""
     return undeclared(DRef[list[Intervention]](None, [], type=list[Intervention], using=using), grouped(RECENT, GROUP))
 
 
 def announce(schedule: Schedule) -> None:
-    """Call it in the transaction that changes the schedule's state."""
+    """Notifies all schedulers that the schedule's state has changed. Call it in the transaction that changes it."""
     counter, ref = interventions(schedule.using), recent(schedule.using)
     try:
         earlier = ref.get()
@@ -50,7 +50,7 @@ def announce(schedule: Schedule) -> None:
 
 
 class Wakeups:
-    """What one scheduler has seen of the interventions on its backend."""
+    """Tracks, for one scheduler, which schedules operators have changed since it last looked."""
 
     def __init__(self, using: str) -> None:
         self.counter = interventions(using)

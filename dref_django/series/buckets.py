@@ -1,4 +1,4 @@
-"""The arithmetic of series: a bucket sums up the values of one step of time."""
+"""Merges and evaluates buckets, each of which aggregates a series' values for one interval."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ LARGEST: Final = 10**38
 MOST_PLACES: Final = 100
 """With `LARGEST`, this bounds the size of an exact sum."""
 EXACT: Final = decimal.Context(prec=decimal.MAX_PREC)
-"""Never rounds. The thread's own context has 28 digits, or whatever the project has set."""
+"""A decimal context that never rounds. The thread's own context has 28 digits, or whatever the project has set."""
 _MEANS: Final = decimal.Context(prec=28)
 
 
@@ -81,7 +81,7 @@ def all_merged(buckets: Iterable[Bucket | None]) -> Bucket | None:
 
 
 def growth(before: Bucket | None, after: Bucket) -> Bucket | None:
-    """What was added to `before` to make `after`; None if nothing was. The extremes are those of `after`."""
+    """Returns a bucket of what `after` has gained over `before`, or None. Its minimum and maximum are `after`'s."""
     if before is None:
         return after
     if after[0] <= before[0]:
@@ -91,7 +91,7 @@ def growth(before: Bucket | None, after: Bucket) -> Bucket | None:
 
 
 def values_of(buckets: Sequence[Bucket | None], of: Statistic) -> list[Any]:
-    """One statistic of each bucket, all of one type. An empty bucket is 0 for sums and counts, else None."""
+    """Returns the statistic `of` for each bucket, all of one type. Empty ones give 0 for sum and count, else None."""
     if of == "count":
         return [bucket[0] if bucket else 0 for bucket in buckets]
     kinds = {type(bucket[1]) for bucket in buckets if bucket}
@@ -121,7 +121,7 @@ def _in_floats(bucket: Bucket) -> Bucket:
 
 
 def _in_decimals(bucket: Bucket) -> Bucket:
-    """A float counts as the number that it prints as."""
+    """Converts a bucket's numbers to `Decimal`. A float becomes the number that it prints as."""
     count, total, least, most = bucket
     if type(total) is Decimal:
         return bucket

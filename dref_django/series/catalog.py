@@ -1,4 +1,4 @@
-"""Finds series by their names, for the admin, the shell and pages."""
+"""Finds series by name, for the admin, the shell and live pages."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .spans import DAY, Resolution, spelt
 class Listed(NamedTuple):
     series: Series
     resolutions: list[Resolution]
-    """Those that are stored, else those that are declared. Empty for a name that is neither."""
+    """The stored resolutions, or else the declared ones. Empty if the series is neither stored nor declared."""
 
     @property
     def keep(self) -> str:
@@ -30,18 +30,18 @@ class Listed(NamedTuple):
 
     @property
     def usual_window(self) -> int:
-        """A day, or longer if that would have few points, or as long as the series is kept."""
+        """The default window in seconds: a day, or 24 steps if longer, but no more than the series is kept."""
         finest = min((step for step, keep in self.resolutions if keep >= min(DAY, self.longest)), default=1)
         return min(max(DAY, 24 * finest), self.longest)
 
 
 def series_for(name: str, using: str = conf.DEFAULT_ALIAS) -> Series:
-    """The declared series of that name, or one that can only read what is stored."""
+    """Returns the series that is declared as `name`, or else one that can only read what is stored."""
     return known_series(name, using) or undeclared(name, using)
 
 
 def declaring_alias(name: str) -> str | None:
-    """The first backend on which this process declares a series of that name."""
+    """Returns the alias of the first backend on which this process declares the series `name`, or None."""
     return next((alias for alias in conf.aliases() if known_series(name, alias)), None)
 
 
@@ -53,7 +53,7 @@ def listed(name: str, using: str = conf.DEFAULT_ALIAS) -> Listed:
 
 
 def sizes(prefix: str = "", using: str = conf.DEFAULT_ALIAS) -> dict[str, int]:
-    """The stored bytes of each series that is declared or stored, in the order of their names."""
+    """Returns the stored size in bytes of each declared or stored series, keyed and sorted by name."""
     found = {name: 0 for name in declared_series(using) if name.startswith(prefix)}
     for rows in pages(backends.get_backend(using), Scan(PREFIX + prefix, limit=1000)):
         for row in rows:

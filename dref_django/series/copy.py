@@ -18,7 +18,7 @@ from .pages import SeriesPage, packed, page_named, replacement, series_of, slots
 from .writing import AttemptLimit, change_head
 
 COPIED: Final = GROUP_SEPARATOR + "copied"
-"""Ends the name of the entry that holds a page as it was copied last."""
+"""The suffix of the target's entry that holds a series page as it was last copied."""
 
 
 def is_copied_page(name: str) -> bool:
@@ -26,7 +26,7 @@ def is_copied_page(name: str) -> bool:
 
 
 def merge(series: str, row: Row, *, overwrite: bool) -> Flow[None]:
-    """Brings one entry of the source into the target. `overwrite`: a page replaces that of the target."""
+    """Merges one entry of a series into the target. With `overwrite`, a page's first copy replaces the target's."""
     if (page := page_named(row.name)) is not None:
         yield from _merge_page(page, row, overwrite)
         return
@@ -37,7 +37,7 @@ def merge(series: str, row: Row, *, overwrite: bool) -> Flow[None]:
         kept = {(each.step, each.keep): each._replace(is_filled=False) for each in head.kept}
         head.kept = sorted((kept | {(each.step, each.keep): each for each in theirs.kept}).values())
         head.first = min((first for first in (head.first, theirs.first) if first is not None), default=None)
-        head.serial += 1  # tells open charts; the head sorts after its pages, so they are copied already
+        head.serial += 1  # notifies open charts; the head sorts after its pages, so they are copied already
 
     yield from change_head(series, unite)
 

@@ -1,4 +1,4 @@
-"""The entry that every write of a series changes: it lists the resolutions, and the last write of each process.
+"""The head of a series: the entry that every write changes. It lists the resolutions and each process's last write.
 
 Processes of two releases may declare different resolutions. Each writes all that the head lists, so that every
 resolution has every value.
@@ -22,23 +22,23 @@ MOST_RECEIPTS: Final = 512
 
 
 class ListedResolution(NamedTuple):
-    """A resolution as the head lists it. Times are seconds since 1970."""
+    """One resolution (a step and how long it is kept) as the series' head stores it. Times are seconds since 1970."""
 
     step: int
     keep: int
     declared: int
-    """The day on which a process that declares it has last said so."""
+    """The last day on which a process has confirmed that it declares this resolution."""
     since: int
-    """It lacks values before this time, because it was added later. 0: it lacks none."""
+    """The time before which this resolution lacks values, because it was added later. 0 if it lacks none."""
     is_filled: bool
-    """False until `writing.fill` has given it the past that other resolutions have."""
+    """Whether `writing.fill` has copied the earlier values from other resolutions into this one."""
 
     def complete_from(self, now: int) -> int:
         return max(self.since, now - self.keep)
 
 
 class Receipt(NamedTuple):
-    """Proves a write after its reply was lost, however many writes of others have followed."""
+    """The record of a process's last write to a series. It proves that write if its reply was lost."""
 
     writer: bytes
     delta: int
@@ -75,20 +75,20 @@ class Head:
 
     @property
     def ttl(self) -> int:
-        """Seconds within which all pages that are written now have expired."""
+        """The head's time to live in seconds, long enough to outlast every series page that is written now."""
         return max(each.keep + SIZE * each.step for each in self.kept) + GRACE
 
     def steps(self) -> dict[int, int]:
-        """Each step that is written, and for how long it is kept."""
+        """Maps each step that is written to how long it is kept, both in seconds."""
         return {each.step: each.keep for each in sorted(self.kept)}
 
     def is_ready_for(self, resolutions: Iterable[Resolution], now: int) -> bool:
-        """Whether it has these resolutions, and will not drop them soon."""
+        """Whether the head lists all `resolutions` as filled, and will not drop them soon."""
         ready = {(each.step, each.keep) for each in self.kept if each.is_filled and each.declared + GRACE // 2 > now}
         return ready.issuperset(resolutions)
 
     def sources_of(self, step: int) -> list[ListedResolution]:
-        """The resolutions whose buckets add up to those of `step`."""
+        """Returns the filled resolutions whose buckets can be merged into buckets of `step` seconds."""
         return [each for each in self.kept if each.is_filled and step % each.step == 0]
 
     def declare(self, resolutions: Iterable[Resolution], now: int) -> None:
@@ -120,6 +120,6 @@ class Head:
 
 
 def _has_more(old: ListedResolution, wanted: list[ListedResolution], now: int) -> bool:
-    """Whether `old` has a part of the past that is still wanted, and that no wanted resolution has."""
+    """Whether the resolution `old` must stay, because it has older values that no `wanted` resolution has yet."""
     needed = max(old.complete_from(now), now - max((each.keep for each in wanted), default=old.keep))
     return not any(each.is_filled and each.complete_from(now) <= needed for each in wanted)

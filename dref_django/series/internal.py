@@ -1,4 +1,4 @@
-"""What the other packages of dref_django may ask of a series, beside its public API. Not for projects."""
+"""Access to a series' internals for the other packages of dref_django. Not for use in projects."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from .series import Series
 
 
 def reading_series(series: Series, query: Query) -> Flow[Reading]:
-    """The recipe that reads the buckets from which all points and totals of the query are computed."""
+    """Returns a recipe that reads the buckets from which all points and totals of `query` are computed."""
     return series._read(query)
 
 
 def read_series(series: Series, query: Query) -> Reading:
-    """Runs `reading_series`."""
+    """Reads the buckets from which all points and totals of `query` are computed."""
     return drive(backends.get_backend(series.using), series._read(query))

@@ -1,4 +1,4 @@
-"""The stored form of buckets: pages of 60, under names that follow from the time. See docs/internals/format.md."""
+"""The stored form of a series: pages of 60 buckets, named by their step and time. See docs/internals/format.md."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from dref_django.exceptions import InvalidValue
 from .buckets import EXACT, Bucket, places_of
 
 PREFIX: Final = RESERVED + "series:"
-"""With the name of a series, the group of its entries."""
+"""Followed by a series' name, this is the group of that series' entries."""
 SIZE: Final = 60
 """Buckets per page."""
 CODEC: Final = get_codec("msgpack")
@@ -51,7 +51,7 @@ def entry_name(series: str, part: str) -> str:
 
 
 def series_of(name: str) -> str | None:
-    """The series that a stored entry belongs to, if any."""
+    """Returns the name of the series that the entry `name` belongs to, or None."""
     group, separator, _ = name.partition(GROUP_SEPARATOR)
     return group.removeprefix(PREFIX) if separator and group.startswith(PREFIX) else None
 
@@ -62,7 +62,7 @@ def page_named(name: str) -> SeriesPage | None:
 
 
 def pages_between(series: str, step: int, start: int, end: int) -> list[SeriesPage]:
-    """The pages for the times from `start` up to, but without, `end`."""
+    """Returns the series pages that cover the times from `start` up to, but not including, `end`."""
     length = SIZE * step
     return [SeriesPage(series, step, number) for number in range(max(start, 0) // length, (end - 1) // length + 1)]
 
@@ -98,7 +98,7 @@ def unpacked(slot: Any) -> Bucket | None:
 
 
 def packed(bucket: Bucket) -> list[Any]:
-    """Decimals are stored as integers and their number of places, which takes less than half the bytes of text."""
+    """Returns a bucket's stored form. Decimals become integers and a scale, under half the size of strings."""
     count, *numbers = bucket
     if type(numbers[0]) is not Decimal:
         return [*bucket]
@@ -107,7 +107,7 @@ def packed(bucket: Bucket) -> list[Any]:
 
 
 def replacement(name: str, read: Reply, value: Any, ttl: int) -> Write:
-    """Replaces what was read by compare-and-set, for `ttl` seconds or the longer time that the entry has left."""
+    """Returns a compare-and-set that replaces the entry `read`. It lasts `ttl` seconds, or its old ttl if longer."""
     try:
         data: bytes = msgpack.packb(value)  # the codec would check each number first
     except OverflowError:

@@ -13,7 +13,7 @@ DAY: Final = 86_400
 
 MOST_RESOLUTIONS: Final = 8
 MOST_BUCKETS: Final = 600_000
-"""Of one resolution: enough for the minutes of a year."""
+"""The most buckets in one resolution: enough for the minutes of a year."""
 
 
 class Resolution(NamedTuple):
@@ -24,7 +24,7 @@ class Resolution(NamedTuple):
 
 
 def span(what: str, given: Any) -> int:
-    """The length of time that a user gave for the option `what`, in whole seconds. Raises ValueError."""
+    """Converts the duration that a user gave for the option `what` to whole seconds. Raises ValueError."""
     seconds = as_seconds(given)
     is_number = isinstance(seconds, int | float) and not isinstance(seconds, bool)
     if not is_number or not 1 <= seconds < MAX_SECONDS or seconds % 1:
@@ -36,13 +36,13 @@ def span(what: str, given: Any) -> int:
 
 
 def spelt(seconds: int) -> str:
-    """The reverse of `span`."""
+    """Formats seconds as a duration such as "5m", which `span` can read back."""
     number, unit = largest_unit(seconds * SECOND)
     return f"{number}{unit}"
 
 
 def resolutions_of(name: str, keep: Any) -> tuple[Resolution, ...]:
-    """The option `keep` of a series, the finest step first. Raises ValueError."""
+    """Parses the `keep` option of a series into resolutions, finest step first. Raises ValueError."""
     where = f"keep of the series {name!r}"
     if not isinstance(keep, Mapping) or not 1 <= len(keep) <= MOST_RESOLUTIONS:
         raise ValueError(

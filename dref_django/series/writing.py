@@ -22,17 +22,17 @@ from .pages import SIZE, SeriesPage, packed, pages_between, replacement, slots_o
 from .spans import Resolution
 
 ATTEMPTS: Final = 200
-"""Of one compare-and-set. Each failure is the success of another process."""
+"""The most attempts at one compare-and-set. Each failure means that another process has succeeded."""
 PAGES_PER_READ: Final = 200
 
 
 class Unprovable(OutcomeUnknown):
-    """A reply was lost, and so many processes have written since that the head has dropped the receipt."""
+    """Raised if a write's reply was lost, and so many processes have written since that its receipt was dropped."""
 
 
 @dataclass(slots=True)
 class Delta:
-    """Buckets, by their second, that are written together and exactly once."""
+    """A batch of buckets, keyed by their second, that is added to a series together and exactly once."""
 
     writer: bytes
     number: int
@@ -44,9 +44,9 @@ class Delta:
 
 
 def write(series: str, declared: Collection[Resolution], delta: Delta, now: int, most: int) -> Flow[Head]:
-    """Adds the delta unless the series has it already. After an error, call it again with the same delta.
+    """Adds `delta` to the series unless it is already there, in up to `most` attempts. Returns the series' head.
 
-    `most`: the number of attempts.
+    After an error, call it again with the same delta.
     """
     steps = dict(sorted(declared))
     attempts = AttemptLimit(series, most)
@@ -107,7 +107,7 @@ def _has_arrived(delta: Delta, head: Head) -> bool:
 
 
 def adopt(series: str, declared: Collection[Resolution], now: int) -> Flow[Head]:
-    """Makes the stored series follow a changed `keep`. Any process may do it, or go on where another has stopped."""
+    """Applies a changed `keep` to the stored series. Any process may do it, or continue where another has stopped."""
     head = yield from change_head(series, lambda head: head.declare(declared, now))
     unfilled = [each for each in head.kept if not each.is_filled and (each.step, each.keep) in declared]
     for kept in unfilled:
@@ -122,10 +122,10 @@ def adopt(series: str, declared: Collection[Resolution], now: int) -> Flow[Head]
 
 
 def fill(page: SeriesPage, kept: ListedResolution, sources: Sequence[ListedResolution], now: int) -> Flow[None]:
-    """Gives a page the longer time to live of `kept`, and the values that only finer resolutions have.
+    """Fills a series page of a new resolution with the values that only `sources` have, and extends its ttl.
 
     Writers already add to this page, too. It is read before its sources, so if it is unchanged at the end, they had no
-    value that was written later. Of two sums for one bucket, the one of more values is the complete one.
+    value that was written later. Of two versions of one bucket, the one with the higher count is complete.
     """
     ttl = page.end + kept.keep - now
     attempts = AttemptLimit(page.series)
@@ -173,7 +173,7 @@ def read_pages(pages: Sequence[SeriesPage]) -> Flow[list[Reply]]:
 
 
 def read_buckets(series: str, step: int, start: int, end: int) -> Flow[list[tuple[int, Bucket]]]:
-    """The buckets that are not empty and overlap the time from `start` to `end`, each with its first second."""
+    """Returns the non-empty buckets that overlap the time from `start` to `end`, each with its first second."""
     pages = pages_between(series, step, start, end)
     return [
         (second, bucket)
@@ -189,7 +189,7 @@ def _is_applied(batch: list[Write]) -> Flow[bool]:
 
 
 class AttemptLimit:
-    """Bounds a loop of compare-and-set."""
+    """Limits the attempts of a compare-and-set loop, and pauses between them."""
 
     def __init__(self, series: str, most: int = ATTEMPTS) -> None:
         self._series, self._most, self._made = series, most, 0

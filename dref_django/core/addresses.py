@@ -1,4 +1,4 @@
-"""The address under which a browser reaches a request's view, also where the site is below a path."""
+"""Builds the path under which a browser reaches a request's view, also if the site is served below a URL prefix."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from django.utils.encoding import iri_to_uri
 
 
 def removed_prefix(request: HttpRequest) -> str:
-    """What `request.path` lacks. Under ASGI it has no prefix that a proxy has removed; under WSGI Django adds it."""
+    """Returns the site's URL prefix if `request.path` lacks it, as under ASGI when a proxy has removed it; else ""."""
     if request.path != request.path_info:
         return ""
     return str(request.META.get("SCRIPT_NAME", "")).removesuffix("/")
 
 
 def full_path(request: HttpRequest) -> str:
-    """`request.get_full_path()`, always with the site's prefix."""
+    """Returns `request.get_full_path()`, with the site's URL prefix even if a proxy has removed it."""
     return iri_to_uri(removed_prefix(request)) + request.get_full_path()

@@ -19,20 +19,20 @@ _MONOTONIC: Final[int | None] = getattr(time, "CLOCK_BOOTTIME", getattr(time, "C
 
 
 class Clock:
-    """The system's time."""
+    """The system's clock, as a backend uses it. Tests can replace it with a `ManualClock`."""
 
     call_later = OldMember()
 
     def now(self) -> int | None:
-        """Microseconds since 1970 that the backend uses as `now`. None: the server's own clock."""
+        """Returns the time for the backend to use, in microseconds since 1970, or None for the server's own clock."""
         return None
 
     def timestamp(self) -> int:
-        """Microseconds since 1970, by this host's clock or by that of a test."""
+        """Returns the time in microseconds since 1970, by this host's clock or by that of a test."""
         return self.now() or time.time_ns() // 1000
 
     def monotonic(self) -> float:
-        """Seconds on a monotonic clock. The clock also runs during suspend, if the system supports that."""
+        """Returns the seconds on a monotonic clock, which also runs during suspend if the system supports that."""
         return time.monotonic() if _MONOTONIC is None else time.clock_gettime(_MONOTONIC)
 
     def on_move(self, callback: Callable[[], None]) -> None:
@@ -49,7 +49,7 @@ clock: Final = SYSTEM.monotonic
 
 
 def microseconds() -> int:
-    """`clock` in whole microseconds, for the backends that keep their own time."""
+    """Returns the monotonic `clock` in whole microseconds, for the backends that keep their own time."""
     return round(clock() * 1e6)
 
 
@@ -60,7 +60,7 @@ UNDER_MAX: Final = f"under {MAX_SECONDS:,} (68 years)"
 
 
 def seconds(what: str, value: Any, least: float) -> float:
-    """The `Duration` that a user gave for the option `what`, as seconds. Raises ValueError outside its limits."""
+    """Converts the `Duration` given for the option `what` to seconds. Raises ValueError if invalid or out of range."""
     if type(value) in (int, float) and least <= value < MAX_SECONDS:  # fast path: each lock checks its options
         return float(value)
     read = as_seconds(value)
@@ -73,7 +73,7 @@ def seconds(what: str, value: Any, least: float) -> float:
 
 
 def any_seconds(what: str, value: Any) -> float:
-    """`seconds` for an option without limits, where infinity means for ever, and a negative time is over."""
+    """Converts a `Duration` to seconds like `seconds`, but allows infinity (forever) and negative times (over)."""
     read = as_seconds(value)
     if not hasattr(read, "__float__"):
         raise ValueError(f"{what} must be a timedelta or a number of seconds, not {value!r}. {EXAMPLES}")

@@ -37,7 +37,7 @@ BATCH_BYTES: Final = 4 << 20
 RESERVATION: Final = 1_000_000
 """Microseconds for which a free lease is reserved for the waiter that was woken. Then the next waiter may have it."""
 NUMBER_SIZE: Final = 8
-"""Bytes of the number with which the entry of an `Append` begins."""
+"""The size in bytes of the number at the start of a value that `Append` writes to."""
 MAX_NUMBER: Final = 2**53
 """The highest number that `Append` gives out. Like the next two bounds, it keeps the doubles of Lua exact."""
 MAX_LIMIT: Final = 10**15 - 1
@@ -45,7 +45,7 @@ MAX_PERIOD: Final = 3660 * 86_400_000_000
 """Microseconds of the longest window (ten years)."""
 
 ABSENT: Final = 0
-"""As `expect`: there must be no value."""
+"""The value of `expect` that requires that no value is stored."""
 
 
 class _Keep:
@@ -54,13 +54,13 @@ class _Keep:
 
 
 KEEP: Final = _Keep()
-"""As `ttl`: leave the deadline as it is."""
+"""The value of `ttl` that leaves an entry's expiry time as it is."""
 
 Ttl: TypeAlias = int | _Keep | None
 
 
 class Splice(NamedTuple):
-    """Bytes `start` to `end` of the old encoded value are replaced by `replacement`."""
+    """A change to an encoded value: its bytes `start` to `end` are replaced by `replacement`."""
 
     start: int
     end: int
@@ -68,7 +68,7 @@ class Splice(NamedTuple):
 
 
 class Window(NamedTuple):
-    """At most `limit` in any span of `period` microseconds, which must be whole milliseconds."""
+    """A rate limit: at most `limit` in any span of `period` microseconds, which must be whole milliseconds."""
 
     period: int
     limit: int
@@ -79,7 +79,7 @@ class Window(NamedTuple):
 
 @dataclass(slots=True)
 class Read:
-    """Returns the value, its version and its remaining time to live.
+    """The command that reads an entry's value, its version and its remaining time to live.
 
     With `known`, a version that the reader already has, the reply is UNCHANGED and without data if that version is
     still the current one.
@@ -91,7 +91,7 @@ class Read:
 
 @dataclass(slots=True)
 class Check:
-    """Fails the batch with CONFLICT unless the entry still has the version `expect` (ABSENT: holds no value)."""
+    """The command that fails its batch with CONFLICT unless the entry has the version `expect` (ABSENT: no value)."""
 
     name: str
     expect: int
@@ -99,7 +99,7 @@ class Check:
 
 @dataclass(slots=True)
 class Write:
-    """Sets the value. With `expect`, only when the version is that one (ABSENT: only when there is none).
+    """The command that sets a value. With `expect`, it requires that stored version (ABSENT: no stored value).
 
     `ttl`: None removes the deadline, KEEP leaves it as it is. `data` may be a `Splice` of the bytes of version
     `expect`, which is required then: the same write with fewer bytes sent.
@@ -114,7 +114,7 @@ class Write:
 
 @dataclass(slots=True)
 class Add:
-    """Adds to an integer and returns the sum. If there is no value, it starts from `initial`. Keeps the deadline.
+    """The command that adds to an integer, or to `initial` if none is stored, and returns the sum. Keeps the expiry.
 
     OVERFLOW if the sum does not fit in 64 bits, WRONG_KIND if bytes are stored. Neither changes anything.
     """
@@ -127,7 +127,7 @@ class Add:
 
 @dataclass(slots=True)
 class Delete:
-    """Removes the value. If there was none, the reply is APPLIED as well, nothing changes and no notice is sent.
+    """The command that removes a value. If there is none, the reply is still APPLIED, and no notice is sent.
 
     With `expect`, only when the version is that one. `Reply.existed` says whether there was a value.
     """
@@ -139,7 +139,7 @@ class Delete:
 
 @dataclass(slots=True)
 class Expire:
-    """Sets the deadline of an existing value (None removes it), which makes a new version. CONFLICT without a value."""
+    """The command that sets or, with None, removes a value's expiry, as a new version. CONFLICT without a value."""
 
     name: str
     ttl: int | None
@@ -148,7 +148,7 @@ class Expire:
 
 @dataclass(slots=True)
 class Append:
-    """Raises the number with which the value begins, inserts `record` after it, and returns it. Keeps the deadline.
+    """The command that adds `record` to a stored list, and returns the record's sequence number. Keeps the expiry.
 
     The value is bytes: the last number (8 bytes, big-endian), then the records, newest first. Watchers get a splice.
     WRONG_KIND for an integer, for fewer than 8 bytes, or if the number would exceed `MAX_NUMBER`. Else OVERFLOW if
@@ -163,7 +163,7 @@ class Append:
 
 @dataclass(slots=True)
 class Take:
-    """Counts `cost` in all windows if each has room for it; see `sliding_window.py`. Must be alone in its batch.
+    """The command that counts `cost` against rate limits, if every window has room for it; see `sliding_window.py`.
 
     `Reply.data` is what remains in the tightest window. OVERFLOW changes nothing, and `Reply.left` is the time after
     which the cost fits. Both replies have no other fields. WRONG_KIND if the value was not written by a Take.
@@ -171,7 +171,7 @@ class Take:
     It makes a new version, but no notice, and leaves the idempotency keys as they are. The entry expires when all its
     counts have ended. A backend may then forget it at once, without `RETENTION`, and need not list it in a Scan.
 
-    Raises ValueError when it is made with windows or a cost that can never work.
+    It must be alone in its batch. Raises ValueError when it is made with windows or a cost that can never work.
     """
 
     name: str
@@ -190,7 +190,7 @@ class Take:
 
 @dataclass(slots=True)
 class Find:
-    """Looks for an idempotency key among the last `RING_SIZE` of an entry. If found: APPLIED, with version and result.
+    """The command that checks whether an entry remembers an idempotency key. If so: APPLIED, with version and result.
 
     NOT_FOUND proves nothing, since only the last eight idempotency keys are remembered.
     """
@@ -201,11 +201,12 @@ class Find:
 
 @dataclass(slots=True)
 class Scan:
-    """A page of live entries whose names start with `prefix`, in the order of code points, names > `after`.
+    """The command that lists one page of the entries whose names start with `prefix` and sort after `after`.
 
     Returns `Reply.page`. Only `Reply.cursor == ""` marks the end: a page may have fewer than `limit` rows, because it
     also ends at about `BATCH_BYTES`. Rows carry data only with `values`. A Scan must be alone in its batch. It is not a
-    snapshot: entries that are created or removed meanwhile may or may not appear.
+    snapshot: entries that are created or removed meanwhile may or may not appear. Names sort by code point, and
+    deleted or expired entries are left out.
     """
 
     prefix: str = ""
@@ -219,7 +220,7 @@ class Scan:
 
 @dataclass(slots=True)
 class Acquire:
-    """Takes the lease `name` for `owner`. If it is held and `wait` > 0, joins its queue for that many microseconds.
+    """The command that takes the lease `name` for `owner`. If it is held, `owner` queues for `wait` microseconds.
 
     - APPLIED: `owner` holds it now. `token` is the fencing token: max(last + 1, now), so it always rises. Repeating the
       command with the same owner returns the same token and renews the lease.
@@ -238,7 +239,7 @@ class Acquire:
 
 @dataclass(slots=True)
 class Renew:
-    """Sets the lease's deadline to now + `ttl`. LOST unless `owner` still holds it under `token`."""
+    """The command that sets a lease's deadline to now + `ttl`. LOST unless `owner` still holds it under `token`."""
 
     name: str
     owner: str
@@ -248,7 +249,7 @@ class Renew:
 
 @dataclass(slots=True)
 class Release:
-    """Releases the lease if `owner` holds it under `token` (0: under any), and takes `owner` out of the queue.
+    """The command that frees a lease if `owner` holds it under `token` (0: any), and takes `owner` out of its queue.
 
     Idempotent: always APPLIED; `existed` says whether it was held. The next waiter is woken, and the lease is reserved
     for it for `RESERVATION`. With `keep` > 0 the lease has no owner any more, but is free only after that many
@@ -263,14 +264,14 @@ class Release:
 
 @dataclass(slots=True)
 class Inspect:
-    """Returns who holds the lease and who waits, as `Reply.lease`. NOT_FOUND if nobody does."""
+    """The command that returns a lease's holder and waiters, as `Reply.lease`. NOT_FOUND if it has neither."""
 
     name: str
 
 
 @dataclass(slots=True)
 class Break:
-    """Takes the lease away from the holder of `token` (0: from any holder). The next waiter is woken."""
+    """The command that takes a lease away from the holder of `token` (0: any holder), and wakes the next waiter."""
 
     name: str
     token: int = 0
@@ -278,7 +279,7 @@ class Break:
 
 @dataclass(slots=True)
 class ScanLeases:
-    """As `Scan`, for leases that are held or waited for. `Reply.page` has a `LeaseInfo` for each."""
+    """The command that lists the leases that are held or waited for, like `Scan`, as a page of `LeaseInfo`."""
 
     prefix: str = ""
     after: str = ""
@@ -325,7 +326,7 @@ class Status(IntEnum):
 
 
 class Row(NamedTuple):
-    """One row of a Scan."""
+    """One entry in the reply to a `Scan` command."""
 
     name: str
     version: int
@@ -336,7 +337,7 @@ class Row(NamedTuple):
 
 
 class LeaseInfo(NamedTuple):
-    """Who holds a lease, for inspection. `owner` is "" if it is free but waited for, or kept by `at_least=`."""
+    """A lease's holder and waiters. `owner` is "" if the lease is free but waited for, or kept by `at_least=`."""
 
     name: str
     owner: str
@@ -370,7 +371,7 @@ class Reply(NamedTuple):
 
     @property
     def expected_version(self) -> int:
-        """The `expect` of a change that must apply only if the entry is still as this reply shows it."""
+        """The `expect` for a write that must succeed only if the entry has not changed since this reply."""
         return ABSENT if self.data is None else self.version
 
 
@@ -404,7 +405,7 @@ class Notice(NamedTuple):
 
 
 def notice_of(command: Write | Add | Delete | Expire | Append, reply: Reply, base: int, number: int | None) -> Notice:
-    """The notice of a change. `base`: the version before it; `number`: the new value if an integer, or Append's."""
+    """Returns the notification for a change. `base`: the old version; `number`: the new integer, or Append's."""
     name, version, left = command.name, reply.version, reply.left
     match command:
         case Delete():
@@ -423,14 +424,14 @@ def notice_of(command: Write | Add | Delete | Expire | Append, reply: Reply, bas
 
 
 class Wake(NamedTuple):
-    """Tells the waiter `owner` that the lease `name` is now reserved for it."""
+    """A message that tells `owner` to check the lease `name`: it is now reserved for that waiter, or was broken."""
 
     name: str
     owner: str
 
 
 def named(commands: Iterable[Command]) -> str:
-    """Lists the names in the commands, for messages."""
+    """Returns the names that the commands act on, quoted and joined by commas, for error messages."""
     return ", ".join(sorted({repr(getattr(command, "name", "a scan")) for command in commands}))
 
 

@@ -14,7 +14,7 @@ class Listing(NamedTuple):
 
 
 class ListedCursor(str):
-    """The last name of a page, like every cursor. It also carries the listing, so the next page need not list again.
+    """A scan's cursor (the last name returned) that also carries all names, so the next page need not list them.
 
     The listing lives as long as its scan, and no other scan sees it. The cursor's plain text works too, as from a URL.
     """
@@ -28,7 +28,7 @@ class ListedCursor(str):
         return cursor
 
     def __reduce__(self) -> tuple[type[str], tuple[str]]:
-        """A cursor that is put into a cache or a task's arguments is plain text."""
+        """Pickles the cursor as a plain string, without the listing, as for a cache or a task's arguments."""
         return str, (str(self),)
 
 

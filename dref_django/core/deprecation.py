@@ -24,17 +24,17 @@ def warn_deprecated(old: str, new: str) -> None:
 
 
 def compat(module: str) -> Any:
-    """Returns a module of `dref_django.compat`."""
+    """Imports and returns the module `dref_django.compat.<module>`."""
     return import_module(f"dref_django.compat.{module}")
 
 
 def old_names(module: str) -> Callable[[str], Any]:
-    """Returns the `__getattr__` for a module that had more names in an earlier release."""
+    """Returns a module-level `__getattr__` that provides the names that `module` had in earlier releases."""
     return lambda name: compat("modules").old_name(module, name)
 
 
 class OldMember:
-    """A method or property of an earlier release. `compat/members.py` defines it under the same name."""
+    """A descriptor for a method or property of an earlier release, which `compat/members.py` defines by that name."""
 
     def __set_name__(self, owner: type[Any], name: str) -> None:
         self._name = name

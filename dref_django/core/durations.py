@@ -16,7 +16,7 @@ UNITS: Final = {
     **dict.fromkeys(("w", "wk", "week", "weeks"), 7 * _DAY),
     **dict.fromkeys(("y", "yr", "year", "years"), 365 * _DAY),
 }
-"""In microseconds. A month has no fixed length."""
+"""The length of each unit in microseconds. There is none for a month, which has no fixed length."""
 EXAMPLES: Final = 'A duration may have units: "90s", "5 min", "1h30m", "90d"'
 
 _PART: Final = re.compile(r"([0-9]{1,15})(?:\.([0-9]{1,30}))?\s*([A-Za-z]+)")
@@ -24,7 +24,7 @@ _DURATION: Final = re.compile(rf"{_PART.pattern}(?:,?\s*{_PART.pattern})*")
 
 
 def microseconds_of(text: str) -> int | None:
-    """The sum of one or more numbers with units. None for other text, also for "1M", which may mean a month."""
+    """Parses a duration such as "1h30m" to microseconds. Returns None if invalid, as is "1M", which may be a month."""
     if not _DURATION.fullmatch(text):
         return None
     total = 0
@@ -37,7 +37,7 @@ def microseconds_of(text: str) -> int | None:
 
 
 def duration_text(microseconds: int) -> str:
-    """Whole milliseconds as a person would type them: "400ms", "1h 30m", "-2d"."""
+    """Formats a duration, in whole milliseconds, as a person would type it: "400ms", "1h 30m", "-2d"."""
     rest = abs(microseconds)
     parts = []
     for unit in ("d", "h", "m", "s", "ms"):
@@ -49,6 +49,6 @@ def duration_text(microseconds: int) -> str:
 
 
 def largest_unit(microseconds: int) -> tuple[int, str]:
-    """Whole milliseconds as a number of the largest unit that fits, up to days."""
+    """Returns a duration of whole milliseconds as (count, unit), in the largest unit up to days that divides it."""
     unit = next(unit for unit in ("d", "h", "m", "s", "ms") if microseconds % UNITS[unit] == 0)
     return microseconds // UNITS[unit], unit

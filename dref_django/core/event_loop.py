@@ -32,7 +32,7 @@ _ended = threading.Event()
 
 
 class _Loop(asyncio.SelectorEventLoop):
-    """Runs callbacks from other threads in an empty context, so they inherit no transactions or locks."""
+    """An event loop that runs other threads' callbacks in an empty context, without their transactions or locks."""
 
     def call_soon_threadsafe(
         self, callback: Callable[[*Ts], object], *args: *Ts, context: contextvars.Context | None = None
@@ -40,14 +40,17 @@ class _Loop(asyncio.SelectorEventLoop):
         return super().call_soon_threadsafe(callback, *args, context=context or contextvars.Context())
 
     def run_in_executor(self, executor: Any, func: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
-        """Under gevent an executor's threads are greenlets, which never run here: no host name would be resolved."""
+        """Runs `func` in an executor or, under gevent, on a native thread, so that host names can be resolved.
+
+        Under gevent the default executor's threads are greenlets, which never run on this loop's thread.
+        """
         if executor is None and patching_gevent() is not None:
             return self.create_task(in_native_thread(partial(func, *args), "dref-blocking"))
         return super().run_in_executor(executor, func, *args)
 
 
 def get_loop() -> asyncio.AbstractEventLoop:
-    """The background loop, started when it is not running yet. Any thread may call this."""
+    """Returns the background event loop, and starts it if it is not running yet. Any thread may call this."""
     global _loop, _ended
     loop = _loop
     if loop is not None:
@@ -113,7 +116,7 @@ def _stop() -> None:
 
 
 def _forget() -> None:
-    """In a forked child: the thread does not exist there. The parent's loop is left alone and never closed."""
+    """Drops the parent's loop in a forked child, where its thread does not exist. That loop is never closed."""
     global _loop, _mutex
     if _loop is not None:
         _loops_of_parents.append(_loop)
@@ -122,5 +125,5 @@ def _forget() -> None:
 
 
 _loops_of_parents: list[asyncio.AbstractEventLoop] = []
-"""Kept alive: closing one in the child would remove its sockets from the epoll on which the parent still waits."""
+"""The loops inherited by a fork. Closing one would remove its sockets from the epoll on which the parent waits."""
 lifecycle.register(lifecycle.Stage.EVENT_LOOP, after_fork=_forget, at_exit=_stop)

@@ -20,7 +20,7 @@ class Waiter(NamedTuple):
 
 
 class Lease(NamedTuple):
-    """The lease of one name; never changed in place. `owner` is "" if it is free, or kept by `at_least=`."""
+    """The state of one lease, with its holder and waiters. Immutable. `owner` is "" if free, or kept by `at_least=`."""
 
     name: str
     owner: str = ""
@@ -33,7 +33,7 @@ class Lease(NamedTuple):
     queue: tuple[Waiter, ...] = ()
 
     def extended(self, before: int, now: int) -> Lease:
-        """Extends the deadlines of the holder and the waiters after an outage that began at `before`."""
+        """Returns the lease with later deadlines for its holder and waiters, after an outage that began at `before`."""
         deadline = max(self.deadline, now + self.ttl) if self.deadline > before else self.deadline
         queue = [
             Waiter(owner, expires + now - before) if expires > before else Waiter(owner, expires)
@@ -42,7 +42,7 @@ class Lease(NamedTuple):
         return self._replace(deadline=deadline, queue=tuple(queue))
 
     def is_unrenewed(self, since: int, now: int) -> bool:
-        """Whether it is held, and was last acquired, renewed or extended no later than `since`."""
+        """Whether the lease is held, and was last acquired, renewed or extended no later than `since`."""
         return bool(self.owner) and now < self.deadline <= since + self.ttl
 
     def expires_between(self, since: int, now: int) -> bool:
@@ -71,15 +71,18 @@ class Lease(NamedTuple):
         return LeaseInfo(self.name, owner, self.token, self.since, left, meta, waiters)
 
     def owners(self) -> list[str]:
-        """Returns the holder and the waiters."""
+        """Returns the owner ids of the holder ("" if there is none) and of the waiters."""
         return [self.owner, *(waiter.owner for waiter in self.queue)]
 
     def last_use(self) -> int:
-        """When it was last held, acquired or waited for. A token is no lower than the time of its acquisition."""
+        """Returns the latest time at which the lease is held, acquired or waited for, for garbage collection.
+
+        The token stands for the time of acquisition, since it is never lower than that time.
+        """
         return max(self.deadline, self.token, *(waiter.expires for waiter in self.queue))
 
     def is_forgotten(self, now: int) -> bool:
-        """Whether it was unused for so long that it may be removed: the next token, which is the time, is higher."""
+        """Whether the lease has been unused for `RETENTION`, so it may be removed: a new token will be higher."""
         return self.last_use() + RETENTION <= now
 
     def _acquire(self, command: Acquire, now: int) -> Outcome:
@@ -140,4 +143,4 @@ class Lease(NamedTuple):
 
 
 Outcome: TypeAlias = tuple[Lease, Reply, list[Wake]]
-"""The lease after a command, the command's reply, and the wakes to send."""
+"""The lease after a command, the command's reply, and the `Wake` messages to send."""

@@ -15,15 +15,15 @@ GROUP_SEPARATOR: Final = "\x1f"
 RESERVED: Final = "dref."
 """Groups with this prefix hold internal records (elections, `once` ...), not users' refs."""
 LOGS: Final = RESERVED + "log"
-"""What the groups of logs, and that of their register, begin with."""
+"""The prefix of the groups in which logs, and the list of all logs, are stored."""
 HISTORY_SUFFIX: Final = GROUP_SEPARATOR + "dref.history"
 """A ref's history is stored under the ref's stored name plus this suffix."""
 COPIED_SUFFIX: Final = GROUP_SEPARATOR + "dref.copied"
-"""The same for the marker that `FinishCopyToRefs` keeps while it changes a counter."""
+"""The suffix of the marker that `FinishCopyToRefs` stores beside a counter while it changes that counter."""
 
 
 def grouped(name: str, group: str | None) -> str:
-    """The stored name of a ref."""
+    """Returns the name under which a ref is stored: `name`, after its group and a separator if it has a group."""
     return name if group is None else check_name(group) + GROUP_SEPARATOR + name
 
 
@@ -38,12 +38,12 @@ def is_covered(name: str, prefix: str) -> bool:
 
 
 def ref_lease(name: str) -> str:
-    """The lease name of a ref's own lock (`edit`, queued updates). `lock(name)` uses a different lease."""
+    """Returns the lease name of a ref's own lock (`edit`, queued updates). `lock(name)` uses a different lease."""
     return "ref:" + name
 
 
 def of_row(row: Any, text_of: Callable[[Any], str] = str) -> str:
-    """What stands for a saved row in locks and limits: "shop.order:7". A proxy's row is that of its model.
+    """Returns the name of a saved row in locks and limits, such as "shop.order:7". A proxy uses its concrete model.
 
     `text_of` writes the parts of a composite primary key.
     """
@@ -74,7 +74,7 @@ def prefixes_of(name: str, prefixes: Collection[str]) -> list[str]:
 
 
 def from_attribute(ref: object, attribute: tuple[type[Any], str] | None) -> str:
-    """The name of a ref that is a class attribute: `shop.site.visitors` for `class Site: visitors = Counter()`.
+    """Returns the name of a ref that is a class attribute: "shop.site.visitors" for `Site.visitors`.
 
     It begins with the label of the Django app, or with the top-level module outside of apps.
     """

@@ -11,7 +11,7 @@ INTERVAL: Final = 2.0
 
 
 def progress_printer(write: Callable[[str], object]) -> Callable[[str, int], None]:
-    """Returns `progress("saved", 1200)`, which writes "1,200 saved ..." at most once per `INTERVAL`."""
+    """Returns a function like `progress("saved", 1200)`, which writes "1,200 saved ..." at most once per `INTERVAL`."""
     shown_at = time.monotonic()
 
     def progress(done: str, count: int) -> None:

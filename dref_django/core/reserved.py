@@ -1,4 +1,4 @@
-"""The table of the groups in which we store records of our own. Backups, copies and health ask it what an entry is."""
+"""Lists the reserved groups that hold our internal records, so that backups, copies and health checks know them."""
 
 from __future__ import annotations
 
@@ -10,21 +10,21 @@ from .names import GROUP_SEPARATOR, RESERVED
 
 class GroupKind(Enum):
     VALUE = auto()
-    """The site would miss it. Backups and copies take it along."""
+    """Data that the site would miss. Backups and copies include it."""
     RECORD = auto()
-    """Backups and copies take it along, but a store that has only these is empty: they are written into any store."""
+    """Records that backups and copies include, but that any store gets: one that has only these counts as empty."""
     LOCAL = auto()
-    """It describes one store or its running processes, and is neither copied nor replaced."""
+    """Records that describe one store or its running processes, and are neither copied nor replaced."""
 
 
 class Group(NamedTuple):
     kind: GroupKind
     uses_codec: bool = False
-    """Whether its bytes depend on the setting CODEC."""
+    """Whether the group's stored bytes depend on the `CODEC` setting."""
 
 
 REFS: Final = Group(GroupKind.VALUE, uses_codec=True)
-"""For the project's own names."""
+"""The properties of the project's own refs, which are in no reserved group."""
 
 STORE: Final = "dref.store"
 """The group in which a store describes itself."""
@@ -51,11 +51,11 @@ GROUPS: Final = {
     "dref.series": Group(GroupKind.VALUE),
     STORE: Group(GroupKind.LOCAL),
 }
-"""By the group's name, up to its first colon."""
+"""The properties of each reserved group, by the group's name up to its first colon."""
 
 
 def group_of(name: str) -> Group:
-    """The row for a stored name. A group that a later release has added counts as refs, so that no backup drops it."""
+    """Returns the properties of a stored name's group. An unknown group counts as refs, so that no backup drops it."""
     if not name.startswith(RESERVED) or GROUP_SEPARATOR not in name:
         return REFS
     group = name.partition(GROUP_SEPARATOR)[0].partition(":")[0]

@@ -28,7 +28,7 @@ _STORED: Final = re.compile(rb"\[%b(?:,%b)*\]" % (_TRIPLE, _TRIPLE))
 
 
 class WindowTally(NamedTuple):
-    """One triple of the stored form. Times are in milliseconds."""
+    """An amount, `taken`, that counts against the rate limit of `period` until `end`. Times are in milliseconds."""
 
     period: int
     end: int
@@ -36,7 +36,7 @@ class WindowTally(NamedTuple):
 
 
 class Room(NamedTuple):
-    """What a window, or the tightest of several, has left."""
+    """How much of a rate limit is left in one window, or in the tightest of several."""
 
     remaining: int
     wait: int
@@ -45,7 +45,7 @@ class Room(NamedTuple):
 
 class TakeResult(NamedTuple):
     remaining: int
-    """In the tightest window, after this decision."""
+    """What is left in the tightest window after this decision."""
     wait: int = 0
     """Microseconds until the cost fits. 0: it was taken, and the entry gets `data` and `deadline`."""
     data: bytes = b""
@@ -53,7 +53,10 @@ class TakeResult(NamedTuple):
 
 
 def take(data: Data | None, cost: int, windows: Sequence[Window], now: int) -> TakeResult:
-    """Applies the rule to an entry's data at `now` (microseconds). Raises ValueError if `take` did not write it."""
+    """Counts `cost` in a rate limit's stored `data` if all windows have room at `now` (microseconds).
+
+    Raises ValueError if `take` did not write the data.
+    """
     tallies = read_tallies(data, now)
     rooms = [room_in(window, tallies, now, cost) for window in windows]
     remaining = min(room.remaining for room in rooms)
@@ -66,7 +69,7 @@ def take(data: Data | None, cost: int, windows: Sequence[Window], now: int) -> T
 
 
 def read_tallies(data: Data | None, now: int) -> list[WindowTally]:
-    """The triples that still count at `now` (microseconds). Raises ValueError if `take` did not write the data."""
+    """Parses a rate limit's data into the tallies that count at `now` (microseconds). Raises ValueError if invalid."""
     if data is None:
         return []
     if isinstance(data, int) or not _STORED.fullmatch(data):
@@ -76,7 +79,7 @@ def read_tallies(data: Data | None, now: int) -> list[WindowTally]:
 
 
 def room_in(window: Window, tallies: Sequence[WindowTally], now: int, cost: int = 1) -> Room:
-    """What the window has left, and when `cost` fits: when the newest triple has ended that leaves no room for it."""
+    """Returns how much of the window's limit is left, and how long to wait until `cost` fits."""
     remaining, wait, period = window.limit, 0, window.period // 1000
     for tally in reversed(tallies):
         if tally.period == period:
@@ -99,6 +102,6 @@ def _counted(tallies: Sequence[WindowTally], period: int, cost: int, now: int) -
 
 
 def _slice_end(tally: WindowTally) -> int:
-    """The end, rounded up to the next sixteenth. A deadline that seldom moves spares PostgreSQL its index updates."""
+    """Returns the tally's end, rounded up to a sixteenth of its period, which spares PostgreSQL index updates."""
     following = tally.end * SLICES // tally.period + 1
     return (following * tally.period + SLICES - 1) // SLICES

@@ -13,16 +13,16 @@ CHUNK: Final = 1000
 
 
 class SortedNames:
-    """A sorted list in chunks. Not `sortedcontainers`: a plain install needs only Django and msgpack."""
+    """A sorted list of names, kept in chunks for fast changes. Not `sortedcontainers`, to avoid a dependency."""
 
     def __init__(self, names: Iterable[str] = ()) -> None:
         ordered = sorted(names)
         self._chunks = [ordered[start : start + CHUNK] for start in range(0, len(ordered), CHUNK)] or [[]]
         self._bounds = [chunk[0] for chunk in self._chunks[1:]]
-        """Bound n is above the names of chunk n, and not above those of the next."""
+        """The dividers between chunks: bound n sorts after all names of chunk n, and not after any of the next."""
 
     def add(self, name: str) -> None:
-        """Adds a name that is not among them."""
+        """Adds a name, which must not be in the list yet."""
         place = bisect_right(self._bounds, name)
         chunk = self._chunks[place]
         insort(chunk, name)
@@ -31,7 +31,7 @@ class SortedNames:
             self._bounds.insert(place, chunk[CHUNK // 2])
 
     def remove(self, name: str) -> None:
-        """Removes a name that is among them."""
+        """Removes a name, which must be in the list."""
         place = bisect_right(self._bounds, name)
         chunk = self._chunks[place]
         del chunk[bisect_left(chunk, name)]
@@ -39,7 +39,7 @@ class SortedNames:
             del self._chunks[place], self._bounds[max(place - 1, 0)]
 
     def under(self, prefix: str, after: str | None = None) -> Iterator[str]:
-        """The names with the prefix that follow `after`. Add and remove none during the iteration."""
+        """Yields the names that begin with `prefix` and sort after `after`. Do not change the list meanwhile."""
         first = prefix if after is None else max(prefix, after + "\0")
         for place in range(bisect_right(self._bounds, first), len(self._chunks)):
             chunk = self._chunks[place]
@@ -66,5 +66,5 @@ class NameMap(dict[str, V]):
         self._sorted.remove(name)
 
     def under(self, prefix: str) -> list[V]:
-        """The values of the names that begin with the prefix, in the order of the names."""
+        """Returns the values whose names begin with `prefix`, in the order of the names."""
         return [self[name] for name in self._sorted.under(prefix)]

@@ -13,7 +13,7 @@ SPLICE_OVERHEAD = 16
 
 
 def make_splice(old: bytes, new: bytes) -> Splice | None:
-    """The splice from `old` to `new`, or None if sending all of `new` takes no more bytes."""
+    """Returns the splice that turns `old` into `new`, or None if sending all of `new` takes no more bytes."""
     shorter = min(len(old), len(new))
     start = _common_prefix(old, new, shorter)
     tail = _common_suffix(old, new, shorter - start)
@@ -23,7 +23,7 @@ def make_splice(old: bytes, new: bytes) -> Splice | None:
 
 
 def apply_splice(old: bytes, splice: Splice) -> bytes:
-    """The bytes after the splice. Raises ValueError when it does not fit `old`."""
+    """Returns `old` with the splice applied. Raises ValueError if the splice's range is not within `old`."""
     start, end, replacement = splice
     if not 0 <= start <= end <= len(old):
         raise ValueError(f"a splice of bytes {start} to {end} does not fit a value of {len(old)} bytes")
@@ -31,7 +31,7 @@ def apply_splice(old: bytes, splice: Splice) -> bytes:
 
 
 def _common_prefix(old: bytes, new: bytes, limit: int) -> int:
-    """Compares slices, halving the range each time: 100 KB take microseconds, a loop over bytes milliseconds."""
+    """Returns the length of the common prefix, up to `limit`. Bisecting is far faster than a loop over bytes."""
     low, high = 0, limit
     while low < high:
         middle = (low + high + 1) // 2

@@ -81,7 +81,10 @@ SWEEP = 2
 
 
 class Mark(NamedTuple):
-    """A remembered idempotency key. Its command made `version`. `result`: its reply's data, else 1 if it existed."""
+    """An idempotency key that an entry remembers, with the version that its command created and the command's result.
+
+    `result` is the reply's data. If the reply had none, it is 1 if a value existed before, else 0.
+    """
 
     op: bytes
     version: int
@@ -92,17 +95,17 @@ class Entry(NamedTuple):
     """What is stored under a name. Never changed in place, so that a failed batch can put the old entries back."""
 
     data: Data | None
-    """None: deleted."""
+    """The stored value, or None if it was deleted."""
     version: int
     deadline: int | None
-    """Microseconds. For a deleted entry, the time of its deletion."""
+    """When the entry expires, in microseconds. For a deleted entry, the time of its deletion."""
     ring: tuple[Mark, ...]
     retention: int = RETENTION
     """Microseconds for which it is kept after its deadline."""
 
 
 class View(NamedTuple):
-    """An entry at one moment, its deadline taken into account."""
+    """An entry as commands see it at one moment: once it has expired, it has no data."""
 
     data: Data | None
     version: int
@@ -111,7 +114,7 @@ class View(NamedTuple):
 
 
 class Image(NamedTuple):
-    """All of a store, as plain values that later calls do not change; for a snapshot."""
+    """A snapshot of a whole store, as plain values that later commands do not change."""
 
     entries: dict[str, Entry]
     leases: list[Lease]
@@ -122,14 +125,14 @@ NEVER = View(None, 0, None, ())
 
 
 class Failed(Exception):
-    """A command of an atomic batch failed with this reply, so the whole batch is undone."""
+    """Raised when a command of an atomic batch fails with `reply`, so that the whole batch is undone."""
 
     def __init__(self, reply: Reply) -> None:
         self.reply = reply
 
 
 def needed_version(commands: Iterable[Command]) -> int:
-    """The first version that has all of these commands."""
+    """Returns the lowest version of the command set (see `VERSION`) that has all of these commands."""
     return max((SINCE.get(type(command), 1) for command in commands), default=1)
 
 
@@ -137,7 +140,7 @@ class Store:
     def __init__(self, version: int = VERSION) -> None:
         self.version = version
         self.take_retention = 0
-        """In place of `RETENTION`, for the entries that Take writes from now on."""
+        """Microseconds for which entries that `Take` writes from now on are kept after expiry, not `RETENTION`."""
         self._entries: dict[str, Entry] = {}
         self._names = SortedNames()  # for Scan
         self._leases: dict[str, Lease] = {}
@@ -164,7 +167,7 @@ class Store:
         return replies, self._events
 
     def query(self, commands: Sequence[Command], now: int) -> list[Reply]:
-        """`apply` for the commands in `READS`. Changes nothing; no garbage is collected, either."""
+        """Runs read-only commands (`READS`) and returns their replies. Unlike `apply`, it collects no garbage."""
         replies: list[Reply] = []
         for command in commands:
             if not isinstance(command, READS):
@@ -194,15 +197,15 @@ class Store:
                 self._leases[name] = lease.extended(before, now)
 
     def leases_in_use(self, now: int) -> list[Lease]:
-        """The leases that have a holder or a queue."""
+        """Returns the leases that have a holder or a queue."""
         return [lease for lease in self._leases.values() if lease.queue or (lease.owner and lease.deadline > now)]
 
     def unrenewed(self, since: int, now: int) -> list[Lease]:
-        """See `Lease.is_unrenewed`."""
+        """Returns the held leases that were last acquired, renewed or extended no later than `since`."""
         return [lease for lease in self._leases.values() if lease.is_unrenewed(since, now)]
 
     def release_owned_by(self, owners: str, now: int) -> list[Event]:
-        """Removes all holders and waiters whose names begin with `owners`."""
+        """Removes all lease holders and waiters whose owner id begins with `owners`. Returns the wake-ups to send."""
         events: list[Event] = []
         for name, lease in list(self._leases.items()):
             for owner in lease.owners():
@@ -211,11 +214,11 @@ class Store:
         return events
 
     def next_sweep(self) -> int | None:
-        """The time at which `sweep` next has work; None if nothing is scheduled."""
+        """Returns the time at which `sweep` next has garbage to check, or None if nothing is scheduled."""
         return self._sweeps[0][0] if self._sweeps else None
 
     def size(self) -> int:
-        """The number of entries and leases, with those that wait for garbage collection."""
+        """Returns the number of entries and leases, including those that wait for garbage collection."""
         return len(self._entries) + len(self._leases)
 
     def is_empty(self) -> bool:
@@ -233,7 +236,7 @@ class Store:
 
     @classmethod
     def load(cls, image: Image, version: int = VERSION) -> Store:
-        """A store that behaves as the one that was dumped."""
+        """Returns a new store with the contents of `image`, a result of `dump`."""
         store = cls(version)
         store._entries = dict(image.entries)
         store._names = SortedNames(store._entries)
@@ -453,8 +456,10 @@ class Store:
 
 
 def _page(names: SortedNames, command: Scan | ScanLeases, collect: Callable[[str], int]) -> str:
-    """Hands names after the cursor to `collect`, which returns how many bytes it has put into the page; returns the
-    next cursor, "" at the end."""
+    """Passes each name of one page of a scan to `collect`. Returns the next cursor, or "" at the end.
+
+    `collect` returns how many bytes it has added to the page, which ends at `BATCH_BYTES`.
+    """
     page = list(islice(names.under(command.prefix, command.after), command.limit))
     size = 0
     for name in page:
@@ -465,7 +470,7 @@ def _page(names: SortedNames, command: Scan | ScanLeases, collect: Callable[[str
 
 
 def _aborted(commands: Sequence[Command], place: int, failure: Failed) -> list[Reply]:
-    """The replies to an atomic batch whose command at `place` failed."""
+    """Returns the replies to an atomic batch whose command at index `place` failed: all others are ABORTED."""
     replies = [Reply(Status.ABORTED)] * len(commands)
     replies[place] = failure.reply
     return replies

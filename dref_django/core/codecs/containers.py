@@ -16,7 +16,7 @@ _ARRAYS: Final = (list, tuple, set, frozenset)
 
 
 def array_converter(title: str, kind: Any, item: Converter, encode: Callable[[object], bytes]) -> Converter:
-    """The converter of a list, tuple, set or frozenset of any length."""
+    """Returns the converter for a list, tuple, set or frozenset of any length, whose items `item` converts."""
     keeps = {list: _keep_items(item, encode, positional=kind in (list, tuple))} if item.keeps else {}
     if kind is list:
         return converter_of(title, {list: item.lower.each}, {list: item.lift.each}, keeps)
@@ -55,7 +55,7 @@ def fixed_tuple_converter(title: str, items: list[Converter]) -> Converter:
 
 
 def dict_converter(title: str, keys: Converter, items: Converter, any_keys: bool) -> Converter:
-    """A map when the codec's maps can have these keys, else an array of [key, value] pairs."""
+    """Returns the converter for a dict. If the codec's maps cannot have such keys, it stores [key, value] pairs."""
     stored_keys = keys.lift.by_type.keys()
     fits = stored_keys.isdisjoint({list, dict}) if any_keys else stored_keys <= {str}
     if keys is not ANY and not fits:
@@ -105,9 +105,10 @@ def _converted(pairs: Iterable[Any], key_of: Conversion, item_of: Conversion) ->
 
 
 def _keep_items(item: Converter, encode: Callable[[object], bytes], *, positional: bool) -> Keep:
-    """Keeps the unknown fields of items. A new item matches the stored item with equal known fields, at any index.
+    """Returns a function that copies fields unknown to this process from a stored list's items to a new list's.
 
-    With `positional` and an unchanged length, a changed item matches the stored item at its index, unless that moved.
+    A new item matches the stored item with equal known fields, at any index. With `positional` and an unchanged
+    length, a changed item matches the stored item at its index, unless that moved.
     """
 
     def keep(new: list[Any], stored: list[Any]) -> list[Any]:

@@ -15,7 +15,7 @@ SEVERAL_KINDS: Final = "; for several kinds of records, use a union of msgspec S
 
 
 class UnsupportedAnnotation(Exception):
-    """An annotation that no converter can be made for, with the reason."""
+    """Raised for a type annotation whose values cannot be stored. The message gives the reason."""
 
 
 def mismatch(title: str, value: object) -> Refused:
@@ -27,7 +27,7 @@ def unchanged(value: Any) -> Any:
 
 
 class Conversion:
-    """One direction of a converter: a function for each exact type that it takes. Anything else is refused."""
+    """Converts values in one direction, to or from plain data, with a function per exact type. Rejects other types."""
 
     __slots__ = ("by_type", "same", "title")
 
@@ -50,7 +50,7 @@ class Conversion:
         return self.same.issuperset(map(type, values))
 
     def each(self, values: Collection[Any]) -> list[Any]:
-        """Converts all values; a refusal carries the index."""
+        """Returns a list of the converted values. If one is rejected, the error's path has its index."""
         if self.changes_none(values):
             return list(values)
         result: list[Any] = []
@@ -73,13 +73,13 @@ class _Anything(Conversion):
 @dataclass(frozen=True, slots=True)
 class Converter:
     title: str
-    """The type as messages name it."""
+    """The type's name in error messages."""
     lower: Conversion
-    """From a value to its plain data."""
+    """Converts a value to plain data for the codec."""
     lift: Conversion
-    """From plain data to a new value."""
+    """Converts plain data to a new value."""
     keeps: Mapping[type, Keep] = field(default_factory=dict)
-    """By the type of plain data: adds to new data those fields of the stored data that this process does not know."""
+    """For each type of plain data, a function that copies the stored fields unknown to this process into new data."""
 
     def keep(self, new: Any, stored: Any) -> Any:
         if type(new) is tuple and type(stored) in (list, tuple) and list in self.keeps:  # inside a msgspec Struct

@@ -29,12 +29,12 @@ class Refused(InvalidValue):
 
 
 def key_step(key: object) -> str:
-    """The step of a path into a mapping: ".price", or "['unit price']" when the key is no identifier."""
+    """Returns the part of an error's path for a dict key: ".price", or "['unit price']" if it is not an identifier."""
     return f".{key}" if isinstance(key, str) and key.isidentifier() else f"[{short(key)}]"
 
 
 def describe(value: object) -> str:
-    """How a message names a value: "str 'abc'", "a Price"."""
+    """Returns a short description of a value for an error message, such as "str 'abc'" or "a Price"."""
     if value is None:
         return "None"
     if type(value) in _SHOWN:

@@ -12,7 +12,7 @@ from .errors import MAX_DEPTH, TOO_DEEP, Refused, a_kind, key_step, short
 
 
 class Gate:
-    """Accepts `scalars` and `containers` of them, by exact type: a subclass would be read back as its base class."""
+    """Checks that a value has only the exact types that a codec stores: a subclass would be read as its base class."""
 
     def __init__(
         self,
@@ -22,7 +22,7 @@ class Gate:
         any_keys: bool,
         objection: Callable[[object], str | None],
     ) -> None:
-        """`any_keys`: a mapping's keys may be any admitted value, else only str.
+        """Takes the allowed types. With `any_keys`, a dict's keys may be any allowed value, else only strings.
 
         `objection(scalar)` returns why this scalar cannot be stored, or None if it can.
         """
@@ -71,7 +71,7 @@ class Gate:
 
 
 def _step(kind: type, place: Any, item: object) -> str:
-    """The step of a path from a container of this kind to one of its items."""
+    """Returns the part of an error's path that leads from a container of type `kind` to one of its items."""
     if kind is dict:
         return key_step(place)
     return f"{{{short(item)}}}" if kind in (set, frozenset) else f"[{place}]"

@@ -11,7 +11,7 @@ from .exact import Gate
 
 
 class JsonCodec:
-    """The values that JSON has. `encode` raises `InvalidValue`, with the path, for what would come back changed."""
+    """Stores values as JSON. `encode` raises `InvalidValue`, with the path, for what would be read back changed."""
 
     name = "json"
 

@@ -40,7 +40,7 @@ _READING: Final[dict[str, Any]] = {"strict_map_key": False, "timestamp": 3}  # m
 
 
 class MsgpackCodec:
-    """The types that `docs/internals/format.md` lists. A value keeps its type, and always gives the same bytes.
+    """Stores the types of `docs/internals/format.md` as msgpack. A value keeps its type, and always has the same bytes.
 
     `encode` raises `InvalidValue` with the path of anything else, subclasses of these included; `decode` raises it for
     bytes that are not msgpack or hold an unknown ext type.

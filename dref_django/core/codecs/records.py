@@ -28,7 +28,7 @@ def is_record(kind: type) -> bool:
 
 
 class RecordType:
-    """One dataclass, NamedTuple or TypedDict. Its converter exists before those of its fields, for recursion."""
+    """Builds the converter for a dataclass, NamedTuple or TypedDict. It exists before its fields', for recursion."""
 
     def __init__(self, kind: Any) -> None:
         self.kind = kind
@@ -128,7 +128,7 @@ def fields_of(kind: type[Any]) -> Iterator[tuple[str, Any, bool]]:
 
 
 def _is_required(hint: Any, required: bool) -> bool:
-    """With `from __future__ import annotations` the class itself does not see NotRequired; the resolved hint does."""
+    """Whether a TypedDict's field is required. Reads the hint, since postponed annotations hide it from the class."""
     while get_args(hint) and (mark := getattr(get_origin(hint), "_name", None)):  # also inside Annotated and ReadOnly
         if mark in ("Required", "NotRequired"):
             return bool(mark == "Required")

@@ -21,7 +21,7 @@ def is_struct(kind: Any) -> bool:
 
 
 def struct_converter(type_: Any, kinds: list[Any], natives: frozenset[type], any_keys: bool, keep: Keep) -> Converter:
-    """The converter of one Struct, or of a union of tagged ones.
+    """Returns the converter for one msgspec Struct, or for a union of tagged Structs.
 
     If the type may hold a set, its dicts are also stored sorted by key: msgspec's option for sorting sets does both.
     """
@@ -52,14 +52,14 @@ def struct_converter(type_: Any, kinds: list[Any], natives: frozenset[type], any
 
 
 def stored_fields(kind: Any) -> dict[str, Any]:
-    """The annotations of a Struct's fields by the names under which they are stored."""
+    """Returns the annotations of a Struct's fields, keyed by the names under which the fields are stored."""
     import msgspec
 
     return {field.encode_name: field.type for field in msgspec.structs.fields(kind)}
 
 
 def keep_struct_fields(kind: Any, fields: Mapping[str, Converter], new: dict[str, Any], stored: dict[str, Any]) -> Any:
-    """Like `keep_fields`, but returns `new` unchanged if either value has the tag of another Struct."""
+    """Returns `new` plus the unknown fields of `stored`, or only `new` if either has the tag of another Struct."""
     tag_field, tag = kind.__struct_config__.tag_field, kind.__struct_config__.tag
     if tag_field is not None and not new.get(tag_field) == stored.get(tag_field) == tag:
         return new
@@ -75,7 +75,7 @@ def _refusal(error: Exception) -> Refused:
 
 
 def _may_hold_set(info: Any, seen: set[int]) -> bool:
-    """Walks the tree that `msgspec.inspect` makes of a type."""
+    """Whether a type may contain a set. `info` is the tree that `msgspec.inspect` makes of the type."""
     if isinstance(info, list | tuple):
         return any(_may_hold_set(part, seen) for part in info)
     if type(info).__module__ != "msgspec.inspect" or id(info) in seen:

@@ -11,7 +11,7 @@ RETRY: Final = 1.0
 
 
 class Backoff:
-    """Pauses between attempts, in seconds: twice as long each time, from `first` up to `longest`.
+    """Computes the pauses between retries, in seconds: twice as long each time, from `first` up to `longest`.
 
     Each pause is randomly shortened by up to half, so that processes that failed together do not retry together.
     """
@@ -25,5 +25,5 @@ class Backoff:
         return pause * rng.uniform(0.5, 1)
 
     def reset(self) -> None:
-        """After a success: the next pause is the first one again."""
+        """Makes the next pause the shortest again. Call it after a success."""
         self._pause = self._first

@@ -11,7 +11,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 
 def close_thread_connections() -> None:
-    """Call it only on a thread that we have started, as its last use of the database."""
+    """Closes this thread's database connections. Call it only at the end of a thread that we have started."""
     close_connections(connections.all(initialized_only=True))
 
 

@@ -14,7 +14,7 @@ R = TypeVar("R")
 
 
 def run(steps: Generator[W, Any, R], get: Callable[[W], Any]) -> R:
-    """Returns the generator's result. Calls `get` for each yielded item, and sends back its result or exception."""
+    """Runs a generator and returns its result. Calls `get` on each yielded item and sends back its result or error."""
     try:
         wanted = next(steps)
         while True:
@@ -30,7 +30,7 @@ def run(steps: Generator[W, Any, R], get: Callable[[W], Any]) -> R:
 
 
 async def arun(steps: Generator[W, Any, R], get: Callable[[W], Awaitable[Any]]) -> R:
-    """`run` with a coroutine function `get`."""
+    """The async version of `run`, where `get` is a coroutine function."""
     try:
         wanted = next(steps)
         while True:

@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class _Condition(_thread.RLock):  # type: ignore[misc]  # only the stubs call it final
-    """As `threading.Condition`, but `with` locks and unlocks it in one instruction each. Notified once."""
+    """A `threading.Condition` for a single notification, which `with` locks and unlocks in one instruction each."""
 
     if NEEDS_GUARD:
         __enter__: Any = guarded_enter

@@ -25,7 +25,7 @@ class JobThread(Generic[T]):
         self.forget()
 
     def forget(self) -> None:
-        """Starts over in a forked child: the queued jobs belong to the parent."""
+        """Resets the queue and the thread in a forked child, because the queued jobs belong to the parent."""
         self._mutex = new_mutex()
         self._queue = job_queue()
         self._thread: threading.Thread | None = None

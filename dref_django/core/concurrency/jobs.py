@@ -28,7 +28,7 @@ async def await_job(job: Awaitable[Any], clean_up: Callable[[], None] = connecti
 
 
 def text_of(error: BaseException) -> str:
-    """The class and the message of an error, as text that can be stored."""
+    """Returns "ClassName: message" for an error, as a string that every codec can store."""
     try:
         text = str(error)
     except Exception:
@@ -37,7 +37,7 @@ def text_of(error: BaseException) -> str:
 
 
 def place_of(thread: int) -> str:
-    """The stack of a thread's job, to end a log line with; "" if it is not known."""
+    """Returns the current stack of the job on the thread with this id, to append to a log line; "" if unknown."""
     frame = sys._current_frames().get(thread)  # none under gevent
     lines = traceback.StackSummary.extract(_waiting_frames(_awaited.get(thread))).format()
     if not lines and frame is not None:
@@ -46,7 +46,7 @@ def place_of(thread: int) -> str:
 
 
 def _waiting_frames(coroutine: object) -> Iterator[tuple[FrameType, int]]:
-    """The frames and lines of a coroutine and of those that it awaits. Nothing for one that is running."""
+    """Yields the frame and line of a suspended coroutine, and of each that it awaits. Nothing if it is running."""
     while isinstance(coroutine, CoroutineType) and not coroutine.cr_running and (frame := coroutine.cr_frame):
         yield frame, frame.f_lineno
         coroutine = coroutine.cr_await

@@ -16,24 +16,27 @@ NEEDS_GUARD: Final = sys.version_info >= (3, 14)
 
 
 def new_mutex(*, reentrant: bool = False) -> threading.Lock:
-    """For `with` blocks that a project's threads enter."""
+    """Returns a lock for `with` blocks that a task's time limit cannot leave locked. Use it in a project's threads."""
     if NEEDS_GUARD:
         return cast("threading.Lock", _GuardedMutex())
     return cast("threading.Lock", threading.RLock()) if reentrant else threading.Lock()
 
 
 def guarded_enter(lock: Any) -> None:
-    """`__enter__` for an `RLock`. No exception is raised between the end of a Python function and its caller."""
+    """Acquires an `RLock`, and releases it again if an exception, such as a task's time limit, interrupts that.
+
+    It serves as `__enter__`: no exception is raised between the end of a Python function and its caller.
+    """
     try:
         lock.acquire()
     except BaseException:
-        with suppress(RuntimeError):  # it was struck while it waited
+        with suppress(RuntimeError):  # the exception came before the lock was acquired
             lock.release()
         raise
 
 
 class _GuardedMutex:
-    """Always an `RLock`, since only that knows whether this thread holds it."""
+    """A mutex that a time limit cannot leave locked. It wraps an `RLock`, which knows whether this thread holds it."""
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
@@ -41,8 +44,8 @@ class _GuardedMutex:
         self.release = self._lock.release
 
     __enter__ = guarded_enter
-    __exit__ = property(attrgetter("_lock.__exit__"))  # one written in Python could be struck before its first line
+    __exit__ = property(attrgetter("_lock.__exit__"))  # one written in Python could be interrupted before it starts
 
     def __getattr__(self, name: str) -> Any:
-        """What `threading.Condition` asks of its lock."""
+        """Delegates to the `RLock`, for the private methods that `threading.Condition` calls on its lock."""
         return getattr(self._lock, name)

@@ -40,7 +40,10 @@ def new_thread(target: Callable[..., None], name: str, *args: Any) -> threading.
 
 
 def _prepared(target: Callable[..., None], *args: Any) -> Callable[[], None]:
-    """Returns the function that a thread of ours runs. With such a thread, the process needs its exit hooks."""
+    """Wraps `target` to run on a new thread in an empty context. In a `multiprocessing` child, also handles SIGTERM.
+
+    A process that has one of our threads needs its exit hooks to run.
+    """
     termination.handle_in_child()
 
     def run() -> None:
@@ -70,7 +73,7 @@ def start_thread(target: Callable[..., None], name: str, *args: Any) -> threadin
 
 
 def start_native_thread(target: Callable[[], None], name: str) -> threading.Event:
-    """Runs `target` on a daemon thread of the operating system. The event is set when it has ended.
+    """Runs `target` on a daemon thread of the operating system. Returns an event that is set when it has ended.
 
     Raises RuntimeError if the system cannot start a thread now, and under eventlet, which cannot be supported.
     """
@@ -97,7 +100,7 @@ def start_native_thread(target: Callable[[], None], name: str) -> threading.Even
 
 
 async def in_native_thread(function: Callable[[], T], name: str) -> T:
-    """Like `asyncio.to_thread`, but in a new thread: the call waits in no queue, and also runs under gevent."""
+    """Runs `function` like `asyncio.to_thread`, but in a new thread, so it never queues and works under gevent."""
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()
 
@@ -121,7 +124,7 @@ async def in_native_thread(function: Callable[[], T], name: str) -> T:
 
 
 def leave_sigint_to_uwsgi() -> None:
-    """Blocks SIGINT in the calling thread of ours, as uWSGI does in its own.
+    """Blocks SIGINT in the calling background thread when running under uWSGI, as uWSGI does in its own threads.
 
     After Ctrl-C a worker gets the signal twice, and runs the exit hooks inside the handler of the first. A thread that
     took the second would end the process at once.
@@ -152,7 +155,7 @@ def native_selector() -> selectors.BaseSelector:
 
 
 def job_queue(*, native: bool = False) -> queue.SimpleQueue[Any]:
-    """A queue that any thread may fill. The consumer comes from `start_thread`, or `start_native_thread` if `native`.
+    """Returns a queue that any thread may fill, for a thread of `start_thread` or, if `native`, `start_native_thread`.
 
     gevent's queues work within one thread only. The original `Queue` waits on gevent's patched locks, which work
     across threads. The original `SimpleQueue` blocks the whole thread, which is right for a native thread.
@@ -165,6 +168,6 @@ def job_queue(*, native: bool = False) -> queue.SimpleQueue[Any]:
 
 
 def patching_gevent() -> Any:
-    """`gevent.monkey`, if it has replaced this process's threads."""
+    """Returns the module `gevent.monkey` if gevent has patched `threading` in this process, else None."""
     gevent = sys.modules.get("gevent.monkey")
     return gevent if gevent is not None and gevent.is_module_patched("threading") else None

@@ -25,7 +25,7 @@ def refuse_generator(decorator: str, function: object) -> None:
 
 
 def checked_result(decorator: str, result: T) -> T:
-    """The result of a blocking call. Raises TypeError for a coroutine, which then never runs."""
+    """Returns the result of a decorated sync function. Raises TypeError if it is a coroutine, which would never run."""
     if inspect.iscoroutine(result):
         result.close()
         raise TypeError(

@@ -1,4 +1,4 @@
-"""What we need to learn from Django and asgiref: which transaction, request and call chain the caller is in.
+"""Hooks into Django and asgiref to find out which transaction, request and call chain the caller is in.
 
 Begin with `transaction_end.py`. docs/reference/footprint.md lists what is wrapped for it.
 """

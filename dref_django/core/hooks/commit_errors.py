@@ -1,7 +1,7 @@
 """Makes the error with which we refuse a commit a `DatabaseError` as well.
 
 Packages that wrap `atomic()` know a failed commit by that class alone. After any other error, django-cacheops would
-take the transaction for open, and never invalidate its cache from this thread again.
+treat the transaction as open, and never invalidate its cache from this thread again.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def raise_as_database_error(error: BaseException) -> None:
 
 @cache
 def _with_database_error(kind: type[DRefError]) -> type[DRefError]:
-    """Returns a subclass of both. It has no importable name, so its errors are pickled as those of `kind`."""
+    """Returns a subclass of `kind` and `DatabaseError`. It cannot be imported, so its errors are pickled as `kind`."""
 
     def reduce(error: DRefError) -> tuple[object, ...]:
         return kind, error.args, vars(error)

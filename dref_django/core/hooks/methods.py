@@ -1,4 +1,4 @@
-"""For a wrapper that replaces a method on one class, such as a project's model."""
+"""Finds the original method for a wrapper that replaces it on one class, such as a project's model."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 
 def unwrapped(cls: Any, name: str) -> Callable[..., Any]:
-    """Returns the method that the class has before it gets the wrapper.
+    """Returns the method `name` of `cls` for a wrapper to call. Get it before you install the wrapper.
 
     An inherited one is looked up at each call: it depends on the instance's class, and another package may patch it.
     """

@@ -16,7 +16,10 @@ Plan: TypeAlias = Sequence[tuple[migrations.Migration, bool]]
 
 
 class Step(Operation):
-    """Calls a function with the state. Not `RunPython`, which a router may skip, and which renders all models."""
+    """A migration operation that calls a function with the project state.
+
+    It is not `RunPython`, which a router may skip, and which renders all models.
+    """
 
     def __init__(self, function: Callable[[ProjectState], None]) -> None:
         self._function = function
@@ -31,7 +34,7 @@ class Step(Operation):
 
 
 def append_step(migration: migrations.Migration, function: Callable[[ProjectState], None]) -> None:
-    """The function runs last if the migration is applied, and first if it is unapplied."""
+    """Adds `function` to a migration. It runs last if the migration is applied, and first if it is unapplied."""
     migration.operations = [*migration.operations, Step(function)]
 
 

@@ -33,7 +33,7 @@ METHODS: Final = {
     "django.db.models.sql.compiler.SQLCompiler": ["as_sql", "results_iter"],
     "django.template.base.Variable": ["_resolve_lookup"],
 }
-"""By class. docs/internals/architecture.md says what each is used for."""
+"""The undocumented methods that we need, by class. docs/internals/architecture.md says what each is used for."""
 
 
 def verify() -> None:

@@ -17,32 +17,32 @@ class Savepoints(set[str]):
 
 
 class SavepointOrder:
-    """Numbers the hooks of one connection's transaction."""
+    """Records which savepoints precede each commit hook of one connection, so that a rollback can cancel the hook."""
 
     def __init__(self, connection: BaseDatabaseWrapper) -> None:
         self.hooks: list[Savepoints] = []
-        """In the order in which they were added."""
+        """The savepoint set of each commit hook, in the order in which the hooks were added."""
         self._connection = connection
         self._count = 0
 
     def add(self, kind: type[Savepoints] = Savepoints) -> Savepoints:
-        """Returns the savepoints for a new hook."""
+        """Registers a new commit hook, and returns the set of open savepoints to store with it."""
         savepoints = kind(self._connection.savepoint_ids)
         savepoints.number = self._read_count()
         self.hooks.append(savepoints)
         return savepoints
 
     def is_current(self, savepoints: Savepoints) -> bool:
-        """Whether the same rollbacks would cancel a new hook."""
+        """Whether a commit hook added now would be cancelled by the same rollbacks as the one with `savepoints`."""
         return self._read_count() == savepoints.number and savepoints == set(self._connection.savepoint_ids)
 
     def release(self, sid: str) -> None:
-        """Moves the savepoint's hooks to the enclosing ones, since `clean_savepoints()` may reuse its number."""
+        """Moves a released savepoint's commit hooks to the outer ones: `clean_savepoints()` may reuse its number."""
         for savepoints in self._since(sid):
             savepoints.number = _number(sid) - 1
 
     def include(self, sid: str) -> None:
-        """Adds the savepoint to the sets of the hooks that followed it, so that Django's rollback drops them."""
+        """Adds `sid` to the savepoint sets of the commit hooks added after it, so that Django's rollback drops them."""
         for savepoints in self._since(sid):
             savepoints.add(sid)
             self.hooks.pop()
@@ -65,6 +65,6 @@ class SavepointOrder:
 
 
 def _number(sid: str) -> int:
-    """An id is "s<thread>_x<number>", or None outside a transaction. Returns 0 if it has no number."""
+    """Returns the number in a savepoint id, "s<thread>_x<number>", or 0 if it has none, as outside a transaction."""
     _, _, number = str(sid).rpartition("_x")
     return int(number) if number.isdecimal() else 0

@@ -18,7 +18,7 @@ LOGIN_MIDDLEWARE: Final = "django.contrib.auth.middleware.LoginRequiredMiddlewar
 
 
 class _EveryAlias(frozenset[str]):
-    """`non_atomic_requests` takes one alias, and a project may add aliases after this module is imported."""
+    """A set that contains every database alias, even one added later. `non_atomic_requests` takes only one alias."""
 
     def __contains__(self, alias: object) -> bool:
         return True
@@ -30,7 +30,7 @@ class _EveryAlias(frozenset[str]):
 def endpoint(view: V) -> V:
     """Runs a view outside `ATOMIC_REQUESTS` on every database, and keeps its answers out of every cache.
 
-    Django refuses an async view in a transaction, and a probe must answer while a database is away.
+    Django refuses an async view in a transaction, and a probe must answer while a database is down.
     """
 
     def sync_view(*args: Any, **kwargs: Any) -> HttpResponseBase:

@@ -115,7 +115,7 @@ def register(
 
 
 class PerBackend(Generic[T]):
-    """One object for each backend of this process, made at its first use; call it to get the object.
+    """A lazy cache of one object for each backend of this process. Call it with a backend to get that object.
 
     A forked child starts with no objects, since the existing ones belong to the parent. `after_fork` and `at_exit` are
     called with every object, `on_discard` with the objects of the discarded backend. `weak`: an object is also dropped
@@ -168,7 +168,7 @@ class PerBackend(Generic[T]):
 
 
 def current_pid() -> int:
-    """The id of this process, without a system call."""
+    """Returns this process's id, usually without a system call. In a new child, it first runs the fork hooks."""
     if not same_process[0]:
         with _mutex:
             if _pid != os.getpid():
@@ -177,7 +177,7 @@ def current_pid() -> int:
 
 
 def is_exiting() -> bool:
-    """Whether the interpreter exits: threads may not start any more, and daemon threads end at any moment."""
+    """Whether the process is exiting, so that threads may fail to start, and daemon threads may end at any moment."""
     return _exiting
 
 
@@ -206,7 +206,10 @@ def _after_fork() -> None:
 
 
 def _ignore_further_orders_to_quit() -> None:
-    """After Ctrl-C gunicorn tells a worker twice to quit. A SystemExit inside a hook would lose what it is writing."""
+    """Ignores SIGINT and SIGQUIT from now on, since a SystemExit inside an exit hook would lose what it is writing.
+
+    After Ctrl-C, gunicorn tells a worker twice to quit.
+    """
     with suppress(ValueError):  # only the main thread can set handlers, and only there they raise
         signal.signal(signal.SIGINT, signal.SIG_IGN)
         signal.signal(signal.SIGQUIT, signal.SIG_IGN)

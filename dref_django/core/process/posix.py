@@ -1,4 +1,4 @@
-"""What to do on Windows, which lacks some calls of POSIX."""
+"""Provides checks and fallbacks for Windows, which lacks some POSIX calls."""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ IN_WORK_HORSE: Final = frozenset(("fork_work_horse", "main_work_horse"))
 
 @cache
 def install() -> None:
-    """Call it at the first use of a backend, which may be in a job, or in the worker before it forks."""
+    """Makes RQ's job processes run the exit hooks. Call it at the first use of a backend, in a job or in the worker."""
     _wrap_in_work_horse()
     register(Stage.PROCESS, after_fork=_wrap_in_work_horse)
 
@@ -31,7 +31,8 @@ def _wrap_in_work_horse() -> None:
 
 
 def _is_work_horse() -> bool:
-    """Looks at the main thread, since a job may leave its work to others. Under gevent only this one is known."""
+    """Whether RQ forked this process for a job, judging by the main thread's stack (under gevent, the caller's)."""
+    # The main thread, since a job may leave its work to other threads.
     main = sys._current_frames().get(threading.main_thread().ident or 0, sys._getframe())
     return any(frame.f_code.co_name in IN_WORK_HORSE for frame, _ in traceback.walk_stack(main))
 

@@ -24,7 +24,10 @@ GRACE: Final = 30.0
 
 
 def install() -> None:
-    """Call it at import: the reloader never uses a backend, and only the main thread can set a handler."""
+    """Makes `runserver` run the exit hooks when it is stopped. Does nothing under other commands.
+
+    Call it at import: the reloader never uses a backend, and only the main thread can set a signal handler.
+    """
     if sys.argv[1:2] != ["runserver"]:
         return
     has_reloader = "--noreload" not in sys.argv
@@ -38,7 +41,7 @@ def install() -> None:
 
 
 class _PatientSubprocess:
-    """The module `subprocess` for the reloader, with a `run` that asks the server to stop before it kills it."""
+    """A stand-in for `subprocess` in Django's reloader, whose `run` asks the server to stop before it kills it."""
 
     def __getattr__(self, name: str) -> Any:
         return getattr(subprocess, name)

@@ -14,14 +14,14 @@ else:
 
 
 class NoRows(_Manager):
-    """Never asks the database, so that commands that read all models (`dumpdata`) find no rows, not an error."""
+    """A manager that is always empty, so that commands that read all models (`dumpdata`) query no missing table."""
 
     def get_queryset(self) -> models.QuerySet[Ref]:
         return super().get_queryset().none()
 
 
 class Ref(models.Model):
-    """Distributed refs and locks as a whole, for Django's permissions; nothing is stored in it."""
+    """A model without a table, which only carries the permissions for refs and locks."""
 
     objects = NoRows()
 
@@ -42,7 +42,7 @@ class Ref(models.Model):
 
 
 class RefSettings(Ref):
-    """The entry "Settings" on the admin's index."""
+    """A proxy model that provides the entry "Settings" on the admin's index, and its permissions."""
 
     class Meta:
         proxy = True
@@ -53,7 +53,7 @@ class RefSettings(Ref):
 
 
 class RefFlag(Ref):
-    """The entry "Flags" on the admin's index."""
+    """A proxy model that provides the entry "Flags" on the admin's index, and its permissions."""
 
     class Meta:
         proxy = True

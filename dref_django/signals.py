@@ -18,13 +18,13 @@ _EVERYTHING = 0
 
 
 class ChangeSignal(Signal):
-    """A signal that listens to what its receivers ask for, and no longer."""
+    """The class of `dref_changed`. It watches a ref only while a receiver is connected for it, or for all refs."""
 
     def __init__(self) -> None:
         super().__init__()
         self._subscriptions: dict[int, list[Subscription[Any]]] = {}
         self._senders: dict[tuple[str, str], DRef[Any]] = {}
-        """One object a name: two refs of one name are one sender, and equal."""
+        """The one sender object for each (backend alias, name), so that two refs of one name count as one sender."""
 
     def connect(
         self,

@@ -1,4 +1,4 @@
-"""`Counter(stripes=)` and `HotCounter`: a counter in one entry that first adds up the stripes that it once had."""
+"""Supports the deprecated `Counter(stripes=)` and `HotCounter`, by first adding the old stripes into one entry."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ from .stripes import MAX_STRIPES, add_up
 R = TypeVar("R")
 
 _buffering: WeakSet[Flow[Any]] = WeakSet()
-"""Recipes that only count in this process. They must work while the backend cannot be reached."""
+"""The recipes that only add to this process's buffer. They must work while the backend cannot be reached."""
 
 
 class _AnyBufferedCounter(type):
     def __instancecheck__(cls, instance: object) -> bool:
-        """`Counter(flush_interval=)` made a `HotCounter`, too."""
+        """Treats every `BufferedCounter` as a `HotCounter`, which `Counter(flush_interval=)` used to return."""
         return isinstance(instance, BufferedCounter) if cls is HotCounter else super().__instancecheck__(instance)
 
 
 class HotCounter(BufferedCounter, metaclass=_AnyBufferedCounter):
-    """Counts like a `BufferedCounter`, or without `flush_interval` like a `Counter`. `increment` returns None."""
+    """A deprecated counter whose `increment` returns None. It is buffered only if `flush_interval` is given."""
 
     _added_up_for: object = None
-    """The binding to a backend in which no stripes are left."""
+    """The binding to the backend for which the stripes have already been added up, if any."""
     _has_counted = False
 
     def __init__(
@@ -99,7 +99,10 @@ class HotCounter(BufferedCounter, metaclass=_AnyBufferedCounter):
         drive(self._bind().backend, self._add_up(), in_loop=True)
 
     def _add_up(self) -> Flow[None]:
-        """Runs on the backend itself: a `transaction()` cannot span the slots of a Redis Cluster."""
+        """Adds the stripes that an earlier release has stored into the counter, once for each backend.
+
+        It runs on the backend itself, because a `transaction()` cannot span the slots of a Redis Cluster.
+        """
         bound = self._bind()
         if self._added_up_for is not bound:
             reply = yield from add_up(bound.backend, self.name, self.stripes, self._default)
@@ -109,7 +112,7 @@ class HotCounter(BufferedCounter, metaclass=_AnyBufferedCounter):
 
 
 def counter(*args: Any, **options: Any) -> HotCounter:
-    """What `Counter()` returns for `stripes=` or `flush_interval=None`."""
+    """Returns a `HotCounter` with a deprecation warning, for `Counter()` with `stripes=` or `flush_interval=None`."""
     old = "Counter(stripes=)" if "stripes" in options else "Counter(flush_interval=None)"
     warn_deprecated(old, "Counter() or Counter(flush_interval=seconds), once `manage.py dref upgrade` finds no stripes")
     return HotCounter(*args, **options)

@@ -39,12 +39,12 @@ is_serialized = property(_is_serialized)
 
 
 def on_discard(callback: Callable[[Backend], None]) -> None:
-    """Calls back with every backend that leaves use, before it is closed."""
+    """Registers `callback` to be called with each backend that is discarded, before that backend is closed."""
     lifecycle.register(lifecycle.Stage.BACKENDS, on_discard=callback)
 
 
 class _AllObservers:
-    """`Backend.observers` as one object, for a backend with an `execute` of its own."""
+    """Presents `Backend.observers` as the single observer of old releases, for backends that override `execute`."""
 
     def began(self, backend: Backend, commands: Sequence[Command]) -> Any:
         return backend, commands, time.monotonic()
@@ -55,7 +55,7 @@ class _AllObservers:
 
 
 class _Observer:
-    """Not a property, because it is also read from the class."""
+    """The descriptor for the deprecated `Backend.observer`. Not a property, because it is also read from the class."""
 
     def __get__(self, backend: Backend | None, owner: type[Backend]) -> _AllObservers | None:
         if backend is not None:  # abc and mock read every attribute of a class
@@ -69,7 +69,7 @@ observer = _Observer()
 def call_later(
     self: Clock, loop: asyncio.AbstractEventLoop, delay: float, callback: Callable[..., Any], *args: Any
 ) -> asyncio.TimerHandle | _ManualTimer:
-    """Calls back on the loop when this clock has moved by `delay` seconds. The result has `cancel()`."""
+    """Calls `callback` on the loop once this clock has advanced by `delay` seconds. The result has `cancel()`."""
     warn_deprecated("Clock.call_later()", "Clock.on_move() or loop.call_later()")
     if self.now() is None:
         return loop.call_later(delay, callback, *args)

@@ -31,18 +31,18 @@ _STRIPE: Final = re.compile(r"(.+)#([1-9][0-9]{0,3})")
 
 
 def stripes_of(name: str, count: int) -> list[str]:
-    """The names of all stripes but the first, which is the counter itself."""
+    """Returns the names of a counter's extra entries in old releases, from "name#1" up to stripe `count` - 1."""
     return [f"{name}#{number}" for number in range(1, count)]
 
 
 def counter_of(name: str) -> str | None:
-    """The counter of which this name could be a stripe."""
+    """Returns the counter's name if `name` looks like one of its stripes, such as "views#3"; else None."""
     match = _STRIPE.fullmatch(name)
     return match[1] if match and int(match[2]) < MAX_STRIPES and not is_reserved(name) else None
 
 
 def add_up(backend: Backend, name: str, count: int, default: int) -> Flow[Reply]:
-    """Moves what is in `count` stripes into the counter. Returns a read of the counter that includes all of it."""
+    """Moves the values of a counter's `count` stripes into the counter. Returns a read of the complete counter."""
     for _ in range(TRIES):
         stripes = yield from stored(stripes_of(name, count))
         if not stripes:
@@ -58,7 +58,7 @@ def add_up(backend: Backend, name: str, count: int, default: int) -> Flow[Reply]
 
 
 def stored(names: Iterable[str]) -> Flow[dict[str, Reply]]:
-    """Reads those of the names that hold an integer."""
+    """Reads the names, and returns the replies of those that hold an integer, by name."""
     reads = [Read(name) for name in names]
     replies: Sequence[Reply] = (yield reads) if reads else ()
     return {read.name: reply for read, reply in zip(reads, replies, strict=True) if isinstance(reply.data, int)}
@@ -70,7 +70,10 @@ def _move_at_once(name: str, default: int, stripes: Mapping[str, Reply]) -> Flow
 
 
 def _move_between_slots(name: str, default: int, stripe: str, read: Reply) -> Flow[None]:
-    """Gives up if another process is first. `add_up` then reads the stripe again."""
+    """Moves a stripe's value into a counter in another Redis Cluster slot, in the module's three steps.
+
+    It gives up if another process is first. `add_up` then reads the stripe again.
+    """
     sent_name, received_name = _record(stripe, "sent"), _record(name, "received" + stripe.removeprefix(name))
     version = read.version
     if read.data:
@@ -112,7 +115,7 @@ def _overflow(name: str) -> CounterOverflow:
 
 
 def _record(name: str, what: str) -> str:
-    """A name in the slot of `name`. The suffix hides it from users, also in processes of the previous release."""
+    """Returns the name of a bookkeeping entry in the slot of `name`. Its suffix hides it, even from older releases."""
     return name + GROUP_SEPARATOR + what + COPIED_SUFFIX
 
 

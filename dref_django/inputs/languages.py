@@ -13,13 +13,13 @@ _of_formats: Final[ContextVar[str | None]] = ContextVar("dref_language_of_format
 
 
 def language_of_formats() -> str | None:
-    """The language in whose formats the user types."""
+    """Returns the language whose number and date formats the user types in, even inside `messages_in`."""
     return _of_formats.get() or translation.get_language()
 
 
 @contextmanager
 def messages_in(language: str | None) -> Iterator[None]:
-    """Activates the language, but not its formats: a German "1,5" means what it meant outside the block."""
+    """Activates a language for messages in a `with` block, but keeps the user's formats, such as a German "1,5"."""
     token = _of_formats.set(language_of_formats())
     try:
         with translation.override(language):

@@ -19,11 +19,11 @@ from .records import without_none
 from .scalars import Choice, Scalar, scalar_for, with_plain_lines
 
 _JSON_TEXTS: Final = re.compile(r'\[\s*["\]]')
-"""The start of a list in JSON. "[urgent]" is an item."""
+"""Matches the start of a JSON list of strings. "[urgent]" does not match, so it is read as an item."""
 
 
 class Checkboxes(forms.CheckboxSelectMultiple):
-    """Its value is one text with a line for each tick, so that it is compared like that of any other input."""
+    """A checkbox widget whose value is one string, a line per ticked choice, so that it compares like any input."""
 
     def format_value(self, value: Any) -> list[str]:
         return _lines(value or "")
@@ -34,7 +34,10 @@ class Checkboxes(forms.CheckboxSelectMultiple):
 
 
 class Lines(Scalar):
-    """A list, tuple or set of texts or choices. It is shown as JSON if lines would lose something, such as a space."""
+    """The form input for a list, tuple or set of strings or choices: one item per line, or checkboxes.
+
+    The value is shown as JSON if lines would lose something, such as a space.
+    """
 
     def __init__(self, kind: Any, item: Scalar, *, nullable: bool) -> None:
         self._item = item
@@ -85,7 +88,7 @@ class Lines(Scalar):
         return self._container(self._item.read(item) for item in items)
 
     def _ordered(self, value: Any) -> list[Any]:
-        """A set has no order, but its text must be the same in every process."""
+        """Returns the items as a list. A set gets a fixed order, so that its text is the same in every process."""
         if not self._is_set:
             return list(value)
         return (
@@ -94,7 +97,7 @@ class Lines(Scalar):
 
 
 def input_for(type_: Any) -> Scalar | None:
-    """How a form shows a value of this type. None for a type that is typed as JSON."""
+    """Returns the object that shows and parses values of this type in a form, or None if they are typed as JSON."""
     kind, nullable = without_none(type_)
     item = item_of(kind)
     if item is not None and (item.kind is str or isinstance(item, Choice)):

@@ -1,7 +1,7 @@
 """Reads a whole value of a type from text.
 
 JSON that fits the type exactly means what it says. Any other JSON is read part by part, so that `49.90` can be a
-Decimal and "02:00:00" a duration. For a simple type, text that is no JSON goes to the type's form field.
+Decimal and "02:00:00" a duration. For a simple type, text that is not JSON goes to the type's form field.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class _Fraction(float):
 
 
 def read_text(name: str, type_: Any, text: str, like: Any = None) -> Any:
-    """Reads what a person has typed. `type_` None takes any JSON. Raises `InvalidValue`, which begins with `name`.
+    """Parses what a person has typed as a `type_` (None: any JSON). Raises `InvalidValue`, which begins with `name`.
 
     A time without an offset is in the current time zone, unless the example `like` shows that the project keeps naive
     times here.
@@ -64,7 +64,7 @@ def read_text(name: str, type_: Any, text: str, like: Any = None) -> Any:
 
 
 def read_json(name: str, type_: Any, text: str, like: Any = None) -> Any:
-    """Like `read_text` for text that must be JSON. Its numbers mean the same in every language.
+    """Parses JSON as a value of `type_`, like `read_text`. Its numbers mean the same in every language.
 
     A list of simple values may also be a row or column from a spreadsheet.
     """
@@ -77,12 +77,12 @@ def read_json(name: str, type_: Any, text: str, like: Any = None) -> Any:
 
 
 def cells(text: str) -> list[str]:
-    """Splits at line ends and tabs, which a spreadsheet puts between the cells that are copied."""
+    """Splits text that was copied from a spreadsheet into its non-empty cells, at line ends and tabs."""
     return [cell for part in re.split(r"[\t\r\n]", text) if (cell := part.strip())]
 
 
 def item_of(kind: Any) -> Scalar | None:
-    """How one item of a list, set or tuple of any length is read. None if its items are not simple values."""
+    """Returns the `Scalar` that parses the items of a list, set or `tuple[X, ...]`; None unless they are simple."""
     origin, args = get_origin(kind), get_args(kind)
     if (origin in (list, set, frozenset) and args) or (origin is tuple and args[1:] == (...,)):
         item = scalar_for(args[0])
@@ -92,7 +92,7 @@ def item_of(kind: Any) -> Scalar | None:
 
 
 def _read_cells(name: str, type_: Any, text: str, like: Any) -> Any:
-    """Returns None unless the text is several cells, and the type can hold them."""
+    """Parses cells from a spreadsheet as a list, set or tuple. None unless there are several and the type fits."""
     if type_ is None or text.lstrip().startswith(("[", "{")):
         return None
     kind = without_none(type_)[0]
@@ -134,7 +134,7 @@ def _example_of(type_: Any) -> str:
 
 
 def _decode(path: str, type_: Any, text: str) -> Any:
-    """Takes only JSON that fits exactly."""
+    """Decodes JSON that fits `type_` exactly, and raises `InvalidValue` for any other."""
     return Schema(path, type_, get_codec("json"), sys.maxsize).decode_input(text.encode(errors="surrogatepass"))
 
 
@@ -165,7 +165,7 @@ def _read_part(path: str, type_: Any, data: Any) -> Any:
 
 
 def _read_json_scalar(path: str, scalar: Scalar, data: Any) -> Any:
-    """A string goes to the form field, unless it should be true or false. So do the digits of a number."""
+    """Converts a JSON string or number to the scalar's type where its meaning is clear. Else raises `InvalidValue`."""
     text = data.text if isinstance(data, _Fraction) else json.dumps(data)
     if isinstance(data, str) and scalar.kind is not bool:
         return _read_scalar(path, scalar, data)

@@ -13,16 +13,16 @@ from dref_django.core.codecs.typed import unwrapped
 
 
 class Member(NamedTuple):
-    """A field of a record."""
+    """One field of a record type: a dataclass, NamedTuple, TypedDict or msgspec Struct."""
 
     attribute: str
     key: str
-    """Its name in JSON."""
+    """The field's name in JSON."""
     type: Any
     required: bool
     metadata: Mapping[str, Any]
     may_be_absent: bool = False
-    """An optional key of a TypedDict."""
+    """Whether the field is an optional key of a TypedDict."""
 
 
 def without_none(type_: Any) -> tuple[Any, bool]:
@@ -36,7 +36,7 @@ def without_none(type_: Any) -> tuple[Any, bool]:
 
 
 def members_of(kind: Any) -> list[Member]:
-    """The fields of a record class; none for any other type."""
+    """Returns the fields of a dataclass, NamedTuple, TypedDict or msgspec Struct, or [] for any other type."""
     if is_struct(kind):
         fields = sys.modules["msgspec"].structs.fields(kind)
         return [Member(field.name, field.encode_name, field.type, field.required, {}) for field in fields]
@@ -50,14 +50,14 @@ def members_of(kind: Any) -> list[Member]:
 
 
 def parts_of(kind: Any, record: Any) -> dict[str, Any]:
-    """The values of a record's fields, by attribute."""
+    """Returns the field values of a record, such as a dataclass instance, by attribute name."""
     if is_typed_dict(kind):
         return dict(record)
     return {member.attribute: getattr(record, member.attribute) for member in members_of(kind)}
 
 
 def assembled(kind: Any, parts: Mapping[str, Any]) -> Any:
-    """The inverse of `parts_of`. Raises whatever the constructor raises."""
+    """Builds a record of the class `kind` from its field values. Raises whatever the constructor raises."""
     late = {name for name, field in getattr(kind, "__dataclass_fields__", {}).items() if not field.init}
     record = kind(**{name: value for name, value in parts.items() if name not in late})
     for name in late & parts.keys():

@@ -116,7 +116,7 @@ class IsolatedRefsMixin:
     """
 
     refs_backend: BackendSetting = "memory"
-    """As the argument of `isolate`."""
+    """The `backend` argument for `isolate`."""
     refs_clock: Clock | None = None
 
     def run(self, result: unittest.TestResult | None = None) -> unittest.TestResult | None:

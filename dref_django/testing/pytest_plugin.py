@@ -20,7 +20,7 @@ pytest_plugins = ["dref_django.rollouts.pytest_plugin"]
 
 
 def _may_use_refs() -> bool:
-    """A project that has installed the app may import its first ref in the middle of a test, with its views."""
+    """Whether the app is installed or a backend is imported. The first ref may be imported only during a test."""
     return "dref_django.apps" in sys.modules or "dref_django.backends" in sys.modules
 
 
@@ -34,7 +34,7 @@ def pytest_collection_finish() -> None:
 
 @pytest.fixture(autouse=True)
 def _dref_rolled_back(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Undoes what a test changes."""
+    """Undoes each test's changes to refs and locks when it ends."""
     if not _may_use_refs():
         yield
         return
@@ -48,7 +48,7 @@ def _dref_rolled_back(request: pytest.FixtureRequest) -> Iterator[None]:
 
 @pytest.fixture
 def dref_isolated() -> Iterator[isolate]:
-    """Refs and locks live in an empty memory backend of the test's own."""
+    """Gives the test an empty memory backend of its own for refs and locks."""
     from . import isolate
 
     with isolate() as isolation:
@@ -57,7 +57,7 @@ def dref_isolated() -> Iterator[isolate]:
 
 @pytest.fixture
 def dref_clock() -> Iterator[ManualClock]:
-    """As `dref_isolated`, on a clock that stands still until `dref_clock.advance(seconds)`."""
+    """Isolates the test like `dref_isolated`, with a clock that stands still until `dref_clock.advance(seconds)`."""
     from . import ManualClock, isolate
 
     clock = ManualClock()

@@ -1,8 +1,8 @@
 """Isolates the refs and locks of a project's tests from each other, as Django does with the database.
 
 While tests run, `backends.settings` replaces the configured servers by memory (see DREF_TEST_BACKEND). Here each test
-gets a copy of that memory: it finds what its class has set up, and leaves nothing behind. So it is on a server that
-DREF_TEST_BACKEND names, and for the postgres backend, which stays, on Django's test database.
+gets a copy of that memory: it finds what its class has set up, and leaves nothing behind. The same holds on a server
+that DREF_TEST_BACKEND names, and for the postgres backend, which is not replaced but uses Django's test database.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def is_wanted() -> bool:
 
 @contextmanager
 def rolled_back() -> Iterator[None]:
-    """Undoes the block's changes to values and locks when it ends."""
+    """Undoes all changes to refs and locks that are made inside the `with` block, when it ends."""
     if not is_wanted():
         yield
         return
@@ -65,7 +65,10 @@ def _memory_copied() -> Iterator[None]:
 
 
 def _servers() -> list[tuple[str, Backend]]:
-    """The other backends. Not postgres on the site's own database, which Django keeps if no test needs a database."""
+    """Returns the backends that are not in memory, with their aliases. Leaves out postgres on the site's database.
+
+    Django keeps using the site's own database if no test needs a database.
+    """
     found = []
     with suppress(ImproperlyConfigured):  # a test that uses the backend says so
         for alias in conf.aliases():
@@ -84,7 +87,10 @@ def _has_test_database(backend: Backend) -> bool:
 
 @contextmanager
 def _set_back(alias: str, outer: Backend) -> Iterator[None]:
-    """The block gets a new backend object, so that nothing which this process has cached or buffered outlives it."""
+    """Undoes the `with` block's changes on a backend with a server, when the block ends.
+
+    The block gets a new backend object, so that nothing which this process has cached or buffered outlives it.
+    """
     before = None
     with suppress(DRefError, ImproperlyConfigured):  # the tables may be missing; a test that needs them says so
         before = _contents(outer)
@@ -112,7 +118,7 @@ def _set_back(alias: str, outer: Backend) -> Iterator[None]:
 class _Contents(NamedTuple):
     rows: dict[str, Row]
     leases: set[tuple[str, int]]
-    """Their names and tokens."""
+    """The name and fencing token of each lease."""
 
 
 def _contents(backend: Backend) -> _Contents:

@@ -1,4 +1,4 @@
-"""`track(Model)`: a counter that rises after each commit that changed the model's rows.
+"""Provides `track(Model)`: a counter that is incremented after each commit that changed the model's rows.
 
 Begin with `statements.py`, which sees the changes. `commits.py` waits for their commit. `columns.py` has the
 list of live columns.

@@ -18,7 +18,7 @@ _wrappers: Final[set[Callable[..., Any]]] = set()
 
 
 def remember() -> None:
-    """Notes this thread's connections, and each one that is made later."""
+    """Records this thread's database connections, and every connection that any thread opens later."""
     connection_created.connect(_note)
     for connection in connections.all(initialized_only=True):
         _note(connection)

@@ -37,4 +37,4 @@ __all__ = ["NOW", "BackendConformance", "Client", "Contract", "Listener"]
 class BackendConformance(
     EntryContract, BatchContract, ScanContract, LeaseContract, FeedContract, AppendContract, TakeContract
 ):
-    """Every promise of `dref_django.backends.base.Backend`, as tests. Subclass it with a fixture `backend`."""
+    """A pytest suite that checks every promise of `backends.base.Backend`. Subclass it, with a fixture `backend`."""

@@ -141,7 +141,7 @@ class BatchContract(Contract):
             client.batch(commands)
 
     def test_concurrent_batches_are_each_one_step(self, backend: Backend, names: list[str]) -> None:
-        """Batches move amounts between two counters; every batch must see the same total."""
+        """Checks that every batch sees the same total while other batches move amounts between two counters."""
         a, b, c = names
         backend.execute([Write(a, 1000)])
         sums: list[int] = []

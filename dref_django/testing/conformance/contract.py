@@ -27,7 +27,7 @@ _numbers = itertools.count(1)
 
 
 class Client:
-    """Calls a backend, in the caller's thread or on an event loop of its own."""
+    """Sends a test's commands to a backend, through `execute` or, given an `asyncio.Runner`, through `aexecute`."""
 
     def __init__(self, backend: Backend, runner: asyncio.Runner | None) -> None:
         self.backend = backend
@@ -43,7 +43,7 @@ class Client:
         return reply
 
     def owner(self, number: int) -> str:
-        """Returns an owner name whose wakes are delivered to this process."""
+        """Returns a lease owner id whose wake-ups are delivered to this process."""
         return f"{self.backend.node_id()}/{number}"
 
     def data(self, name: str, *, now: int | None = NOW) -> Data | None:
@@ -56,7 +56,7 @@ class Client:
         return [row for row in self._rows(ScanLeases(prefix, "", limit), now) if isinstance(row, LeaseInfo)]
 
     def _rows(self, command: Scan | ScanLeases, now: int | None) -> Iterator[Row | LeaseInfo]:
-        """Yields the rows of all pages."""
+        """Yields the rows of every page of a scan."""
         while True:
             reply = self(command, now=now)
             assert len(reply.page) <= command.limit
@@ -69,7 +69,7 @@ class Client:
 
 @contextmanager
 def listening(backend: Backend) -> Iterator[Listener]:
-    """Yields a listener on a connected feed of the backend."""
+    """Yields a `Listener` that records the backend's notifications, once it has connected. Closes it afterwards."""
     listener = Listener(backend)
     try:
         listener.wait_until_up()
@@ -79,16 +79,16 @@ def listening(backend: Backend) -> Iterator[Listener]:
 
 
 class Contract:
-    """The fixtures of the suite, except `backend`, which the user of the suite provides."""
+    """The base class of the suite's tests. It has all fixtures but `backend`, which the suite's user provides."""
 
     @pytest.fixture
     def peer(self, backend: Backend) -> Backend:
-        """Another backend object on the same data, as in another process. By default `backend` itself."""
+        """Returns another backend object on the same data, as in another process. By default, `backend` itself."""
         return backend
 
     @pytest.fixture(params=["sync", "async"])
     def client(self, request: pytest.FixtureRequest, backend: Backend) -> Iterator[Client]:
-        """The backend, once through `execute` and once through `aexecute`."""
+        """Yields a `Client` for the backend. Each test runs twice: through `execute`, and through `aexecute`."""
         if request.param == "sync":
             yield Client(backend, None)
         else:
@@ -102,10 +102,10 @@ class Contract:
 
     @pytest.fixture
     def name(self) -> str:
-        """A name that nobody else uses."""
+        """Returns a unique name that no other test uses."""
         return f"conformance.{secrets.token_hex(4)}.{next(_numbers)}"
 
     @pytest.fixture
     def names(self, name: str) -> list[str]:
-        """Three names of one group: they may be changed in one batch on every backend."""
+        """Returns three names of one group, so that every backend can change them in one batch."""
         return [f"{name}{GROUP_SEPARATOR}{letter}" for letter in "abc"]

@@ -1,4 +1,4 @@
-"""Reading, writing, counting, deleting: every command on one entry, its reply and its refusals."""
+"""Tests each command that reads, writes, increments or deletes one entry, with its replies and its failures."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Feeds: a subscription holds from the moment it returns, notices continue each other, waiters are woken."""
+"""Tests notifications: a subscription works once it returns, no change is left out, and waiters are woken."""
 
 from __future__ import annotations
 
@@ -173,7 +173,7 @@ class FeedContract(Contract):
     def test_read_after_subscribing_and_notices_leave_no_hole(
         self, backend: Backend, listener: Listener, name: str
     ) -> None:
-        """A snapshot read after the subscription is confirmed, plus the later notices, covers every change."""
+        """Checks that a read after the subscription is confirmed, plus the later notices, covers every change."""
         done = threading.Event()
 
         def write() -> None:
@@ -222,7 +222,7 @@ class FeedContract(Contract):
         listener.wait_for_wake(Wake(name, client.owner(2)))
 
     def test_newcomer_at_a_free_lease_wakes_who_is_first(self, client: Client, listener: Listener, name: str) -> None:
-        """After a lease has expired unnoticed, the next Acquire wakes the first waiter."""
+        """Checks that the next Acquire wakes the first waiter after a lease has expired unnoticed."""
         client(Acquire(name, "other/1", SECOND), now=NOW)
         client(Acquire(name, client.owner(1), SECOND, 10 * SECOND), now=NOW)
         refused = client(Acquire(name, "other/2", SECOND, SECOND), now=NOW + SECOND)

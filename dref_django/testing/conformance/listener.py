@@ -1,4 +1,4 @@
-"""A sink that records what a feed delivers, and waits for it."""
+"""Records the notifications that a backend delivers, so that tests can wait for them."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Listener:
         self._record(lambda: self.epochs.append(epoch))
 
     def down(self, reason: str) -> None:
-        """The tests of the suite break no connection."""
+        """Ignores a disconnection, since the suite's tests break no connection."""
 
     def notice(self, notices: Sequence[Notice]) -> None:
         self._record(lambda: self.notices.extend(notices))
@@ -52,7 +52,7 @@ class Listener:
     # --- for tests ----------------------------------------------------------------------------------------------
 
     def subscribe(self, *names: str, prefixes: Collection[str] = ()) -> None:
-        """Returns when the backend has confirmed the subscription."""
+        """Subscribes to the names and prefixes, and waits until the backend has confirmed that."""
         event_loop.submit(self._feed.subscribe(names, prefixes)).result(PATIENCE)
 
     def unsubscribe(self, *names: str, prefixes: Collection[str] = ()) -> None:
@@ -62,7 +62,7 @@ class Listener:
         self._wait(lambda: bool(self.epochs), "the feed to be up")
 
     def wait_for_version(self, name: str, version: int, *, base: int | None = None) -> list[Notice]:
-        """Waits for `version`, and returns the name's notices up to it (only those after `base`, if given).
+        """Waits for the notification of `version`, and returns those for `name` up to it (after `base`, if given).
 
         If the backend does not order notices, it waits for the whole chain from `base` to `version`, and sorts it.
         """
@@ -113,7 +113,7 @@ class Listener:
 
 
 def replay(data: Data | None, version: int, notices: Sequence[Notice], read: Callable[[], Data | None]) -> Data | None:
-    """Applies the notices, which must form a chain from `version`, to `data`. Calls `read` for a HINT."""
+    """Returns `data` after applying the notices, which must form a chain from `version`. Calls `read` for a HINT."""
     for notice in notices:
         assert notice.base == version, f"{notice} does not continue version {version}"
         assert notice.version > notice.base

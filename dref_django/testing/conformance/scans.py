@@ -1,4 +1,4 @@
-"""Names of every kind, and finding them again by prefix, page by page."""
+"""Tests unusual names, and the scans that list names by prefix, page by page."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ ODD: Final = {
 
 
 def odd_endings(name: str) -> list[tuple[str, str]]:
-    """Returns each odd ending with an unused name to append it to. A failure shows the ending's label in that name."""
+    """Returns a (unique stem, ending) pair for each unusual ending in `ODD`. The stem has its label, for failures."""
     return [(f"{name}.{label.replace(' ', '-')}", ending) for label, ending in ODD.items()]
 
 

@@ -30,7 +30,7 @@ MILLISECOND = 1000
 MINUTE = 60 * SECOND
 HOUR = 60 * MINUTE
 START = NOW - NOW % HOUR + HOUR
-"""A full hour, where a sixteenth of both periods begins."""
+"""The start of a full hour, which is also the start of a sixteenth of a minute and of an hour."""
 
 needs_take = pytest.mark.usefixtures("with_take")  # on the class, it would reach all tests of the suite
 
@@ -44,7 +44,7 @@ def refused(remaining: int, wait: int) -> Reply:
 
 
 def stored(*triples: tuple[int, int, int]) -> bytes:
-    """The stored form of (period, end, count), given in microseconds."""
+    """Returns the data that `Take` stores for these (period, end, count) triples, with times given in microseconds."""
     return b"[%b]" % b",".join(b"%d,%d,%d" % (period // 1000, end // 1000, count) for period, end, count in triples)
 
 

@@ -5,12 +5,9 @@ Django truncates every table and then makes all content types and permissions ag
 
 import pytest
 from django.apps import apps
-from django.db import OperationalError, connections, transaction
+from django.db import connections, transaction
 from django.db.models.signals import post_migrate
 from django.test import TransactionTestCase
-
-from tests.support.patience import PATIENCE
-from tests.support.processes import wait_until
 
 MADE_BY_MIGRATE = ("django_content_type", "auth_permission")
 
@@ -40,21 +37,6 @@ def empty_used_tables(alias):
                 cursor.execute(f"DELETE FROM {table}")  # noqa: S608
 
 
-def empty_when_unlocked(alias):
-    """A page's last query may still run on another thread. SQLite waits for it in a file, but not in memory."""
-
-    def try_to_empty():
-        try:
-            empty_used_tables(alias)
-        except OperationalError as error:
-            if "table is locked" not in str(error):
-                raise
-            return False
-        return True
-
-    wait_until(try_to_empty, "other threads to end their queries", PATIENCE)
-
-
 @pytest.fixture(scope="session", autouse=True)
 def _quick_flush():
     # pytest-django makes its own subclass for each test, and has no hook for another base class.
@@ -73,7 +55,7 @@ def _quick_flush():
             return
         app = apps.get_app_config("dref_django")
         for alias in before:
-            empty_when_unlocked(alias)
+            empty_used_tables(alias)
             if self.available_apps is None:  # as `flush` does: the app learns by this signal that the rows are gone
                 post_migrate.send(app, app_config=app, verbosity=0, interactive=False, using=alias)
 

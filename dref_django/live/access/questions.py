@@ -69,7 +69,10 @@ class Question:
         return await in_thread(self._call_each)
 
     async def ask_about_copy_of_user(self) -> list[Any]:
-        """What the policy caches on the user without a tenant must not answer a later question."""
+        """Asks about a copy of the user, so that what the policy caches on it does not answer a later question.
+
+        That may be a permission that has been revoked since, or a result that was found without a tenant.
+        """
         return await replace(self, user=copy_of(self.user)).ask()
 
     def ask_in_view(self, arguments: tuple[str, ...]) -> Any:

@@ -8,7 +8,7 @@ from asgiref.local import Local
 from asgiref.sync import sync_to_async
 from channels.testing import HttpCommunicator
 from django import test
-from django.contrib.auth.models import Group, User
+from django.contrib.auth.models import Group, Permission, User
 from django.contrib.sessions.models import Session
 from django.core.cache import cache
 from django.urls import include, path
@@ -214,6 +214,23 @@ async def test_remedy_for_a_middleware_that_admits_a_handshake_only_once(ann, in
     assert "needs_middleware = False" in caplog.text
     ByUser.needs_middleware = False
     assert await increment() == "written"
+
+
+@pytest.mark.parametrize("answers", [("written", "error"), ("error", "written")], ids=["revoked", "granted"])
+async def test_without_middleware_the_next_write_sees_a_changed_permission(ann, settings, answers):
+    class ByPermission(AsRendered):
+        needs_middleware = False
+
+        def allows(self, user, ref_name, action):
+            return user.has_perm("auth.change_group")
+
+    settings.DREF_POLICY = ByPermission
+    permission = await Permission.objects.aget(codename="change_group")
+    async with socket(ann) as client:
+        for answer in answers:
+            await ann.user.user_permissions.aset([permission] if answer == "written" else [])
+            await client.say("increment", name=OWN)
+            assert (await client.hear())["type"] == answer
 
 
 async def test_rule_for_writes_is_called_once_after_its_first_query(ann, settings):

@@ -110,6 +110,24 @@ def test_reversal_that_cannot_finish_changes_nothing(on_postgres):
     run(site, refused.format("the value -9 of shop.Article.views in the row 1 does not fit") + program)
 
 
+def test_rollback_into_squashed_migrations_checks_the_values_and_copies_them_back(on_postgres):
+    site = on_postgres
+    site.models(COLUMN.replace("IntegerField", "PositiveIntegerField"))
+    run(site, 'manage("makemigrations shop"), succeeds("migrate"), Article.objects.create(views=41)')
+    site.models(REF)
+    site.migration("shop.0002", "shop.0001_initial", COPY, atomic=False)
+    site.migration("shop.0003", "shop.0002", f"{FINISH}, {DROP}", atomic=False)
+    run(site, 'succeeds("migrate"), succeeds("squashmigrations shop 0003 --noinput")')
+    program = """
+        succeeds("migrate"), Article.views.at(1).decrement(50)
+        assert "the value -9 of shop.Article.views in the row 1 does not fit" in manage("migrate shop 0002")
+        assert sql("SELECT * FROM shop_article") == [(1,)]
+        Article.views.at(1).set(48), succeeds("migrate shop 0002")
+        assert sql("SELECT views FROM shop_article") == [(48,)]
+    """
+    run(site, program)
+
+
 @pytest.mark.parametrize("mirror", [False, True], ids=["plain", "mirrored"])
 @pytest.mark.parametrize("backend", ["redis", "postgres", "raft"])
 def test_the_page_takes_all_values_along(request, site, backend, mirror):

@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from django.core.checks import run_checks
@@ -169,6 +170,13 @@ def test_site_with_plain_blocks_is_not_told_to_set_a_backend(tmp_path):
     ],
 )
 def test_use_is_found_in_a_file_that_is_not_loaded(tmp_path, settings, monkeypatch, name, text):
+    use_plain_site(tmp_path, settings, monkeypatch)
+    assert backend_use.is_unused()
+    write(tmp_path, {name: text})
+    assert not backend_use.is_unused()
+
+
+def use_plain_site(tmp_path, settings, monkeypatch):
     environment = {"pyvenv.cfg": "", "lib/site-packages/other.py": "from dref_django import lock"}
     write(tmp_path, {**PLAIN_SITE, **environment})
     monkeypatch.syspath_prepend(tmp_path)
@@ -177,6 +185,26 @@ def test_use_is_found_in_a_file_that_is_not_loaded(tmp_path, settings, monkeypat
     settings.TEMPLATES = []
     settings.ROOT_URLCONF = "site_urls"
     monkeypatch.setattr(backend_use.apps, "get_app_configs", list)
-    assert backend_use.is_unused()
-    write(tmp_path, {name: text})
-    assert not backend_use.is_unused()
+
+
+@pytest.mark.parametrize(
+    ("name", "size", "is_read"),
+    [
+        ("exports/feed.xml", 100, False),
+        ("layouts.txt", 100, False),
+        ("layouts/sitemap.xml", 2_000_000, False),
+        ("exports/report.html", 2_000_000, False),
+        ("layouts/mail.txt", 100, True),
+        ("shop/templates/badge.svg", 100, True),
+        ("themes/page.htm", 100, True),
+    ],
+)
+def test_data_files_are_not_read(tmp_path, settings, monkeypatch, name, size, is_read):
+    use_plain_site(tmp_path, settings, monkeypatch)
+    shop = SimpleNamespace(name="shop", path=str(tmp_path / "shop"))
+    settings.TEMPLATES = [
+        {"BACKEND": "django.template.backends.django.DjangoTemplates", "DIRS": [tmp_path / "layouts"]}
+    ]
+    monkeypatch.setattr(backend_use.apps, "get_app_configs", lambda: [shop])
+    write(tmp_path, {name: '{% dref "visits" %}'.ljust(size)})
+    assert backend_use.is_unused() != is_read

@@ -1,5 +1,5 @@
-"""Notices that the store behind an alias has lost values. Without this, they would just read as defaults.
+"""Detects that a backend's store has lost values. Without this, lost values would silently read as defaults.
 
-A store gets a random id at its first use, and a tally that rises while values change. The project's database remembers
-both. Begin with `guard.py`, by which each process compares them in the background.
+A store gets a random id at its first use, and a *tally*: a counter that is incremented while values change. The
+project's database records both. Begin with `guard.py`, with which each process compares them in the background.
 """

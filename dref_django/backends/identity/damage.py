@@ -1,8 +1,8 @@
-"""Notices that a store has kept its id but lost values: its server has evicted keys, or started from older data.
+"""Detects that a store has kept its id but lost values: its server has evicted keys, or restarted from older data.
 
-Processes that change values raise the store's tally now and then. The tally only rises, so whoever has seen a higher
-one (a process, the database, a backup file) knows that the store was set back. What one process finds, it notes in the
-store for all others, until an operator accepts it.
+Processes that change values increment the store's tally now and then. It never decreases, so whoever has seen a higher
+tally (a process, the database, a backup file) knows that the store was reverted. A process that finds such damage
+records it in the store for all others, until an operator accepts it.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ if TYPE_CHECKING:
 
 TALLY: Final = grouped("tally", GROUP)
 DAMAGE: Final = grouped("damage", GROUP)
-"""The `Cause` that nobody has accepted yet."""
+"""The name of the entry that holds the `Cause` of damage until an operator accepts it."""
 EVICTIONS: Final = grouped("evictions.", GROUP)
-"""Followed by the id of one run of a server. The value is its number of evictions that was accepted."""
+"""A name prefix, followed by a server's run id. The entry holds how many of its evictions were accepted."""
 EVICTING: Final = grouped("evicting.", GROUP)
-"""Followed by the id of a store that replaced another while its server could evict."""
+"""A name prefix, followed by the id of a store that replaced another while its server could evict keys."""
 
 
 class Cause(IntEnum):
@@ -58,7 +58,10 @@ def raise_tally(backend: Backend) -> StoreTally:
 
 
 def find(backend: Backend, seen: int, *, evictions: bool = True) -> Cause | None:
-    """`seen`: a tally that the store has had. It must be read before this call, since others keep raising it."""
+    """Returns how the store was damaged (reverted, or keys evicted), or None. Records new damage in the store.
+
+    `seen` is an earlier tally of the store. It must be read before this call, since others keep incrementing the tally.
+    """
     now, noted = backend.execute([Read(TALLY), Read(DAMAGE)])
     if noted.data is not None:
         return Cause.EVICTED if noted.data == Cause.EVICTED else Cause.SET_BACK
@@ -70,56 +73,59 @@ def find(backend: Backend, seen: int, *, evictions: bool = True) -> Cause | None
 
 
 def has_lost(backend: Backend, change: AcknowledgedChange) -> bool:
-    """Whether the store lacks this change, and that was not accepted since."""
+    """Whether the store has lost this acknowledged change, and no operator has accepted a loss since."""
     (reply,) = backend.execute([Read(change.name, known=change.version)])
     if reply.version >= change.version:
         return False
-    may_be_collected = time.time() * 1e6 - change.version > RETENTION / 2  # as a deleted or expired entry is
+    may_be_collected = time.time() * 1e6 - change.version > RETENTION / 2  # a deleted or expired entry may be gone
     if reply.version == 0 and may_be_collected:
         return False
     return tally(backend).number < change.version
 
 
 def note(backend: Backend, cause: Cause) -> Cause:
-    with suppress(DRefError):  # a full server takes no note; the caller reports the damage all the same
+    with suppress(DRefError):  # a full server rejects the write; the caller still reports the damage
         backend.execute([Write(DAMAGE, int(cause), op=_key())])
     return cause
 
 
 def noticed_at(backend: Backend) -> int:
-    """The version at which the store got its id or its damage was noted. All that it has lost is older."""
+    """Returns the version at which the store got its id or its damage was recorded. All lost changes are older."""
     replies = backend.execute([Read(ID), Read(DAMAGE)])
     return max((reply.version for reply in replies if reply.data is not None), default=0)
 
 
 def accept(backend: Backend) -> None:
-    """The tally jumps to the server's time, which is above every earlier tally and version."""
+    """Clears the record of damage, and sets the tally to the server's time, above every earlier tally and version."""
     _accept_evictions(backend)
     backend.repair_listing()
     backend.execute([Write(TALLY, max(backend.server_times()), op=_key()), Delete(DAMAGE, op=_key())])
 
 
 def begin(backend: Backend) -> None:
-    """Call it before a store gets its id: what its server has evicted so far was none of its values."""
+    """Accepts all evictions so far if the store has no id yet, because they cannot have hit any of its values."""
     if not has_id(backend):
         _accept_evictions(backend)
 
 
 def repair_listing(backend: Backend) -> None:
-    """An evicted index would make a store look empty."""
+    """Rebuilds the index of names after evictions or other damage. An evicted index makes a store look empty."""
     if backend.evictions() or backend.execute([Read(DAMAGE)])[0].data is not None:
         backend.repair_listing()
 
 
 def may_have_evicted_id(backend: Backend) -> bool:
-    """A server counts evictions since its start. Under `noeviction` they are old, unless the store has a note."""
+    """Whether the server may have evicted the store's previous id. If so, this is recorded in the store.
+
+    A server counts evictions since its start. Under `noeviction` they count as old, unless that record exists.
+    """
     if not backend.evictions():
         return False
     name = EVICTING + label(identify(backend).id)
     is_noted = backend.execute([Read(name)])[0].data is not None
     if is_noted or backend.facts().get("memory policy") == "noeviction":
         return is_noted
-    with suppress(DRefError):  # a full server takes no note
+    with suppress(DRefError):  # a full server rejects the write
         backend.execute([Write(name, 1, op=_key())])
     return True
 

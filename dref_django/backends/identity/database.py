@@ -1,4 +1,4 @@
-"""The table in which the project's database remembers the store of each alias."""
+"""Reads and writes the table in which the project's database records the store id of each alias."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from dref_django.core.concurrency.waker import Waker
 
 TABLE: Final = "dref_django_store"
 TALLIES: Final = "#tally"
-"""In place of an alias: the row has a store's id as its key prefix, and that store's tally as its number."""
+"""The alias of the rows that hold tallies: `key_prefix` has the store's id, and `store_id` has its tally."""
 SQLITE_TIMEOUT: Final = 0.1
 """Seconds that a background connection waits for SQLite's lock. A waiting writer holds up the site's readers."""
 TRANSACTION_WAIT: Final = 1.0
@@ -27,12 +27,12 @@ POLL: Final = 0.02
 
 
 class Busy(Exception):
-    """The site is using SQLite; the next check tries again."""
+    """The site is using the SQLite database, so the store check is postponed until the next time."""
 
 
 @cache
 def _model() -> Any:
-    """The model is in a registry of its own, so `dumpdata`, `loaddata`, `flush` and content types do not know it."""
+    """Returns the table's model. Its own registry hides it from `dumpdata`, `loaddata`, `flush` and content types."""
 
     class Store(models.Model):  # noqa: DJ008 -- never shown
         id = models.BigAutoField(primary_key=True)
@@ -49,7 +49,7 @@ def _model() -> Any:
 
 
 def find() -> str | None:
-    """The alias of the database that routers give the table to; None if the project has none. Does not connect."""
+    """Returns the alias of the database that routers choose for the table, or None. Does not connect."""
     if not apps.is_installed("dref_django"):
         return None
     candidates = (router.db_for_write(_model()), *connections)
@@ -62,7 +62,7 @@ def _is_set_up(using: str) -> bool:
 
 
 def _exists(connection: Any) -> bool:
-    """Connecting to SQLite would create a missing file."""
+    """Whether the database exists. Only a SQLite file is checked, because connecting would create a missing one."""
     if connection.vendor != "sqlite":
         return True
     name = str(connection.settings_dict["NAME"])
@@ -70,14 +70,14 @@ def _exists(connection: Any) -> bool:
 
 
 def remembered(using: str, alias: str) -> dict[str, int] | None:
-    """The ids of an alias by key prefix; None if `migrate` has not made the table yet."""
+    """Returns the recorded store ids of `alias` by key prefix, or None if `migrate` has not made the table yet."""
     if TABLE not in connections[using].introspection.table_names():
         return None
     return dict(_model().objects.using(using).filter(alias=alias).values_list("key_prefix", "store_id"))
 
 
 def remember(using: str, alias: str, key_prefix: str, store_id: int, *, replace: bool = False) -> int:
-    """Returns the id that is remembered now. Without `replace`, that of a faster process stays."""
+    """Records `store_id` for the alias and key prefix, and returns the recorded id. Only `replace` overwrites one."""
     rows = _model().objects.using(using)
     write = rows.update_or_create if replace else rows.get_or_create
     row, _ = write(alias=alias, key_prefix=key_prefix, defaults={"store_id": store_id})
@@ -89,21 +89,21 @@ def forget(using: str, alias: str, key_prefix: str) -> None:
 
 
 def add_labels(using: str, alias: str, labels: Sequence[str]) -> None:
-    """Adds a row for each label. Sends no signal: a project's receiver for all models could fail `migrate`."""
+    """Stores each label as a row under `alias`. Sends no signal: a receiver for all models could fail `migrate`."""
     model = _model()
     rows = [model(alias=alias, key_prefix=label, store_id=0) for label in labels]
     model.objects.using(using).bulk_create(rows, ignore_conflicts=connections[using].features.supports_ignore_conflicts)
 
 
 def remove_labels(using: str, alias: str, labels: Sequence[str]) -> None:
-    """Undoes `add_labels`, also without a signal."""
+    """Deletes the rows that `add_labels` has stored for these labels. Sends no signal either."""
     with connections[using].cursor() as cursor:
         for label in labels:
             cursor.execute("DELETE FROM dref_django_store WHERE alias = %s AND key_prefix = %s", [alias, label])
 
 
 def tally(using: str, store: str) -> int:
-    """The highest tally that is known of the store with this label."""
+    """Returns the highest tally that is recorded for `store`, a store id in hexadecimal; 0 if there is none."""
     rows = _model().objects.using(using).filter(alias=TALLIES, key_prefix=store)
     return int(rows.values_list("store_id", flat=True).first() or 0)
 
@@ -116,7 +116,8 @@ def raise_tally(using: str, store: str, number: int) -> None:
 
 @contextmanager
 def briefly(using: str) -> Iterator[None]:
-    """For a background thread: closes its connection afterwards, and opens no pool that a fork would inherit."""
+    """Lets a background thread use the database in the `with` block, and closes its connection afterwards. It opens no
+    pool, which a fork would inherit. Raises `Busy` if SQLite is locked."""
     connection = connections[using]
     options = {name: value for name, value in connection.settings_dict["OPTIONS"].items() if name != "pool"}
     if connection.vendor == "sqlite":
@@ -135,9 +136,9 @@ def briefly(using: str) -> Iterator[None]:
 
 @contextmanager
 def between_transactions(others: Sequence[BaseDatabaseWrapper]) -> Iterator[None]:
-    """Runs the block while none of these connections is in a transaction on SQLite, and lets none begin meanwhile.
+    """Runs the `with` block while none of `others` is in a SQLite transaction, and pauses their queries meanwhile.
 
-    There, a transaction that has read fails at its first write if another connection has written since.
+    On SQLite, a transaction that has read fails at its first write if another connection has written since.
     """
     on_sqlite = [each for each in others if each.vendor == "sqlite"]
     deadline = time.monotonic() + TRANSACTION_WAIT

@@ -1,6 +1,6 @@
-"""The record that lets a repeated `dref restore` continue a recovery, although the first one has ended the loss.
+"""Records a recovery from data loss, so that a repeated `dref restore` continues it after the loss is cleared.
 
-Without it, the second run would be a rollback: it would overwrite the restored values with those of the file.
+Without the record, the second run would be a rollback: it would overwrite the restored values with those of the file.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ class Recovery(NamedTuple):
     store: int
     """The id of the store that gets them back. It equals `lost` if that store was only damaged."""
     damage: int
-    """The version of the note of that damage, or 0. Another version means another loss."""
+    """The version of the entry that records the damage, or 0. A different version means a different loss."""
     began: int
-    """The server's time. It also identifies the recovery."""
+    """The server's time when the recovery began. It also identifies the recovery."""
 
 
 def from_replies(loss: Loss | None, record: Reply, damage: Reply) -> Recovery | None:
-    """Takes the replies to `READS`. The record of an earlier loss than `loss` does not count."""
+    """Returns the recorded recovery from the replies to `READS`; None if there is none, or it is for another loss."""
     if not isinstance(record.data, bytes):
         return None
     recovery = Recovery(**json.loads(record.data))
@@ -57,21 +57,21 @@ def find(backend: Backend, loss: Loss | None) -> Recovery | None:
 
 
 def begin(backend: Backend, recovery: Recovery) -> None:
-    """The record does not expire yet, however long an interrupted restore waits for its second run."""
+    """Stores the recovery's record, without expiry: an interrupted restore may be repeated much later."""
     data = json.dumps(recovery._asdict()).encode()
     if backend.execute([Read(RECORD)])[0].data != data:
         backend.execute([Write(RECORD, data, op=new_idempotency_key())])
 
 
 def finish(backend: Backend) -> None:
-    """Lets the record expire. Repeating the restore does not extend its life."""
+    """Makes the recovery's record expire after `LIFE`. Repeating the restore does not extend that."""
     (record,) = backend.execute([Read(RECORD)])
     if record.data is not None and record.left is None:
         backend.execute([Write(RECORD, record.data, record.version, LIFE, new_idempotency_key())])
 
 
 def end(backend: Backend) -> bool:
-    """Deletes the record, and returns whether there was one."""
+    """Deletes the recovery's record, and returns whether there was one."""
     if backend.execute([Read(RECORD)])[0].data is None:
         return False
     backend.execute([Delete(RECORD, op=new_idempotency_key())])

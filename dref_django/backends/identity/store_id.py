@@ -18,20 +18,20 @@ if TYPE_CHECKING:
 GROUP: Final = STORE
 ID: Final = grouped("id", GROUP)
 CONTINUES: Final = grouped("continues.", GROUP)
-"""Followed by the id of a store whose place this one has taken on purpose. The value is this store's id."""
+"""A name prefix, followed by the id of a store that this one has replaced on purpose. The value is this store's id."""
 REPLACED: Final = grouped("replaced.", GROUP)
-"""Followed by this store's id. The value is the id that a running process saw here before."""
+"""A name prefix, followed by this store's id. The value is the id that a running process saw here before."""
 PARTS: Final = 64
 """A sharded store's id is the XOR of this many entries in different slots, so it changes if one shard is lost."""
 FIRST_NAMES: Final = 1000
-"""More entries than a store without values has."""
+"""How many names `holds_values` lists. A store without values has fewer entries."""
 _SHARDED: Final = (ID, *(grouped("id", f"{GROUP}.{part}") for part in range(1, PARTS)))
 
 
 class StoreId(NamedTuple):
     id: int
     version: int
-    """Changes when running processes should read their copies again."""
+    """The version of the id's entry. It changes when running processes should re-read their cached values."""
 
 
 def label(store_id: int) -> str:
@@ -39,7 +39,7 @@ def label(store_id: int) -> str:
 
 
 def identify(backend: Backend) -> StoreId:
-    """Reads the store's id. A store that has none gets one."""
+    """Returns the store's id, and first creates a random one if the store has none."""
     parts = _read_parts(backend)
     return _combined([_create(backend, name) if part.data is None else part for name, part in parts.items()])
 
@@ -49,7 +49,7 @@ def has_id(backend: Backend) -> bool:
 
 
 def lineage(backend: Backend) -> list[int]:
-    """The ids of the store and of all stores that it continues; empty if it has no id. Writes nothing."""
+    """Returns the store's id and the ids of all stores that it replaced on purpose; [] without an id. Only reads."""
     parts = list(_read_parts(backend).values())
     if any(part.data is None for part in parts):
         return []
@@ -59,7 +59,7 @@ def lineage(backend: Backend) -> list[int]:
 
 
 def inherit(backend: Backend, ids: Iterable[int]) -> None:
-    """Records that the store takes the place of these stores, and makes running processes refresh their copies."""
+    """Records that this store replaces the stores `ids`, and makes running processes re-read their cached values."""
     own = identify(backend).id
     for former in set(ids) - {own}:
         backend.execute([Write(CONTINUES + label(former), own, op=secrets.token_bytes(OP_ID_SIZE))])
@@ -72,18 +72,18 @@ def continues(backend: Backend, own: int, former: int) -> bool:
 
 
 def note_replaced(backend: Backend, own: int, former: int) -> None:
-    """Tells later processes of the loss, also where no database remembers the store."""
+    """Records that store `own` took the place of `former`, so that later processes see the loss without a database."""
     backend.execute([Write(REPLACED + label(own), former, ABSENT, op=secrets.token_bytes(OP_ID_SIZE))])
 
 
 def replaced(backend: Backend, own: int) -> int | None:
-    """The id that `note_replaced` has recorded."""
+    """Returns the id that a process saw before the store got the id `own` (see `note_replaced`), or None."""
     (reply,) = backend.execute([Read(REPLACED + label(own))])
     return reply.data if isinstance(reply.data, int) else None
 
 
 def holds_values(backend: Backend, timeout: float | None = None) -> bool:
-    """Looks at the first names only."""
+    """Whether the store has any of the project's values. Looks only at the first `FIRST_NAMES` names."""
     (reply,) = backend.execute([Scan(limit=FIRST_NAMES)], timeout=timeout)
     return any(group_of(row.name).kind is GroupKind.VALUE for row in reply.page)
 
@@ -97,7 +97,7 @@ def _read_parts(backend: Backend) -> dict[str, Reply]:
 
 
 def _create(backend: Backend, name: str) -> Reply:
-    """If another process was faster, the reply has that process's number."""
+    """Creates one part of the store's id as a random number. If another process was first, the reply has its number."""
     number = secrets.randbits(63)
     (reply,) = backend.execute([Write(name, number, ABSENT, op=secrets.token_bytes(OP_ID_SIZE))])
     return reply._replace(data=number) if reply.status is Status.APPLIED else reply

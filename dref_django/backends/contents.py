@@ -20,12 +20,12 @@ class Contents(NamedTuple):
     time: int
     """The server's clock in microseconds. The `left` of each row counts from then."""
     rows: Iterator[Row]
-    """In the order of their names, with their values; read on demand."""
+    """The entries with their values, in the order of their names; read on demand."""
     is_one_moment: bool
 
 
 def all_rows(execute: Callable[[Sequence[Command]], list[Reply]], *, values: bool = True) -> Iterator[Row]:
-    """Scans all entries, page by page."""
+    """Yields a row for every entry, which it fetches through `execute`, up to `PAGE` rows at a time."""
     after = ""
     while True:
         (reply,) = execute([Scan(after=after, limit=PAGE, values=values)])

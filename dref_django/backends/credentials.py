@@ -13,8 +13,8 @@ from contextlib import contextmanager
 
 @contextmanager
 def hiding_locals() -> Iterator[None]:
-    """An error that leaves the block keeps its traceback and causes, but not the variables of the functions that the
-    block has called. Also a decorator."""
+    """Clears the local variables from the traceback of an error that leaves the `with` block, and from its causes. Only
+    the functions that the block has called are affected. Also works as a decorator."""
     seen = [sys.exception()]  # what the caller is handling is not ours to change
     try:
         yield

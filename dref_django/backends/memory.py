@@ -1,4 +1,4 @@
-"""Keeps everything in this process: the store behind a mutex. For unit tests and projects of a single process."""
+"""The memory backend: a store in this process, behind a mutex. For unit tests and single-process projects."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from .contents import Contents, all_rows
 
 
 class MemoryBackend(Backend):
-    """Linearizable within the process; nothing survives it. A forked child starts with an empty store."""
+    """Stores values in this process, linearizably, until it ends. A forked child starts with an empty store."""
 
     is_process_local = True
 
@@ -69,7 +69,7 @@ class MemoryBackend(Backend):
             self._feeds = [other for other in self._feeds if other is not feed]
 
     def copy(self) -> MemoryBackend:
-        """Another backend that starts with the same entries and leases."""
+        """Returns a new memory backend that starts with the same entries and leases."""
         made = MemoryBackend(self.params)
         with self._mutex:
             made._store = Store.load(self._store.dump())
@@ -84,7 +84,7 @@ class MemoryBackend(Backend):
         yield Contents(now, all_rows(partial(Store.load(image).query, now=now)), is_one_moment=True)
 
     def close(self) -> None:
-        """Nothing to close: the values live as long as this object."""
+        """Does nothing, as there are no connections. The values live as long as this object."""
 
     def after_fork(self) -> None:
         self._start_anew()
@@ -118,7 +118,7 @@ class MemoryFeed:
         self._prefixes.difference_update(prefixes)
 
     def publish(self, events: Sequence[Event]) -> None:
-        """Called under the store's mutex, in any thread; must not block."""
+        """Queues the subscribed events for delivery. Called under the store's mutex, in any thread; must not block."""
         wanted = [event for event in events if isinstance(event, Wake) or self._watches(event.name)]
         if wanted and self._loop is not None and not self._loop.is_closed():
             self._loop.call_soon_threadsafe(hand_over, self._sink, wanted)

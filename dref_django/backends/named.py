@@ -1,4 +1,4 @@
-"""What logs, series and limits have in common: a name on a backend, under which the process declares them."""
+"""The base class and the registry of logs, series and limits, which are each declared under a name on a backend."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ LONGEST_NAME: Final = 100
 
 
 class Named:
-    """Has a name and the alias of a backend, and runs recipes there."""
+    """The base class of logs, series and limits: has a name and a backend alias, and runs recipes on that backend."""
 
     _kind: ClassVar[str]
-    """The public class, for messages."""
+    """The name of the public class, for messages."""
     _namesakes: object
-    """Keeps the registry's group of this name alive."""
+    """The registry's group of all objects with this name. Only this reference keeps the group alive."""
 
     def __init__(self, name: str, using: str) -> None:
         self.name = checked_name(self._kind.lower(), name)
@@ -37,7 +37,7 @@ class Named:
         return self._spelt()
 
     def __getstate__(self) -> dict[str, Any]:
-        """A copy, also one that another process unpickles, does not count as declared."""
+        """Omits the link to the registry, so that a copied or unpickled object does not count as declared."""
         return {name: value for name, value in vars(self).items() if name != "_namesakes"}
 
     def _spelt(self, *more: str) -> str:
@@ -54,25 +54,25 @@ class Named:
 
 
 class Registry(Generic[N]):
-    """The declarations of one kind. Each counts until it is garbage-collected."""
+    """The logs, series or limits that this process has declared. Each is listed until it is garbage-collected."""
 
     def __init__(self) -> None:
         self._groups: WeakValueDictionary[tuple[str, str], WeakValueDictionary[int, N]] = WeakValueDictionary()
         self._numbers = itertools.count()
 
     def add(self, declared: N) -> None:
-        """The last step of a constructor: other threads may use the object from now on."""
+        """Registers `declared`. Call this last in its constructor, because other threads may use it from now on."""
         group = self._groups.setdefault((declared.using, declared.name), WeakValueDictionary())
         group[next(self._numbers)] = declared
         declared._namesakes = group
 
     def named(self, name: str, using: str) -> list[N]:
-        """Those of one name, the oldest first. Its cost does not grow with the number of other names."""
+        """Returns the objects declared with this name and alias, the oldest first. Other names do not slow it down."""
         group = self._groups.get((using, name))
         return [] if group is None else _living(group)
 
     def all(self) -> list[N]:
-        """Of all backends. Among those of one name, the oldest comes first."""
+        """Returns all declared objects, of all backends. Among those with the same name, the oldest comes first."""
         return [declared for group in _living(self._groups) for declared in _living(group)]
 
 
@@ -83,5 +83,5 @@ def checked_name(kind: str, name: str) -> str:
 
 
 def _living(table: WeakValueDictionary[Any, V]) -> list[V]:
-    """Not `values()`, which fails if another thread adds one meanwhile."""
+    """Returns the values of a weak dictionary. Its `values()` would fail if another thread added an item meanwhile."""
     return [value for reference in table.valuerefs() if (value := reference()) is not None]

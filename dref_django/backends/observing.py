@@ -20,6 +20,6 @@ def remove(observer: Observer) -> None:
 
 
 def operation(commands: Sequence[Command]) -> str:
-    """One word for a batch: the kind of its commands, or "batch" when there are several kinds."""
+    """Returns a label for a batch in metrics and traces: its commands' kind, or "batch" if there are several kinds."""
     kinds = {type(command).__name__ for command in commands}
     return kinds.pop().lower() if len(kinds) == 1 else "batch"

@@ -64,7 +64,7 @@ class Await(NamedTuple):
     what: str
     """Named in the error when it takes too long."""
     seconds: float | None = None
-    """None: the backend's time limit."""
+    """The time limit in seconds; None for the backend's."""
 
 
 Step: TypeAlias = Command | Sequence[Command] | Within | Call | Pause | Await
@@ -72,7 +72,7 @@ Flow: TypeAlias = Generator[Step, Any, R]
 
 
 def scan(command: Scan | ScanLeases, take: Callable[[Sequence[Any]], object]) -> Flow[None]:
-    """A recipe that hands each page of rows to `take`, to the end of the scan."""
+    """Runs a scan to its end as a recipe, and calls `take` with the rows of each reply."""
     while True:
         reply: Reply = yield command
         take(reply.page)
@@ -82,7 +82,7 @@ def scan(command: Scan | ScanLeases, take: Callable[[Sequence[Any]], object]) ->
 
 
 def pages(backend: Executor, command: Scan | ScanLeases) -> Iterator[Sequence[Any]]:
-    """Like `scan`, for blocking code that may stop early: each page is fetched on demand."""
+    """Yields the rows of each reply of a scan, fetching on demand. For blocking code that may stop early."""
     while True:
         (reply,) = backend.execute([command])
         yield reply.page
@@ -92,7 +92,7 @@ def pages(backend: Executor, command: Scan | ScanLeases) -> Iterator[Sequence[An
 
 
 def server_time(backend: Backend) -> int:
-    """The server's time in microseconds, at some moment during the call. The token of a new lease shows it."""
+    """Returns the server's time in microseconds, which it reads from the fencing token of a temporary lease."""
     lease, owner = f"clock:{secrets.token_hex(8)}", f"{backend.node_id()}/clock"
     reply, _ = backend.execute([Acquire(lease, owner, 1_000_000), Release(lease, owner)])
     return reply.token
@@ -126,7 +126,8 @@ async def adrive(backend: Executor, flow: Flow[R]) -> R:
 
 @asynccontextmanager
 async def brief_if_cancelled(error: BaseException | None) -> AsyncIterator[None]:
-    """For cleaning up after `error`. The block must leave the rest to the background when it is cancelled itself."""
+    """Limits the `with` block to `AFTER_CANCELLATION` seconds if `error` is a cancellation. It wraps cleanup code,
+    which must leave its remaining work to the background if it is cut short."""
     if isinstance(error, asyncio.CancelledError):
         with suppress(TimeoutError):
             async with asyncio.timeout(AFTER_CANCELLATION):

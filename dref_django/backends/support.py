@@ -9,11 +9,11 @@ from .base import Backend
 
 
 def lack_of(backend: Backend, probe: Command, timeout: float) -> Unsupported | None:
-    """Sends the probe, which must do no harm, and returns the error that says that its command is not supported."""
+    """Sends the harmless command `probe`, and returns the `Unsupported` error if it raises one, otherwise None."""
     try:
         backend.execute([probe], timeout=min(timeout, backend.params.timeout))
     except Unsupported as error:
         return error
-    except DRefError:  # others report a backend that does not answer
+    except DRefError:  # other checks report a backend that does not answer
         return None
     return None

@@ -21,7 +21,7 @@ _ENCODE: Final = "Percent-encode special characters in the password: %40 for @, 
 
 
 class _Invalid(Exception):
-    """Unlike the ValueError of a library, its text has no part of the URL."""
+    """A backend URL is invalid. Unlike a library's ValueError, the message contains no part of the URL."""
 
 
 def is_url(text: str) -> bool:
@@ -29,7 +29,7 @@ def is_url(text: str) -> bool:
 
 
 def entry_of(where: str, text: str, keys: Collection[str]) -> dict[str, Any]:
-    """Returns BACKEND, OPTIONS, and those `keys` that the query sets. Raises ImproperlyConfigured."""
+    """Parses a backend URL into BACKEND, OPTIONS, and those `keys` that its query sets. Raises ImproperlyConfigured."""
     scheme, _, rest = text.partition("://")
     scheme = scheme.lower()
     if scheme not in _KINDS:
@@ -64,7 +64,8 @@ def _split(scheme: str, rest: str) -> SplitResult:
 
 
 def _refuse_misspelt(query: Collection[str], known: Collection[str]) -> None:
-    """Other names are for redis-py, or are ignored. So a misspelt `key_prefix` would lead to another site's refs."""
+    """Raises `_Invalid` for a query parameter that resembles a `known` one. Unknown ones go to redis-py or are ignored,
+    so a misspelled `key_prefix` would lead to another site's refs."""
     for name in query:
         if name in known or name.startswith(("SOCKET_", "SSL_")):
             continue
@@ -95,7 +96,8 @@ def _raft(url: SplitResult, query: Mapping[str, str]) -> dict[str, Any]:
 
 
 def _postgres(url: SplitResult, query: Mapping[str, str]) -> dict[str, Any]:
-    """The URL selects an alias of DATABASES, since `migrate` makes the tables and transactions are Django's."""
+    """Returns the OPTIONS for a postgres:// URL, which only selects the matching alias of DATABASES. An alias is needed
+    because `migrate` makes the tables, and transactions are Django's."""
     server = _server(query.get("HOST") or unquote(url.hostname or ""), query.get("PORT") or url.port)
     name, user = unquote(url.path.removeprefix("/")), unquote(url.username or "")
     found = {
@@ -117,7 +119,7 @@ def _server(host: str, port: object) -> tuple[str, str]:
 
 
 def _is_named(database: Mapping[str, Any], name: str) -> bool:
-    """Django's test runner replaces NAME in the settings."""
+    """Whether this entry of DATABASES is the database `name`, also after the test runner has renamed it."""
     in_tests = database.get("TEST", {}).get("NAME") or f"test_{name}"
     return (
         re.fullmatch(rf"{re.escape(name)}|{re.escape(str(in_tests))}(_(gw)?\d+)?", str(database.get("NAME")))

@@ -16,7 +16,7 @@ class Exchange(NamedTuple):
     payload: bytes
     replies: int
     is_step: bool = False
-    """One of any number of steps of a long read: the time limit begins anew after it."""
+    """Whether this is one step of a long read. The time limit restarts after each step."""
     seconds: float = math.inf
     """A shorter time limit, for a node that the operation can do without."""
 
@@ -28,6 +28,6 @@ Operation: TypeAlias = Generator[Request, Any, T]
 
 
 def parse_info(text: bytes) -> dict[str, str]:
-    """The fields of an answer to INFO or CLUSTER INFO."""
+    """Parses a reply to INFO or CLUSTER INFO into a dict."""
     pairs = (line.partition(":") for line in text.decode(errors="replace").splitlines())
     return {name: value for name, separator, value in pairs if separator}

@@ -26,7 +26,7 @@ shorter than `IDLE_SECONDS`."""
 
 
 class ThreadKeepAlive:
-    """Calls `ping` in a thread. The background loop cannot do it: gevent's sockets work only in their own thread."""
+    """Calls `ping` periodically in a thread. Not on the background loop: gevent ties sockets to their thread."""
 
     def __init__(self, ping: Callable[[], None]) -> None:
         self._ping = ping
@@ -51,7 +51,7 @@ class ThreadKeepAlive:
 
 
 class LoopKeepAlive:
-    """Calls `ping` on the running loop. It waits with a timer, since a sleeping task would be pending at shutdown."""
+    """Calls `ping` periodically on the running loop, by a timer: a sleeping task would be pending at shutdown."""
 
     def __init__(self, ping: Callable[[], Coroutine[Any, Any, None]]) -> None:
         self._ping = ping
@@ -66,7 +66,7 @@ class LoopKeepAlive:
             self._schedule()
 
     async def stop(self) -> None:
-        """Call it when the loop shuts down: timers still run after `asyncio.run()` has cancelled the tasks."""
+        """Stops the pings. Call it at loop shutdown: timers still run after `asyncio.run()` has cancelled the tasks."""
         self._is_stopped = True
         if self._task is not None:
             self._task.cancel()

@@ -18,7 +18,7 @@ from dref_django.core.names import GROUP_SEPARATOR
 
 ESCAPES = str.maketrans({"%": "%25", "{": "%7B", "}": "%7D"})
 KEYS_REMEMBERED = 1000
-"""A key takes microseconds to make. Where each request has new names, larger caches only fragment the heap."""
+"""The size of the key caches. A key takes microseconds to make; with ever new names, more only fragments the heap."""
 LAST_SEGMENT = re.compile(rb"[^.:\x1f]*\Z")
 
 
@@ -32,7 +32,7 @@ def escape_glob(text: str) -> str:
 
 
 def glob_for_any(starts: Sequence[bytes]) -> bytes:
-    """A pattern for all keys with one of these beginnings, and some others: a pattern has no "or" but for one byte."""
+    """Returns a glob that matches all keys with one of these beginnings, and more: globs have "or" only per byte."""
     choices = (b"".join(b"\\%c" % byte for byte in sorted(set(column))) for column in zip(*starts, strict=False))
     return b"".join(b"[%b]" % choice for choice in choices) + b"*"
 
@@ -64,14 +64,15 @@ class Keys:
         return self.channels + name.encode()
 
     def shard_channel(self, name: str) -> bytes:
-        """A channel in the slot of the name. It and the beacons must match announce_sharded.lua."""
+        """Returns the sharded channel of `name`, in its slot. It and the beacons must match announce_sharded.lua."""
         return self.channels + self.entry(name)
 
     def name_beacon(self, name: str) -> bytes:
         return self._beacons + b"name:" + name.encode()
 
     def prefix_beacon(self, prefix: str) -> bytes:
-        """The prefix counts up to its last separator, so that a script has few beacons to look for."""
+        """Returns the channel whose subscribers show that `prefix` is watched (see `shard_listener.py`). The prefix is
+        cut at its last separator, so that a script has few such channels to check."""
         return self._beacons + b"prefix:" + LAST_SEGMENT.sub(b"", prefix.encode())
 
     def _key(self, name: str, mark: str) -> bytes:
@@ -80,26 +81,26 @@ class Keys:
         return f"{self.opening}{escape(group)}}}{mark}{suffix}".encode()
 
     def tag(self, name: str) -> str:
-        """The hash tag from which Redis Cluster computes the slot of `name`."""
+        """Returns the hash tag from which Redis Cluster computes the slot of `name`."""
         return f"{self.opening[1:]}{escape(name.partition(GROUP_SEPARATOR)[0])}"
 
     def unused(self, group: str) -> bytes:
-        """A key in the slot of the group that is never written."""
+        """Returns a key that is never written, in the cluster slot of `group`."""
         return f"{self.opening}{escape(group)}}}?".encode()
 
     def group_index(self, group: str) -> bytes:
-        """The index of the keys in the group's slot. Must match entries.lua."""
+        """Returns the key of the index that lists the keys in the group's slot. Must match entries.lua."""
         return self.entry(group) + b"#"
 
     def unused_in(self, slot: int) -> bytes:
-        """A key in that slot that is never written. It is found by trying."""
+        """Returns a key that is never written, in this cluster slot. It is found by trial."""
         while slot not in self._unused_by_slot:
             key = b"%b%d}?" % (self._tag_opening, next(self._numbers))
             self._unused_by_slot.setdefault(key_slot(key), key)
         return self._unused_by_slot[slot]
 
     def start(self, prefix: str, mark: str) -> bytes:
-        """What the keys of all names with that prefix begin with."""
+        """Returns the bytes with which the keys of all names with this prefix begin. `mark` is "!" for leases."""
         return self._key(prefix, mark) if GROUP_SEPARATOR in prefix else f"{self.opening}{escape(prefix)}".encode()
 
     def name(self, key: bytes, mark: bytes = b"") -> bytes | None:
@@ -116,7 +117,7 @@ class Keys:
         return unquote_to_bytes(tag) + GROUP_SEPARATOR.encode() + unquote_to_bytes(suffix[len(mark) + 1 :])
 
     def scan_pattern(self, prefix: str) -> bytes:
-        """A pattern that all keys of names with that prefix match, and few others."""
+        """Returns a SCAN pattern that matches the keys of all names with this prefix, and few others."""
         group, separator, rest = prefix.partition(GROUP_SEPARATOR)
         if not separator:
             return escape_glob(f"{self.opening}{escape(prefix)}").encode() + b"*"

@@ -44,16 +44,16 @@ ALL_SLOTS: Final = (1 << len(SLOTS)) - 1
 
 
 class Share(NamedTuple):
-    """What a node says about itself."""
+    """The slots that a cluster node owns, according to its own line in CLUSTER NODES."""
 
     slots: int
     """One bit for each slot that it owns and is not handing over."""
     epoch: bytes
-    """Rises when it takes over a slot from a node with a higher epoch."""
+    """The node's configuration epoch. It increases when the node takes over a slot from a node with a higher one."""
 
 
 class Lister:
-    """One listing of the names with any of the prefixes: of entries, or with the mark "!" of leases.
+    """Lists, once, the names that begin with any of `prefixes`: those of entries, or of leases if `mark` is "!".
 
     A prefix inside a group must be the only one.
     """
@@ -68,7 +68,7 @@ class Lister:
         self._names: list[bytes] = []
 
     def names(self) -> Operation[list[bytes]]:
-        """The names as UTF-8, sorted."""
+        """Lists the names on a cluster, and returns them sorted, as UTF-8."""
         group, is_in_group, _ = self._prefixes[0].partition(GROUP_SEPARATOR)
         if not is_in_group:
             yield from self._list_all()
@@ -80,7 +80,7 @@ class Lister:
         return [name for name, _ in groupby(self._names)]  # a key may be found twice
 
     def scanned(self) -> Operation[list[bytes]]:
-        """The names on a server without slots, in any order."""
+        """Lists the names on a server without slots by SCAN, and returns them in any order."""
         yield from self._scan(None)
         return self._names
 
@@ -98,7 +98,7 @@ class Lister:
                 yield from self._list_slot(self._keys.unused_in(slot), self._start)
 
     def _list_node(self, address: Address) -> Operation[int]:
-        """Scans a node. Returns the slots of which no key can have been missed."""
+        """Scans a node. Returns a bit mask of the slots that were listed completely, because they did not move."""
         before = yield from self._share(address)
         yield from self._scan(address)
         after = yield from self._share(address)
@@ -125,7 +125,7 @@ class Lister:
             yield from self._list_slot(self._keys.unused(group), self._start)
 
     def _fill_index(self, group: str, keys: list[bytes]) -> Operation[None]:
-        """Adds keys until the index is complete. The group's entries go last: their writers add most of them."""
+        """Adds `keys` to a large group's index until it is complete. Its entries go last: writers add most of them."""
         tag = self._keys.entry(group + GROUP_SEPARATOR)
         own, others = [key for key in keys if key.startswith(tag)], [key for key in keys if not key.startswith(tag)]
         if len(own) < FEW_KEYS or len(own) < len(others):  # each listing checks all the others
@@ -143,7 +143,8 @@ class Lister:
         return (yield from self._step(address, pack(b"EVAL", INDEX_SCRIPT, b"2", index, unused, *arguments), 1))[0]
 
     def _list_slot(self, unused: bytes, start: bytes) -> Operation[list[bytes]]:
-        """Lists the slot of a key that does not exist. A node that hands the slot over redirects a request for it.
+        """Lists the names in the slot of the key `unused`, which does not exist. If the slot is moving, a request for
+        that key is redirected, and the listing follows.
 
         Returns the keys that begin with `start` on the slot's last node; none if it had to be scanned.
         """

@@ -59,7 +59,7 @@ class Nodes:
     # --- where to send ------------------------------------------------------------------------------------------
 
     def owners(self, slots: list[int]) -> Operation[list[Address]]:
-        """The node of each slot. Only callers of a node that has failed wait for a new map, which may name its heir."""
+        """Returns the node of each slot. Waits for a new slot map only if the map is stale or lacks a working owner."""
         if not self.has_map:
             return [None] * len(slots)
         topology = self._topology
@@ -70,11 +70,11 @@ class Nodes:
         return [topology.owner(slot) for slot in slots]
 
     def known_owner(self, slot: int) -> Address:
-        """The node of a slot by the last map. No I/O."""
+        """Returns the node of a slot according to the last slot map. Does no I/O."""
         return self._topology.known_owner(slot)
 
     def primaries(self, *, fresh: bool = False) -> Operation[list[Address]]:
-        """Those that have failed come last."""
+        """Returns the addresses of all primaries, those that have failed last. `fresh` reloads the slot map first."""
         if not self.has_map:
             return [None]
         if self._topology.is_stale:
@@ -109,7 +109,7 @@ class Nodes:
         return answers
 
     def follow(self, redirect: AskError, sender: Address) -> tuple[Address, bytes]:
-        """The node that MOVED or ASK names, and the command that must precede the request there."""
+        """Handles a MOVED or ASK redirect: returns the node it names, and any command (ASKING) to send first."""
         self._is_detected = self.has_slots = self.has_map = True
         self.writes_index = False
         address = redirect.host or (sender or self._topology.seed)[0], redirect.port  # an empty host: the same one
@@ -119,7 +119,7 @@ class Nodes:
         return address, b""
 
     def checked(self, answer: Any) -> Any:
-        """Returns the answer, or raises what its error means for the caller."""
+        """Returns `answer`, or raises the matching exception if it is an error reply."""
         if not isinstance(answer, RedisError):
             return answer
         if isinstance(answer, AskError):

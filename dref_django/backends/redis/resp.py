@@ -29,5 +29,5 @@ def bulk_strings(*parts: bytes) -> bytes:
 
 
 def pack(*parts: bytes) -> bytes:
-    """One command as it is sent."""
+    """Encodes one command in the Redis protocol."""
     return b"*%d%b\r\n" % (len(parts), bulk_strings(*parts))

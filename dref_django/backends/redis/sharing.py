@@ -1,4 +1,4 @@
-"""Lets the concurrent calls of an event loop share one write and one connection.
+"""Pipelines the concurrent calls of an event loop: they share one write to the socket, on one connection.
 
 Each call keeps its own deadline, and can be cancelled alone. A call that has ended before the write is never sent.
 
@@ -23,11 +23,11 @@ if TYPE_CHECKING:
     from .pools import LoopPool
 
 LARGEST_WRITE: Final = 16 * 1024
-"""Bytes. Redis reads so much at once, and runs it before it turns to another connection."""
+"""Maximum bytes of a shared write. Redis reads that much at once, and runs it before it serves another connection."""
 
 
 class Claim:
-    """Counts a batch in `changing`, the changes under way by name, and says whether it may share a write."""
+    """Decides whether a batch may be pipelined with others. Counts it in `changing`, the changes under way by name."""
 
     __slots__ = ("_changing", "_is_fit", "_names")
 
@@ -52,7 +52,7 @@ class Claim:
 
 
 def _stores_its_key(command: Command) -> bool:
-    """A change with a condition stores none if the condition fails."""
+    """Whether `command` always stores its idempotency key. A conditional change stores none if its condition fails."""
     if isinstance(command, Write):
         return command.expect is None and bool(command.op)
     return isinstance(command, (Add, Append)) and bool(command.op)
@@ -69,7 +69,7 @@ class _SharedCall:
 
 
 class SharedWrite:
-    """The calls of one turn of the loop. A task of its own sends them, so that no caller depends on another."""
+    """A pipeline of the calls made in one loop iteration. Its own task sends them, so no caller depends on another."""
 
     def __init__(self, pool: LoopPool) -> None:
         self._pool = pool
@@ -84,7 +84,7 @@ class SharedWrite:
         return self._is_open and self._size + len(payload) <= LARGEST_WRITE
 
     async def exchange(self, payload: bytes, count: int, deadline: float, claim: Claim) -> list[Any] | None:
-        """As `LoopPool.exchange`. Returns None if nothing was sent, because the call may no longer share a write."""
+        """Adds a call to the pipeline, and returns its replies; None if it was not sent, as it must now go alone."""
         call = _SharedCall(payload, count, deadline, claim, self._loop.create_future())
         self._calls.append(call)
         self._size += len(payload)

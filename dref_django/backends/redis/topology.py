@@ -34,7 +34,7 @@ Node: TypeAlias = tuple[str, int]
 
 
 class Topology:
-    """The slots of one cluster. Thread-safe; blocks while it asks the nodes, so event loops call it in a thread."""
+    """The slot map of one cluster. Thread-safe; loading it blocks, so event loops do that in a thread."""
 
     def __init__(self, server: Server, timeout: float) -> None:
         self._server = server
@@ -73,7 +73,8 @@ class Topology:
         self.is_stale = False
 
     def _ask_all(self) -> tuple[dict[int, Node], set[Node]]:
-        """Uses the most complete answer: a node that was cut off or has just joined may know only some slots."""
+        """Asks the nodes for the slot map, and returns each slot's owner and all nodes. It uses the most complete
+        answer, because a node that was cut off or has just joined may know only some slots."""
         owners: dict[int, Node] = {}
         known: set[Node] = set()
         trouble: Exception | None = None
@@ -97,7 +98,7 @@ class Topology:
         raise NotSent(f"{self._server.where}: no node returned the slot map ({trouble})") from trouble
 
     def _in_any_order(self) -> list[Node]:
-        """Shuffles the nodes, so that not all processes query the same node first."""
+        """Returns the known nodes, failed ones last, and shuffled so that not all processes ask the same one first."""
         nodes = list(self._known | set(self._server.seeds))
         rng.shuffle(nodes)
         return sorted(nodes, key=self.failed.__contains__)
@@ -142,7 +143,7 @@ def parse_slots(answer: Iterable[Any], asked: Node) -> tuple[dict[int, Node], se
 
 
 def parse_shards(answer: Iterable[Any], asked: Node, tls: bool) -> set[Node]:
-    """All nodes in CLUSTER SHARDS. Unlike CLUSTER SLOTS, it also has those without slots."""
+    """Returns all nodes in a reply to CLUSTER SHARDS. Unlike CLUSTER SLOTS, it includes the nodes without slots."""
     found = set()
     for shard in answer:
         for node in map(_fields, _fields(shard)[b"nodes"]):

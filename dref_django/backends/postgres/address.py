@@ -39,7 +39,7 @@ class Address:
         self.schema: str | None = None
         """The schema in which the latest connection found our tables."""
         self.detour_until = 0.0
-        """Until this monotonic time the pool connects through the pooler, because the direct way has failed."""
+        """Until this monotonic time the pool connects through the pooler, because LISTEN_DSN has failed."""
 
     def settings(self) -> Mapping[str, Any]:
         try:
@@ -66,14 +66,14 @@ class Address:
         return engine
 
     def new_wrapper(self) -> BaseDatabaseWrapper:
-        """A new object of the alias's engine. It does not use Django's pool, whose connections are the site's."""
+        """Returns a new `DatabaseWrapper` for the alias. It avoids Django's pool, which belongs to the site."""
         self.check_vendor()
         settings = self.settings()
         options = {name: value for name, value in settings.get("OPTIONS", {}).items() if name != "pool"}
         return self._engine()({**settings, "OPTIONS": options, "AUTOCOMMIT": True}, self.alias)
 
     def overrides(self) -> list[dict[str, Any]]:
-        """What LISTEN_DSN changes in libpq's parameters, as alternatives to try in order. None removes a parameter.
+        """Returns how LISTEN_DSN changes libpq's parameters, as alternatives to try in order. None removes a parameter.
 
         Another host may not have the pooler's port, and another user may have a password in .pgpass. So the second
         alternative leaves these to libpq's defaults, as 0.1.0 did.

@@ -18,8 +18,8 @@ FREE_ATTEMPTS: Final = 3
 """Failed connections in a row before the pauses begin."""
 FIRST_PAUSE, LONGEST_PAUSE = 0.02, 0.5
 YOUNG: Final = 1.0
-"""Seconds for which a connection is kept though its statements are refused. Later a new one may fare better: it may
-have newer credentials, or reach a new primary."""
+"""Seconds for which a new connection is kept although its statements fail. Later a new one may fare better: it may have
+newer credentials, or reach a new primary."""
 WAITED: Final = ("55P03", "57014")
 STALE: Final = ("26000", "0A000")
 """SQLSTATEs for a prepared statement or a plan that no longer exists."""
@@ -48,7 +48,7 @@ class ConnectBackoff:
         try:
             yield
         except Late:
-            raise  # it has taken its time
+            raise  # a timeout has already been a pause
         except (psycopg.Error, Unusable) as error:
             self._latest = Unusable if isinstance(error, Unusable) else psycopg.OperationalError, str(error)
             self._count += 1

@@ -1,4 +1,4 @@
-"""Reads all entries at one moment, in a REPEATABLE READ transaction on a connection of its own. It locks no row."""
+"""Reads a snapshot of all entries, in a REPEATABLE READ transaction on a connection of its own. It locks no row."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 
 BEGIN: Final = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
 NO_IDLE_LIMIT: Final = "SET LOCAL idle_in_transaction_session_timeout = 0"
-"""The transaction is idle while the reader writes a page elsewhere."""
+"""The transaction is idle while the reader writes the scanned rows elsewhere."""
 NO_SORT: Final = "SET LOCAL enable_sort = off"
-"""Without fresh statistics, as after a restore, the planner would sort the rest of the table for each page."""
+"""Without fresh statistics, as after a restore, the planner would sort the rest of the table for each scan request."""
 NOW: Final = "SELECT dref_now($1::bigint)"
 
 

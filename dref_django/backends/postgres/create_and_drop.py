@@ -27,7 +27,7 @@ _changes: list[tuple[weakref.ref[BaseDatabaseWrapper], float]] = []
 
 
 def close_before(backend: Backend) -> None:
-    """Arranges a call of `backend.close()` before each such change. Keeps only a weak reference."""
+    """Has `backend.close()` called before Django creates, clones or drops a database. Keeps only a weak reference."""
     _backends.add(backend)
 
 

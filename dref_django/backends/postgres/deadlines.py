@@ -20,7 +20,7 @@ from dref_django.backends.recipes import AFTER_CANCELLATION
 
 R = TypeVar("R")
 INTERVAL: Final = 0.1
-"""Seconds between two looks at the deadline, as in psycopg."""
+"""Seconds between two checks of the deadline, as in psycopg."""
 
 
 class Late(psycopg.OperationalError):
@@ -58,7 +58,7 @@ class AsyncConnection(psycopg.AsyncConnection[Any]):
     deadline = float("inf")
 
     async def wait(self, gen: PQGen[R], *_: Any, **__: Any) -> R:
-        """Replaces psycopg's, which delays a cancellation for seconds while the server is silent."""
+        """Runs `gen` until `deadline`. psycopg's version delays a cancellation for seconds if the server is silent."""
         steps = _limited(gen, self.deadline)
         try:
             return await wait_async(steps, self.pgconn.socket, interval=INTERVAL)
@@ -68,7 +68,8 @@ class AsyncConnection(psycopg.AsyncConnection[Any]):
             raise
 
     async def _abort(self, steps: PQGen[Any]) -> None:
-        """Ends the statement, so that it is not applied after the caller's next one. Else closes the connection."""
+        """Cancels the running statement, so that it is not applied after the caller's next one; or closes the
+        connection."""
         try:
             with suppress(psycopg.Error, TimeoutError):
                 async with asyncio.timeout(AFTER_CANCELLATION):
@@ -79,7 +80,7 @@ class AsyncConnection(psycopg.AsyncConnection[Any]):
                 self.pgconn.finish()
 
     def __del__(self, *_: object) -> None:
-        """As `Connection`."""
+        """Omits psycopg's warning about an unclosed connection, as `Connection` does."""
 
 
 def connect(alternatives: Sequence[Mapping[str, Any]], deadline: float) -> PGconn:
@@ -111,7 +112,7 @@ def _connect(conninfo: str, deadline: float) -> PGconn:
 
 
 def _attempts(params: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """One set of parameters per host."""
+    """Splits connection parameters that list several hosts into one set of parameters per host."""
     hosts = str(params.get("host") or params.get("hostaddr") or "").split(",")
     lists = {key: str(params[key]).split(",") for key in ("host", "hostaddr", "port") if params.get(key)}
     return [

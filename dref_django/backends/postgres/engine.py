@@ -29,7 +29,7 @@ _thread = threading.local()
 
 
 def is_connecting() -> bool:
-    """Whether the caller is a receiver of `connection_created`, or an engine, at work for one of our connections."""
+    """Whether the caller is an engine or a `connection_created` receiver that runs for one of our connections."""
     return getattr(_thread, "is_connecting", False)
 
 
@@ -80,7 +80,8 @@ def _defaults(timeout: float) -> dict[str, Any]:
 
 
 def connect_as_django(address: Address, timeout: float, deadline: float, *, direct: bool) -> PGconn:
-    """`direct` applies LISTEN_DSN. Raises psycopg.Error, ImproperlyConfigured, or what the project's code raises."""
+    """Connects through the alias's Django engine, and returns the libpq connection. `direct` applies LISTEN_DSN. Raises
+    psycopg.Error, ImproperlyConfigured, or what the project's code raises."""
     wrapper: Any = address.new_wrapper()
     driver = _Driver(address.overrides() if direct else [{}], timeout, deadline)
     get_new_connection = wrapper.get_new_connection
@@ -108,7 +109,8 @@ def connect_as_django(address: Address, timeout: float, deadline: float, *, dire
 
 
 def _connect_in_place_of_alias(wrapper: Any) -> None:
-    """Receivers, such as that of django.contrib.postgres, expect the new connection in `django.db.connections`."""
+    """Connects `wrapper` while it stands in for its alias in `django.db.connections`. Receivers of
+    `connection_created`, such as that of django.contrib.postgres, expect it there."""
     loop, is_nested = asyncio._get_running_loop(), is_connecting()
     before: Any = None
 
@@ -146,7 +148,7 @@ def _existing(alias: str) -> Any:
 def _new_connection(
     wrapper: Any, get_new_connection: Callable[[dict[str, Any]], Any], params: dict[str, Any], driver: _Driver
 ) -> Connection:
-    """The engine sees LISTEN_DSN's host and user, because a token is made for them."""
+    """Gets a connection from the engine, and gives it LISTEN_DSN's host and user, for which it may make a token."""
     given = params | {name: value for name, value in driver.overrides[0].items() if value is not None}
     try:
         connection = get_new_connection(given)

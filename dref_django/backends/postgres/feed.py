@@ -1,4 +1,4 @@
-"""What one sink watches on the listening connection of the process."""
+"""Keeps the subscriptions of one hub on the process's listening connection."""
 
 from __future__ import annotations
 

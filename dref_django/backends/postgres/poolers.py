@@ -16,7 +16,7 @@ ROUNDS: Final = 3
 
 
 def keeps_session(connection: Connection, other: Connection) -> bool:
-    """`other` is a second connection on the same way."""
+    """Whether `connection` keeps one server session to itself. `other` is a second connection to the same address."""
     own = _process_id(connection)
     for _ in range(ROUNDS):  # this nearly always finds a shared session, and leaves nothing behind on it
         if _process_id(other) == own or _process_id(connection) != own or _process_id(connection) != own:

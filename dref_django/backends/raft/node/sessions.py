@@ -88,7 +88,7 @@ class Sessions:
         return self._sessions.pop(session_id, None)
 
     def extend(self, before: int, now: int) -> None:
-        """After an outage that began at `before`, gives each session the time that it had left then."""
+        """Extends each session by the outage from `before` to `now`, so that it keeps the time that it had left."""
         for session in self._sessions.values():
             session.last_use += now - before
 

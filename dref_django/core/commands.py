@@ -390,7 +390,7 @@ class Patch(IntEnum):
 
 
 class Notice(NamedTuple):
-    """What a backend sends to watchers about one change. Notices can be lost; the stored version is authoritative.
+    """A notification to watchers about one change. It can be lost; the stored version is authoritative.
 
     `base` is the version before. A watcher that last saw another one has missed a change. `left`: as in `Reply`.
     """

@@ -9,7 +9,7 @@ from django.core import checks
 
 
 def run_check(check: Callable[..., Iterable[checks.CheckMessage]], *args: Any) -> list[checks.CheckMessage]:
-    """Returns the messages of `check(*args)`. If it raises, a note follows the messages that it has yielded.
+    """Runs a system check and returns its messages. If it raises, adds an Info message instead of failing.
 
     Checks call URL converters, managers and policies, which may need a request or tables that don't exist yet.
     """

@@ -46,7 +46,7 @@ class Lease(NamedTuple):
         return bool(self.owner) and now < self.deadline <= since + self.ttl
 
     def expires_between(self, since: int, now: int) -> bool:
-        """Whether its holder or a waiter expires after `since` and up to `now`."""
+        """Whether the lease's holder or one of its waiters expires after `since` and up to `now`."""
         return since < self.deadline <= now or any(since < waiter.expires <= now for waiter in self.queue)
 
     def apply(self, command: Acquire | Renew | Release | Break, now: int) -> Outcome:

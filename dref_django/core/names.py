@@ -64,7 +64,7 @@ def parsed_pattern(pattern: str) -> tuple[str | None, str]:
 
 
 def prefixes_of(name: str, prefixes: Collection[str]) -> list[str]:
-    """Returns the `prefixes` (a set, or a dict by prefix) that cover the name.
+    """Returns those `prefixes` (a set, or a dict by prefix) whose watchers see `name`; see `is_covered`.
 
     With many prefixes, it looks up each prefix of the name instead, so the cost does not grow with their number.
     """

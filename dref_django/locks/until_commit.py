@@ -112,7 +112,7 @@ class KeptLocks:
         self._wake()
 
     def _wake(self) -> None:
-        """Wakes the first waiter of each lock. When its turn begins, it wakes the next one."""
+        """Wakes the first task that waits for each lock. That task wakes the next one when its own turn begins."""
         for waker in {ticket.key: waker for ticket in self._queue[::-1] if (waker := ticket.waker)}.values():
             waker.set()
 

@@ -28,7 +28,7 @@ def is_record(kind: type) -> bool:
 
 
 class RecordType:
-    """Builds the converter for a dataclass, NamedTuple or TypedDict. It exists before its fields', for recursion."""
+    """Builds the converter for a dataclass, NamedTuple or TypedDict. Fields are added later, to allow recursion."""
 
     def __init__(self, kind: Any) -> None:
         self.kind = kind
@@ -96,7 +96,7 @@ class RecordType:
 
 
 def keep_fields(fields: Mapping[str, Converter], new: dict[str, Any], stored: dict[str, Any]) -> dict[str, Any]:
-    """Returns `new` plus the unknown fields of `stored`. Keeps the stored order, so that few bytes change."""
+    """Returns `new` plus the fields of `stored` that `fields` lacks, in the stored order, so that few bytes change."""
     kept = {}
     for name, old in stored.items():
         if name not in fields:

@@ -16,7 +16,7 @@ NEEDS_GUARD: Final = sys.version_info >= (3, 14)
 
 
 def new_mutex(*, reentrant: bool = False) -> threading.Lock:
-    """Returns a lock for `with` blocks that a task's time limit cannot leave locked. Use it in a project's threads."""
+    """Returns a lock that a task's time limit cannot leave locked, for `with` blocks that a project's threads enter."""
     if NEEDS_GUARD:
         return cast("threading.Lock", _GuardedMutex())
     return cast("threading.Lock", threading.RLock()) if reentrant else threading.Lock()

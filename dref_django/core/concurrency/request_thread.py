@@ -19,7 +19,7 @@ TIMEOUT: Final = 5.0
 
 
 def wait_for_thread(function: Callable[[], T]) -> T:
-    """Blocks the running event loop while `function` runs where `sync_to_async` would run it. Raises TimeoutError.
+    """Runs `function` on the thread of `sync_to_async`, blocking the event loop meanwhile. Raises TimeoutError.
 
     That thread has the request's database connection, and so its transaction. `sync_to_async` needs a loop to report
     to, and the caller's is blocked, so a second one runs for the time of the call.

@@ -138,7 +138,7 @@ def leave_sigint_to_uwsgi() -> None:
 
 
 def is_uwsgi_master() -> bool:
-    """Whether uWSGI may fork this process without Python's hooks. The child hangs if another thread is busy then."""
+    """Whether this is uWSGI's master, which forks without Python's hooks. A busy thread can then hang the child."""
     uwsgi: Any = sys.modules.get("uwsgi")
     if not hasattr(uwsgi, "worker_id"):
         return False

@@ -36,7 +36,7 @@ def checked_result(decorator: str, result: T) -> T:
 
 
 def checked_callback(option: str, callback: T) -> T:
-    """Returns `callback` if one of our threads can call it, else raises TypeError."""
+    """Returns `callback` if it is callable and not async, so that a thread can run it. Else raises TypeError."""
     if not callable(callback):
         raise TypeError(f"{option} takes a callable, not {callback!r}")
     if iscoroutinefunction(callback):
@@ -45,7 +45,7 @@ def checked_callback(option: str, callback: T) -> T:
 
 
 def check_callback_result(result: object) -> None:
-    """Raises TypeError for a coroutine: `checked_callback` cannot see an async function behind a lambda or wrapper."""
+    """Raises TypeError if a callback returned a coroutine, as an async function behind a lambda or wrapper does."""
     if inspect.iscoroutine(result):
         result.close()
         raise TypeError(f"{result.__qualname__}() was not run: nothing awaits what a callback returns. {_ADVICE}")

@@ -10,7 +10,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 
 class Savepoints(set[str]):
-    """The set of open `atomic()` savepoints that Django stores with a hook."""
+    """The set of open `atomic()` savepoints that Django stores with a commit hook."""
 
     number = 0
     """A rollback to a savepoint with this number, or a lower one, cancels the hook."""

@@ -17,7 +17,7 @@ PATIENCE: Final = 60.0
 
 
 class Listener:
-    """Runs one feed on the background loop, and records its events in order of delivery."""
+    """Connects to a backend's notifications on the background loop, and records them in order of delivery."""
 
     def __init__(self, backend: Backend) -> None:
         self.epochs: list[str] = []

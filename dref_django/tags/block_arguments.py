@@ -1,4 +1,4 @@
-"""Checks the arguments of `dref_block`. A wrong guess gets a message that says what to write."""
+"""Validates the arguments of `dref_block`, with error messages that say what to write instead."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ SHORTEST_INTERVAL: Final = 1.0
 
 
 def watched_ref(given: object) -> DRef[Any]:
-    """Returns the ref that a block follows for one of its arguments."""
+    """Returns the ref that a `dref_block` watches for one of its arguments."""
     if isinstance(given, Log):
-        # To a block, a log is its open page, which gets a new version with each event.
+        # A block watches a log through the log's open page, which gets a new version with each event.
         return undeclared(DRef[Any](using=given.using), open_name(given.name))
     if isinstance(given, Model | QuerySet | Manager | Page | list):
         raise TemplateSyntaxError(f"dref_block cannot follow a queryset, a list or a row. {_advice(_model_of(given))}")
@@ -79,7 +79,10 @@ def _model_of(rows: Any) -> type[Model] | None:
 
 
 def _warn_about_guess(name: str) -> None:
-    """Only a warning, because another process may write a ref of any name. The counters of `track()` are declared."""
+    """Warns if a `dref_block` argument that names no declared ref looks like an interval or a model.
+
+    It only warns, because another process may write a ref of any name. The counters of `track()` are declared.
+    """
     if microseconds_of(name) is not None:
         warn_once(f'dref_block treats {name!r} as the name of a ref. For an interval, write every="{name}"')
         return

@@ -17,7 +17,7 @@ from .elements import shown, warn_once
 from .series_charts import series_chart, series_or_same
 
 _WINDOW: Final = re.compile(r"\s*(?=[\d.]*[1-9])\d+(\.\d+)?\s*(ms|[smhdwy]|)\s*")
-"""What `seconds` of dref-chart.js understands."""
+"""The durations that `seconds` in dref-chart.js can parse."""
 _OF_SERIES: Final = ("kind", "of", "step")
 
 

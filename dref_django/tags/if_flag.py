@@ -1,4 +1,4 @@
-"""The tag `if_flag`: one of two contents, chosen on the server for the visitor."""
+"""The tag `if_flag`, which renders one of two branches on the server, depending on the visitor's flag."""
 
 from __future__ import annotations
 
@@ -50,8 +50,7 @@ def if_flag(parser: Parser, token: Token) -> _IfFlag:
 
 
 def is_on_for_visitor(flag: Flag, context: Context) -> bool:
-    """Whether the flag is on for the request's visitor. As with `value_of`, a page neither fails nor waits for long
-    while the backend is down."""
+    """Whether the flag is on for the request's visitor. While the backend is down, it neither fails nor waits long."""
     if not flag.can_roll_out:
         return bool(value_of(flag))
     request = getattr(context, "request", None) or context.get("request")

@@ -1,6 +1,6 @@
 """The script that a page's first block writes, to record what other scripts change while the page loads.
 
-Only a block after `dref_script` writes it. That is a whole page, and its nonce is known.
+Only a `dref_block` after `dref_script` writes it: then the response is a whole page, and its nonce is known.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from .render_cache import is_in_cached_fragment, once_per_render
 
 
 def allow(context: Context, attributes: dict[str, Any]) -> None:
-    """Lets the next block write the script, with the `attributes` that the Content Security Policy needs."""
+    """Lets the next `dref_block` write the recorder script, with the Content Security Policy's `attributes`."""
     _pending(context)[:] = [attributes]
 
 
 def script(context: Context) -> str:
-    """The script's HTML for the first block, and an empty string for the others."""
+    """Returns the recorder's `<script>` for the first `dref_block` after `dref_script`, and "" for the others."""
     pending = _pending(context)
     if not pending or is_in_cached_fragment():
         return ""

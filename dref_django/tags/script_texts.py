@@ -1,4 +1,4 @@
-"""The texts that the scripts of live pages show, for translation. Each stands in a script too, as its fallback."""
+"""Translates the texts that the scripts of live pages show. Each text is also in a script, as its fallback."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ TEXTS: Final = (
 
 
 def script_texts() -> dict[str, str]:
-    """The script element's attribute with the texts in the active language. English needs none."""
+    """Returns the `<script>` attribute with the texts' translations into the active language, or `{}` if none."""
     texts = {text: gettext(text) for text in TEXTS}
     texts["connecting"] = pgettext("dref status", "connecting")
     texts["live"] = pgettext("dref status", "live")

@@ -1,4 +1,4 @@
-"""What tags render for series: a chart that has all its points from the start, or a total."""
+"""Renders series for tags: as a chart that has all its points from the start, or as a total."""
 
 from __future__ import annotations
 
@@ -40,15 +40,15 @@ from .elements import OPTIONS, attributes_of, carried, text_element
 logger = logging.getLogger("dref_django")
 
 MOST_POINTS: Final = {"lines": USUAL_POINTS, "bars": 60}
-"""By the kind of a chart, if it is given no step."""
+"""The most points for each kind of chart, if no step is given."""
 REST: Final = 5.0
-"""Seconds for which pages do not wait for a backend again after it has failed one."""
+"""Seconds for which rendering does not read series from a backend after a read has timed out or found it down."""
 
 _failed_at: Final[WeakKeyDictionary[Backend, float]] = WeakKeyDictionary()
 
 
 def series_or_same(given: Any, using: str) -> Any:
-    """The declared series, for its name. A ref of the same name wins."""
+    """Returns the declared series that `given` names, unless a ref has that name too. Otherwise returns `given`."""
     is_free_name = isinstance(given, str) and known_ref(given, using) is None
     return declared_series(using).get(given, given) if is_free_name else given
 
@@ -105,13 +105,13 @@ def series_chart(series: Sequence[Series], window: Any, label: str, options: Map
 
 
 def _carried(chart: Chart, steps: str = "") -> dict[str, str]:
-    """To a page, the points are a ref on the backend of their series."""
+    """Returns the attributes with which an element watches a chart's points, as a ref on the series' backend."""
     name = check_name(chart.name).removeprefix(PREFIX)
     return carried(undeclared(DRef[Any](using=chart.series.using), name), prefix=PREFIX, steps=steps)
 
 
 def _in_one_step(charts: list[Chart]) -> tuple[list[Chart], list[dict[str, Any] | None]]:
-    """Reads the charts. Their steps depend on what each series keeps, and must be equal, now and later."""
+    """Gives all charts a common, fixed step, and returns them with their data. Series may keep different steps."""
     values = [_value(chart) for chart in charts]
     steps = {value["step"] if value else _declared_step(chart) for chart, value in zip(charts, values, strict=True)}
     charts = [chart._replace(query=chart.query._replace(step=math.lcm(*steps) or None)) for chart in charts]
@@ -119,13 +119,13 @@ def _in_one_step(charts: list[Chart]) -> tuple[list[Chart], list[dict[str, Any] 
 
 
 def _declared_step(chart: Chart) -> int:
-    """0 if the series is not declared."""
+    """Returns the step in seconds that the chart gets by its series' declaration, or 0 if that is not declared."""
     name, declared = chart.series.name, chart.series.resolutions
     return plan_for(name, as_declared(declared), declared, chart.query, int(time.time())).step if declared else 0
 
 
 def _value(chart: Chart) -> dict[str, Any] | None:
-    """Also works in a running event loop. A page must neither fail nor hang while the backend is down."""
+    """Reads a chart's data, even in an event loop. Returns None on failure, so that pages neither fail nor hang."""
     backend = backends.get_backend(chart.series.using)
     if time.monotonic() - _failed_at.get(backend, -math.inf) < REST:
         return None

@@ -55,7 +55,7 @@ _REASONS: Final = {
 
 
 class _Refused(Exception):
-    """The request is invalid. `answer` is the protocol's error body."""
+    """Raised for an invalid OFREP request. `answer` is the protocol's error body."""
 
     def __init__(self, code: str, details: str) -> None:
         self.answer = {"errorCode": code, "errorDetails": details}
@@ -109,7 +109,10 @@ async def evaluate_all(request: HttpRequest, using: str = conf.DEFAULT_ALIAS) ->
 
 
 async def _is_known_to_stream(request: HttpRequest, caller: Any) -> bool:
-    """A browser's `EventSource` sends no token: it would miss changes of the caller's flags, and stop the polling."""
+    """Whether the event stream will recognise this caller. A browser's `EventSource` sends cookies, but no token.
+
+    An unrecognised caller would stop polling, and yet miss the changes of their flags.
+    """
     if not caller.is_authenticated:
         return not isinstance(caller, Service)
     return hasattr(request, "session") and await request.session.aget(SESSION_KEY) == str(caller.pk)
@@ -125,16 +128,16 @@ def _declared(using: str, prefix: str = "") -> list[DRef[Any]]:
 
 
 async def _allowed(caller: Any, refs: list[DRef[Any]]) -> list[DRef[Any]]:
-    """Those of the refs that the caller may watch."""
+    """Returns the refs that the policy lets the caller watch."""
     names = await policy.allowed(policy.configured().allows, caller, [ref.name for ref in refs], policy.WATCH)
     return [ref for ref in refs if ref.name in names]
 
 
 async def _visitor(request: HttpRequest, caller: Any) -> Visitor:
-    """A service says who the visitor is. Anybody else is identified as on every page, never by what the client claims.
+    """Returns the visitor to evaluate flags for: the one that a service describes, or else the request's own.
 
-    The targeting key of a client that is not signed in only places it in a percentage. It overrides the cookie, since
-    a program that keeps cookies asks for many visitors.
+    What any other client claims is not believed. The targeting key of a client that is not signed in only places it in
+    a percentage. It overrides the cookie, since a program that keeps cookies asks for many visitors.
     """
     context = _context(request)
     key = context.pop("targetingKey", "")
@@ -156,7 +159,7 @@ def _context(request: HttpRequest) -> dict[str, Any]:
 
 
 async def _result(ref: DRef[Any], visitor: Visitor) -> dict[str, Any] | None:
-    """The protocol's success or failure for one ref; None if it has no value.
+    """Evaluates one ref, and returns OFREP's success or failure object, or None if the ref has no value.
 
     Each success has a variant: the protocol makes it optional, but OpenFeature's Python provider needs it.
     """
@@ -205,7 +208,7 @@ _watches: Final[dict[tuple[asyncio.AbstractEventLoop, str, str], _Watch]] = {}
 
 @contextmanager
 def _watching(refs: list[DRef[Any]], changed: asyncio.Event) -> Iterator[list[_Watch]]:
-    """Sets the event at each change of one of the refs."""
+    """Sets the asyncio event `changed` whenever one of `refs` changes, for the duration of the `with` block."""
     loop = asyncio.get_running_loop()
     keys = []
     try:
@@ -223,7 +226,7 @@ def _watching(refs: list[DRef[Any]], changed: asyncio.Event) -> Iterator[list[_W
 
 
 async def _refetches(refs: list[DRef[Any]]) -> AsyncIterator[str]:
-    """Yields an event after each change of a ref, and one at once, to cover changes since the client's request."""
+    """Yields a "refetch" event at once, for changes since the client's request, and after each change; also pings."""
     changed = asyncio.Event()
     watched = [*refs, *(ref.rollout for ref in refs if isinstance(ref, Flag))]
     with _watching(watched, changed) as watches:

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Counts(NamedTuple):
-    """The counts for one alias in this process. A project's own consumers are not included."""
+    """Statistics of the live pages that this process serves for one backend, without a project's own consumers."""
 
     sockets: int
     """Connected pages, over websockets or Server-Sent Events."""
@@ -39,15 +39,15 @@ class Tally:
     dropped: Counter[str] = field(default_factory=Counter)
     lag: float | None = None
     lagging: dict[object, str] = field(default_factory=dict)
-    """What health says about each table whose live columns are behind."""
+    """The health check's message for each table whose live columns are behind."""
 
 
 tallies: Final[defaultdict[str, Tally]] = defaultdict(Tally)
-"""By alias. They are kept when the alias gets another backend."""
+"""The running counts by backend alias. They are kept when the alias gets another backend."""
 
 
 def counts(alias: str) -> Counts:
-    """The counts now. Connects to nothing; takes some microseconds per page."""
+    """Returns statistics of this process's live pages on a backend. Does no I/O; takes microseconds per page."""
     tally = tallies[alias]
     pages = list(tally.pages)
     return Counts(

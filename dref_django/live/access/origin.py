@@ -21,17 +21,17 @@ LONGEST: Final = 200  # maximum characters of a header that a refusal quotes
 
 
 def request_of(scope: Mapping[str, Any]) -> ASGIRequest:
-    """The handshake of a websocket as a request, so that Django's own code can read its headers."""
+    """Builds a request from a websocket's handshake, so that Django's own code can read its headers."""
     scheme = "https" if scope.get("scheme") in ("wss", "https") else "http"
     http = {"path": "/", "headers": [], **scope, "type": "http", "method": "GET", "scheme": scheme}
     return ASGIRequest(http, BytesIO())
 
 
 def refusal(request: HttpRequest, origins: Iterable[str]) -> str:
-    """Why the page of this handshake may not connect, with what to do about it; "" when it may.
+    """Returns why the request's origin or host may not connect and what to do about it, or "" if it may.
 
     The allowed origins are the site's own (with a host in ALLOWED_HOSTS), CSRF_TRUSTED_ORIGINS and `origins`. Browsers
-    always send an Origin header; a client without one is refused.
+    always send an Origin header; a client without one is rejected.
     """
     try:
         host = request.get_host().lower()

@@ -22,13 +22,13 @@ _FUNCTION: Final = re.compile(r"\s*SELECT\s+(\*\s+FROM\s+|(?!.*\bFROM\b))(?!SET_
 
 
 def may_write(sql: object) -> bool:
-    """Whatever is not known to be a read counts as a write, including a call such as `SELECT cast_vote(7)`."""
+    """Whether `sql` may change data. Anything not known to be a read counts, such as `SELECT cast_vote(7)`."""
     text = _QUOTES_AND_COMMENTS.sub("_", str(sql)).upper().lstrip("_ \n")
     return not _READ.match(text) or bool(_CHANGE.search(text) or _FUNCTION.match(text))
 
 
 class PolicyWrites:
-    """The writes of one pass through the middleware. Use it only on the thread of that pass."""
+    """Tracks the database writes of the policy and the middleware in one handshake. Use it only on that thread."""
 
     def __init__(self) -> None:
         self.lost: set[int] = set()
@@ -43,13 +43,13 @@ class PolicyWrites:
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Wraps the middleware chain, inside the handshake's transaction."""
+        """Records the SQL writes made in the `with` block. Put it around the middleware, inside the transaction."""
         self._depth = len(connection.atomic_blocks)
         with connection.execute_wrapper(self._note), self._savepoint:
             yield
 
     def answers_to(self, calls: Sequence[Callable[[], Any]]) -> list[Any]:
-        """Makes the calls of the policy, which return their exceptions. Call it from the view."""
+        """Makes the policy's `calls` from the view, noting which of them write. Returns their results or exceptions."""
         if not connection.in_atomic_block or connection.needs_rollback:
             return [call() for call in calls]
         answers: list[Any] = []
@@ -64,19 +64,19 @@ class PolicyWrites:
         return answers
 
     def roll_back_middleware(self) -> None:
-        """Call it inside `watching`. The policy's writes are undone too, if they can't be separated."""
+        """Rolls back the middleware's writes, and the policy's too if inseparable. Call it inside `watching`."""
         if self._has_middleware_written or not self.lost:
             transaction.set_rollback(True)
 
     def confirm_in_test_case(self) -> None:
-        """A `TestCase` never commits. There, a write counts as kept if it has not been rolled back."""
+        """Counts the policy's writes as committed in a `TestCase`, which never commits, unless they are rolled back."""
         if connection.in_atomic_block and not connection.needs_rollback:
             for _, hook, _ in connection.run_on_commit:
                 if hook in self._commit_hooks:
                     hook()
 
     def _call_until_write(self, calls: Sequence[Callable[[], Any]], answers: list[Any]) -> None:
-        """Uses a savepoint, so that a call which catches an `IntegrityError` breaks nothing outside itself."""
+        """Makes the remaining calls until one writes or fails. A savepoint confines errors that a call catches."""
         self._has_call_written = self._has_call_failed = False
         answered = len(answers)
         try:

@@ -21,24 +21,24 @@ from .sync_calls import in_thread, on_request_thread
 
 
 class _QueryStopped(BaseException):
-    """Not an `Exception`, so that a policy does not handle it as a failure of the database."""
+    """Stops a policy at its first query. Not an `Exception`, so that the policy does not handle it as a failure."""
 
 
 @dataclass
 class _Attempt:
     has_queried: bool = False
     has_ended: bool = False
-    """A task that the policy has started keeps the attempt in its context."""
+    """Whether the attempt is over. A task that the policy has started still has the attempt in its context."""
 
 
 _attempt: Final[ContextVar[_Attempt | None]] = ContextVar("dref_django.attempt", default=None)
 _querying_rules: Final[set[object]] = set()
-"""Rules for writes that are not tried again. Before its query, such a rule may charge a rate limit."""
+"""The policy rules for writes that are known to query. They are not tried twice, as they may charge a rate limit."""
 
 
 @dataclass(frozen=True)
 class Question:
-    """Several calls of `method(user, *arguments)`. Each answer is a result, or the exception that was raised."""
+    """A batch of calls of a policy's `method(user, *arguments)`. Each answer is a result or the exception raised."""
 
     method: Callable[..., Any]
     user: Any
@@ -47,7 +47,7 @@ class Question:
     """Whether any answer other than True denies something."""
     policy: object = None
     is_overridden: bool = True
-    """False if the method is ours."""
+    """Whether the project's policy overrides the method."""
     has_tokens: bool = False
     """Whether every name has a watch token, and so comes from a view that has passed the middleware."""
     write_rule: object = None
@@ -59,7 +59,7 @@ class Question:
 
     @property
     def needs_middleware(self) -> bool | None:
-        """What the policy has declared; None if it has not."""
+        """The policy's `needs_middleware`, or None if it does not set it."""
         declared = getattr(self.policy, "needs_middleware", None)
         return None if declared is None else bool(declared)
 
@@ -76,7 +76,7 @@ class Question:
         return await replace(self, user=copy_of(self.user)).ask()
 
     def ask_in_view(self, arguments: tuple[str, ...]) -> Any:
-        """Returns the answer to one of the calls."""
+        """Makes one call of the policy from the handshake's sync view, and returns the result or exception."""
         one = replace(self, calls=[arguments])
         if not self.is_async:
             return one._call_each()[0]
@@ -84,7 +84,7 @@ class Question:
             return async_to_sync(one._await_each)()[0]
 
     async def try_without_queries(self) -> list[Any] | None:
-        """Returns None if the method starts a query. With a tenant, it might answer differently.
+        """Returns the policy's answers, or None if it starts a query, whose result may depend on a tenant.
 
         The query does not run, because the policy could cache its result.
         """
@@ -133,11 +133,11 @@ class Question:
 
 Asker: TypeAlias = Callable[[Question], Awaitable[list[Any]]]
 asker: Final[ContextVar[Asker]] = ContextVar("dref_django.asker", default=Question.ask)
-"""How this task asks the policy. A view is inside the middleware already; a connection sets its `Login.ask`."""
+"""The function with which this task asks the policy: directly in a view, and `Login.ask` on a connection."""
 
 
 def copy_of(user: Any) -> Any:
-    """Returns the user itself if it can't be copied, as simplejwt's `TokenUser` can't because of its `__getattr__`."""
+    """Returns a shallow copy of the user, or the user itself if copying fails, as for simplejwt's `TokenUser`."""
     try:
         return copy.copy(user)
     except Exception:

@@ -17,7 +17,7 @@ from .fanout import Fanout, fanout_of
 
 
 class ColumnStream:
-    """For `async with` and `async for`, like a `Stream`. A slow reader gets only the newest value."""
+    """Streams the changes of a live column, with `async with` and `async for`. A slow reader gets only the newest."""
 
     def __init__(self, name: str) -> None:
         cell = cell_of(name)
@@ -77,7 +77,7 @@ class ColumnStream:
             self._has_news.set()
 
     def tell_staleness(self) -> None:
-        """A `Change` cannot say that it is late. The reader logs a delay, and the health status shows it."""
+        """Does nothing, since a `Change` cannot be marked as late. The log and the health check report the delay."""
 
     def end(self) -> None:
         self.close()

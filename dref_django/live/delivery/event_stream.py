@@ -19,7 +19,7 @@ _on_connect: Final[ContextVar[Callable[[], object] | None]] = ContextVar("dref_o
 
 
 def event_stream(texts: AsyncIterator[str]) -> StreamingHttpResponse:
-    """The response that sends each event at once, through proxies and middleware. Call it in the server's loop."""
+    """Returns a Server-Sent Events response that proxies and middleware do not buffer. Call it in the server's loop."""
     response = StreamingHttpResponse(_Content(texts), content_type="text/event-stream")
     response["Cache-Control"] = "no-store"
     response["X-Accel-Buffering"] = "no"  # nginx
@@ -28,7 +28,10 @@ def event_stream(texts: AsyncIterator[str]) -> StreamingHttpResponse:
 
 
 class _Content:
-    """Django gives each request a thread, and closes that thread's database connections only when the response ends."""
+    """The body of an event stream, which closes the request's database connections whenever they have been used.
+
+    Django gives each request a thread, and would close that thread's connections only when the response ends.
+    """
 
     def __init__(self, texts: AsyncIterator[str]) -> None:
         self._texts = texts
@@ -39,7 +42,7 @@ class _Content:
         return self._events
 
     def close(self) -> None:
-        """Called by Django, in a thread. If the page left during a send, nothing else would end the generator."""
+        """Ends the generator, which nothing else does if the page left during a send. Django calls it in a thread."""
         _soon(self._loop, lambda: self._loop.create_task(self._end()))
 
     async def _end(self) -> None:

@@ -1,4 +1,4 @@
-"""The logs that one page follows: asks the policy about them, and sends each on from the page's position."""
+"""The logs that one page follows: asks the policy about them, and sends their events from the page's position."""
 
 from __future__ import annotations
 
@@ -41,15 +41,16 @@ class _Followed(NamedTuple):
 class _Refusal(NamedTuple):
     code: str
     text: str
-    """For the page."""
+    """The message for the page."""
     why: str
-    """For the server's log."""
+    """The message for the server's log."""
 
 
 class FollowedLogs:
-    """Used on the page's event loop. The page chooses the keys, so it may have several places in one log.
+    """Sends one live page the events of the logs that it follows. Use it on the page's event loop.
 
-    `reply` queues an answer, and `spawn` starts a task that ends with the connection.
+    The page chooses a key for each subscription, so it may follow one log from several positions. `reply` queues an
+    answer, and `spawn` starts a task that ends with the connection.
     """
 
     def __init__(
@@ -71,9 +72,9 @@ class FollowedLogs:
         return len(self._followed)
 
     async def begin(self, user: Any, wanted: Mapping[str, wire.Follow], request: wire.RequestId, room: int) -> int:
-        """Follows what may be followed, and refuses the rest. Returns how many have begun.
+        """Starts following the `wanted` logs that are allowed, and rejects the rest. Returns how many were started.
 
-        `room`: the subscriptions that the page has left.
+        `room` is the number of subscriptions that the page has left.
         """
         fresh = {key: each for key, each in wanted.items() if key not in self._followed}
         refused: dict[str, _Refusal] = {}
@@ -101,7 +102,7 @@ class FollowedLogs:
         return len(fresh) - len(refused)
 
     def drop(self, keys: Iterable[str]) -> list[str]:
-        """Returns those of the keys that were followed. Nothing more is sent for them."""
+        """Stops following the logs with these keys, and returns the keys that were being followed."""
         dropped = [key for key in keys if key in self._followed]
         for key in dropped:
             self._followed.pop(key).task.cancel()
@@ -148,7 +149,7 @@ class FollowedLogs:
             self._reply(wire.error(code, text, request, logs=keys))
 
     async def _send(self, key: str, log: Log[Any], place: StartingPoint, fanout: Fanout) -> None:
-        """Holds one piece at a time, so a slow page costs no more however far it is behind."""
+        """Sends a log's events to the page, one batch at a time, so that a slow page needs no extra memory."""
         is_told_current = False
         with _feed_of(log, fanout, min(self._limits.window // 4, LONGEST_PIECE)) as feed:
             while not feed.is_ended:
@@ -186,7 +187,7 @@ _feeds: Final[dict[tuple[Fanout, str, str], LogFeed]] = {}
 
 @contextmanager
 def _feed_of(log: Log[Any], fanout: Fanout, most_characters: int) -> Iterator[LogFeed]:
-    """Pages share a feed if they have the same backend and loop, and read the log alike."""
+    """Provides the log's `LogFeed`, shared by pages with the same backend, event loop, and log type and codec."""
     key = fanout, log.name, repr(declaration_of(log))
     if key not in _feeds or _feeds[key].is_ended:
         _feeds[key] = LogFeed(log, most_characters)

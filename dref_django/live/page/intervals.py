@@ -10,7 +10,7 @@ _RANDOM: Final = random.Random()  # noqa: S311
 
 
 def spread(period: float, source: random.Random = _RANDOM) -> Iterator[float]:
-    """Yields pauses forever. None is longer than `period`, and together the first two shift it by a random fraction.
+    """Yields pauses of `period` seconds forever, except that the first two are shortened to give a random offset.
 
     One random pause would do that too, but it could fall while the other pages are still connecting.
     """

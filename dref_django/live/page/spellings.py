@@ -21,7 +21,7 @@ from dref_django.live.sources.flags import flag_of
 from dref_django.live.sources.rooms import room_of
 
 MAX_SPELLINGS: Final = 32
-"""Of one value, or of one part of it."""
+"""The most spellings of one value, or of one part of it."""
 MAX_CHARTS: Final = 100
 """Charts and totals of one series. A dashboard may have one for each window and statistic."""
 MAX_PATHS: Final = 400_000
@@ -36,7 +36,7 @@ REASON: Final = (
 
 
 class _Target(NamedTuple):
-    """What a key shows, however it is spelled."""
+    """The value or part that a watched key shows, however the key is spelled."""
 
     name: str
     path: str = ""
@@ -45,7 +45,7 @@ class _Target(NamedTuple):
 
 
 class Spellings:
-    """Counts the parts and charts that one page watches."""
+    """Counts the parts and charts that one page watches, to limit how often it gets the same value."""
 
     def __init__(self) -> None:
         self._targets: dict[str, list[_Target]] = {}
@@ -89,7 +89,7 @@ def _path_size(key: str) -> int:
 
 
 def _targets_of(key: str) -> list[_Target]:
-    """Empty for a plain name, which has only one spelling."""
+    """Returns the values or parts that `key` counts against. Empty for a plain name, which has only one spelling."""
     name = wire.split_key(key)[0]
     whole = whole_of(name)
     if (series := series_of(whole)) is not None:
@@ -105,5 +105,5 @@ def _targets_of(key: str) -> list[_Target]:
 
 
 def _normalized(path: str) -> str:
-    """An index may have leading zeros, and the digits of any script."""
+    """Returns a dotted path with its list indexes in one form. They may have leading zeros, or any script's digits."""
     return ".".join(str(int(step)) if step.isdecimal() else step for step in steps_of(path))

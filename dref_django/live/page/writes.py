@@ -1,6 +1,6 @@
 """Makes the changes that pages ask for: `increment`, `set`, `compare_and_set`.
 
-Values arrive as JSON. If this process declared the ref, a value that does not fit its type is refused. Otherwise the
+Values arrive as JSON. If this process declared the ref, a value that does not fit its type is rejected. Otherwise the
 value is stored as it is.
 """
 
@@ -42,7 +42,7 @@ def code_of(error: DRefError) -> str:
 
 
 async def increment(name: str, alias: str, amount: int) -> dict[str, object]:
-    """Like `put`, returns the fields of the answer and raises the same errors as the ref's own method."""
+    """Increments a counter for a page, and returns the fields of the answer. Raises what `aincrement` raises."""
     counter = counter_for(name, alias)
     if isinstance(counter, BufferedCounter):
         await counter.aincrement(amount)
@@ -51,7 +51,7 @@ async def increment(name: str, alias: str, amount: int) -> dict[str, object]:
 
 
 async def put(name: str, alias: str, text: str, expect: int | None = None) -> dict[str, object]:
-    """Writes the value with that JSON, if `expect` is the stored version (0: if there is none; None: in any case)."""
+    """Stores the JSON `text` in a ref. Raises `Conflict` unless `expect` is None or the version (0 for no value)."""
     data = catalog.encoded(name, text, using=alias, is_json=True)
     ttl = None if expect is None else KEEP
     reply = await adrive(backends.get_backend(alias), catalog.write(name, data, expect=expect, ttl=ttl, using=alias))

@@ -22,7 +22,7 @@ def issue(request: HttpRequest, watched: WatchList) -> str:
 
 
 def redeem(request: HttpRequest, token: str, max_age: float) -> WatchList | None:
-    """Returns None if the pass has expired, or was issued for another user, session, host or tenant."""
+    """Returns the watch list in a pass, or None if it has expired or is for another user, session, host or tenant."""
     try:
         digest, *watched = _signer(request).unsign_object(token, max_age=max_age)
     except (signing.BadSignature, UnicodeError):
@@ -43,7 +43,7 @@ def _signer(request: HttpRequest) -> signing.TimestampSigner:
 
 
 def _user_digest(request: HttpRequest) -> str:
-    """Identifies the user, and says whether the session or a middleware of the project has chosen them."""
+    """Returns a digest of the request's user, prefixed by whether the session or a middleware has set that user."""
     user = getattr(request, "user", None)
     source = "session" if is_from_session(user) else "middleware"
     identity = f"{user.__class__.__name__} {getattr(user, 'pk', user)}"

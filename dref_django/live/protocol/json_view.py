@@ -29,7 +29,7 @@ _ENCODER: Final = json.JSONEncoder(ensure_ascii=True, allow_nan=False, check_cir
 
 
 def to_json(view: object) -> str:
-    """The text of a view, ASCII only."""
+    """Serializes the result of `view_of` as compact JSON, in ASCII only."""
     return _ENCODER.encode(view)
 
 
@@ -74,7 +74,7 @@ def _view_of_other(value: Any) -> Any:
 
 
 def fields_of(value: Any) -> list[tuple[str, str]] | None:
-    """(name on the page, attribute) of a record's fields, None for what is no record."""
+    """Returns (JSON key, attribute) for each field of a dataclass, named tuple or msgspec struct, or else None."""
     kind = type(value)
     if dataclasses.is_dataclass(kind):
         return [(field.name, field.name) for field in dataclasses.fields(kind)]
@@ -86,7 +86,7 @@ def fields_of(value: Any) -> list[tuple[str, str]] | None:
 
 
 def key_of(key: Any) -> str:
-    """A key of a dict as the view has it."""
+    """Converts a dict's key to the string that it becomes in JSON."""
     if type(key) is str:
         return key
     view = view_of(key)

@@ -28,16 +28,17 @@ SAMPLES: Final[dict[str, tuple[datetime, ...]]] = {
     **dict.fromkeys("Dl", tuple(datetime(2001, 4, day, tzinfo=UTC) for day in range(1, 8))),  # from Sunday
     **dict.fromkeys("aAP", tuple(datetime(2001, 1, 1, hour, tzinfo=UTC) for hour in (0, 12))),
 }
-"""For each translated format character, the moments that give all its words."""
+"""For each translated date format character, sample times that together produce all its words."""
 ZONE_CHARACTERS: Final = frozenset("eIOrTUZ")
 
 
 def formats_for(
     classes: Collection[type], value: Any, *, grouped: bool, use_l10n: bool | None, use_tz: bool | None
 ) -> dict[str, Any]:
-    """The formats for values of these classes. JSON has strings for most of them, so this also says what they mean.
+    """Returns the number, date and duration formats that the browser needs to show values of `classes`.
 
-    Where the ref declares no class, `value` stands for those to come. Without a value the page goes by a text's form.
+    JSON has strings for most such values, so the result also says what the strings mean. If the ref declares no class,
+    `value` is a sample of later values. Without a value, the browser guesses from the form of each string.
     """
     is_open = object in classes
     is_unknown = is_open and (value is None or (isinstance(value, str) and not value))
@@ -62,7 +63,7 @@ def formats_for(
 
 
 def labels_for(classes: Collection[type], choices: Iterable[tuple[Any, Any]]) -> list[tuple[Any, str]]:
-    """(view, label) of a model field's choices, and of the members of enums."""
+    """Returns (JSON value, label) pairs for a field's choices, and for the enums and booleans among `classes`."""
     members = [member for each in classes if issubclass(each, enum.Enum) for member in each]
     labelled = [*choices, *((member, _label(member)) for member in members)]
     if bool in classes:
@@ -72,7 +73,7 @@ def labels_for(classes: Collection[type], choices: Iterable[tuple[Any, Any]]) ->
 
 
 def _label(member: enum.Enum) -> object:
-    """None where Django prints the value, as for `StrEnum` and `IntEnum`."""
+    """Returns the label of an enum member, or None where Django prints its value, as for `StrEnum` and `IntEnum`."""
     if (label := getattr(member, "label", None)) is not None:
         return label
     if isinstance(member, enum.Flag):
@@ -83,7 +84,7 @@ def _label(member: enum.Enum) -> object:
 
 
 def _numbers(*, grouped: bool, use_l10n: bool | None) -> list[Any] | None:
-    """None: as `str` writes them."""
+    """Returns the decimal separator, thousand separator and grouping, or None if numbers are not localized."""
     if use_l10n is False and not grouped:
         return None
     if not (grouped or settings.USE_THOUSAND_SEPARATOR):
@@ -112,12 +113,12 @@ def _dates(value: Any, *, use_l10n: bool | None, use_tz: bool | None) -> dict[st
 
 @lru_cache(maxsize=1024)
 def _words(character: str, language: str | None) -> tuple[str, ...]:
-    """`language` is the active one. A table asks for the same words in each row."""
+    """Returns a date format character's words, such as month names, in the active `language`. Cached for tables."""
     return tuple(dateformat.format(moment, character) for moment in SAMPLES[character])
 
 
 def _zone(zone: tzinfo, *, is_named: bool) -> dict[str, Any]:
-    """`offset` serves for a zone without a key, and for a browser that does not know the key."""
+    """Describes a time zone for the browser. `offset` is the fallback if it has no key, or an unknown one."""
     now = datetime.now(zone)
     described = {"key": getattr(zone, "key", None) or getattr(zone, "zone", None), "offset": _offset(now)}
     if is_named:  # browsers have other abbreviations

@@ -1,1 +1,1 @@
-"""What pages watch like a ref although it is none: a chart, a room, a flag's result. Begin with `derived.py`."""
+"""Values that pages watch like refs, but that are not refs: charts, rooms, flag results. Begin with `derived.py`."""

@@ -14,13 +14,13 @@ from dref_django.streams.change import RawChange
 
 @dataclass(slots=True)
 class Loaded:
-    """Stands for the data of a change whose value has not passed through a codec."""
+    """Wraps a change's value that is already a Python object, and must not be decoded by a codec."""
 
     value: Any
 
 
 class DerivedValue:
-    """Each process counts its own versions. So it has an epoch of its own: those of another are not comparable."""
+    """Presents a computed value as the changes of a ref. Each instance has its own epoch and versions."""
 
     def __init__(self, name: str, backend: Backend) -> None:
         self._name = name
@@ -32,7 +32,7 @@ class DerivedValue:
         return self._change(self._codec.encode(value))
 
     def loaded(self, value: Any) -> RawChange:
-        """For a value whose class must reach the filters, whatever the codec."""
+        """Returns a change that carries `value` unencoded, so that filters get its class whatever the codec."""
         return self._change(Loaded(value))
 
     def deletion(self) -> RawChange:

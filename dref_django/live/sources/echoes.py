@@ -1,4 +1,4 @@
-"""The echo rule for a process that sees every version of a ref or a column.
+"""Tells echoes from real changes, for a process that sees every version of a ref or a column.
 
 An echo is a version that the refresh of a page has written (`refs/refresh_writes.py`). A block is told the newest
 version and its cause, which is the newest version that is not an echo.
@@ -10,7 +10,7 @@ from collections.abc import Set
 
 
 class RecentVersions:
-    """The last `kept` versions after `cause`. They are kept because the note of an echo arrives after its version."""
+    """Tracks which of a ref's last `kept` versions are echoes, as an echo is reported only after its version."""
 
     def __init__(self, cause: int, kept: int) -> None:
         self._cause = cause
@@ -32,6 +32,6 @@ class RecentVersions:
         return self._is_echo.get(version, False)
 
     def newest(self) -> tuple[int, int]:
-        """The newest version, and its cause."""
+        """Returns the newest version, and its cause: the newest version that is not an echo."""
         causes = (version for version, is_echo in reversed(self._is_echo.items()) if not is_echo)
         return next(reversed(self._is_echo), self._cause), next(causes, self._cause)

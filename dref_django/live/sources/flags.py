@@ -39,7 +39,7 @@ def visitor_of_scope(scope: Mapping[str, Any], user: Any) -> Visitor:
 
 
 class VisitorFlags:
-    """The flags that one page watches. Used on its event loop."""
+    """Evaluates the flags that one page watches for its visitor, and sends the results. Used on its event loop."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class VisitorFlags:
         self._alias, self._scope, self._user = alias, scope, user
         self._spawn, self._reply, self._ended = spawn, reply, ended
         self._visitor: Visitor | None = None
-        """Kept, with its groups and attributes, until the user is read again."""
+        """The visitor, cached with its groups and attributes until the user is reloaded."""
         self._tasks: dict[str, list[asyncio.Task[None]]] = {}
         self._sent: dict[str, bool] = {}
         self._epoch = token_hex(8)

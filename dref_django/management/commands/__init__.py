@@ -1,1 +1,1 @@
-"""Django lists each module here as a command. So there is only `dref.py`, and its parts are in `../dref/`."""
+"""The management command `dref`. Django lists each module here as a command, so the subcommands are in `../dref/`."""

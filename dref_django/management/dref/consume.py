@@ -89,7 +89,10 @@ def _declared_names(using: str) -> list[str]:
 
 
 def _exit_soon() -> None:
-    """At exit Python waits for the threads of executors, and a handler may hang in one (`sync_to_async`)."""
+    """Starts a timer that forces the process to exit after `EXIT_WITHIN` seconds.
+
+    At exit Python waits for the threads of executors, and a handler may hang in such a thread (`sync_to_async`).
+    """
     timer = threading.Timer(EXIT_WITHIN, os._exit, [exits.NO])
     timer.daemon = True
     timer.start()

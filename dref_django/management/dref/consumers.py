@@ -1,4 +1,4 @@
-"""`manage.py dref consumers` shows how far the consumers of logs have come, and helps those that are held up."""
+"""`manage.py dref consumers` shows the progress of log consumers, and has actions for those that are stuck."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ NOTHING_TO_DO: Final = {
     "discard": "has no such dead-lettered event",
     "forget": "was changed in the meantime",
 }
-"""By action: why the exit code is 1."""
+"""For each action, the message that is shown (with exit code 1) when it had nothing to do."""
 
 
 class ConsumersCommand(BaseCommand):

@@ -42,7 +42,8 @@ class LimitsCommand(BaseCommand):
                 raise CommandError(
                     '--reset needs a limit and a key; use "" for calls without a key.', returncode=exits.USAGE
                 )
-            if not drive(backend, resetting(backend, check_name(name), key)):  # also one that is made at run time
+            # also works for a limit that is created at run time
+            if not drive(backend, resetting(backend, check_name(name), key)):
                 doubt = "" if found else f" {_doubt(name, using)}"
                 raise CommandError(f"The key {key!r} has no counts.{doubt}", returncode=exits.NO)
             if options["json"]:

@@ -30,7 +30,7 @@ from .console.printing import to_json_or_repr, value_record, write_json, write_t
 from .console.terminal import Printable, one_line
 
 LAST: Final = 20
-"""Events that are printed unless the arguments say where to begin."""
+"""How many of the newest events are printed, unless the arguments say where to begin."""
 
 
 class LogsCommand(BaseCommand):
@@ -128,7 +128,7 @@ class LogCommand(BaseCommand):
 
 
 def _events(log: Log[Any], options: dict[str, Any]) -> Generator[Event[Any], None, None]:
-    """Read piece by piece, so that a log of any size can be printed."""
+    """Yields the events that the options select. Reads them in chunks, so that a log of any size can be printed."""
     try:
         after = None if options["after"] is None else position_in(log.name, options["after"])
     except ValueError as error:
@@ -168,7 +168,7 @@ def _utc(time: datetime | None) -> datetime | None:
 
 
 def doubt_about_log(log: Log[Any]) -> str:
-    """Says why the name may be a typing error; "" if it is known."""
+    """Returns a message that says why the log's name may be a typing error, or "" if it is declared or stored."""
     if known_log(log.name, log.using) or catalog.is_stored(log.name, log.using):
         return ""
     return why_unknown("log", log.name, log.using, declared_logs, stored=catalog.stored_names(using=log.using))

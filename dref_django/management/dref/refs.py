@@ -81,7 +81,7 @@ class ListCommand(BaseCommand):
 
 
 def _refs(prefix: str, options: dict[str, Any]) -> Iterator[catalog.StoredRef]:
-    """Read page after page, so that any number of refs can be listed."""
+    """Yields the refs whose names begin with `prefix`. Reads them in chunks, so that any number can be listed."""
     chosen = {"values": options["values"], "reserved": options["all"], "using": options["using"]}
     limit, after = min(PAGE, options["limit"] or PAGE), ""
     while True:
@@ -136,7 +136,9 @@ class GetCommand(BaseCommand):
 
 
 def erase_history(name: str, using: str, stderr: OutputWrapper) -> bool:
-    """Call it after a change. If the ref has `history=0` and earlier records, erases them and says so."""
+    """Erases the old history of a ref declared with `history=0`, says so, and returns whether it did. Call it after a
+    change.
+    """
     was_erased = catalog.erase_unwanted_history(name, using=using)
     if was_erased:
         stderr.write(
@@ -270,7 +272,10 @@ class WatchCommand(BaseCommand):
                 return
 
     def _pattern(self, given: str, using: str) -> str:
-        """A name stays a name, also one that is not stored yet: a script may wait for it."""
+        """Returns the pattern to watch: `given`, with a star added if it looks like a prefix and no ref has that name.
+
+        Any other name is watched as it is, even if it is not stored yet: a script may be waiting for it.
+        """
         if prefix_of(given, self.stderr) != given:
             return given
         found, _ = catalog.page(given and check_name(given), limit=1, using=using)

@@ -21,7 +21,7 @@ from .console.lookup import is_prefix, note_if_none, prefix_of, why_unknown
 from .console.printing import write_json, write_table
 
 POINTS: Final = 48
-"""At most, if no step is given."""
+"""The maximum number of points that are printed if no step is given."""
 
 
 class SeriesCommand(BaseCommand):

@@ -49,14 +49,16 @@ def add_new(parser: CommandParser) -> None:
 
 
 def known_name(options: dict[str, Any]) -> str:
-    """The stored name. Refuses one that is neither declared nor stored, unless `--new`: it may be a typing error."""
+    """Returns the ref's stored name. Without `--new`, an unknown name raises CommandError: it may be a typing error."""
     if doubt := doubt_about_name(options):
         raise CommandError(f"{doubt} Use --new to create it.", returncode=exits.USAGE)
     return ref_name(options)
 
 
 def confirmed_name(options: dict[str, Any], stderr: OutputWrapper) -> str:
-    """Like `known_name`, but a person at a terminal is asked, and a script goes on with a warning."""
+    """Returns the ref's stored name. If the name is unknown, asks for confirmation, or warns if there is no
+    terminal.
+    """
     doubt = doubt_about_name(options)
     if doubt and not _ask(f"{doubt} Create it?", stderr):
         stderr.write(f"Warning: {doubt} It is treated as a new ref; --new hides this warning.")
@@ -64,7 +66,7 @@ def confirmed_name(options: dict[str, Any], stderr: OutputWrapper) -> str:
 
 
 def doubt_about_name(options: dict[str, Any]) -> str:
-    """Says why the name may be a typing error; "" if it is known."""
+    """Returns a message that says why the ref's name may be a typing error, or "" if it is known or `--new` is set."""
     name, using = ref_name(options), options["using"]
     if options["new"] or catalog.find(name, using=using) is not None:
         return ""
@@ -80,13 +82,13 @@ def add_yes(parser: CommandParser) -> None:
 
 
 def confirm(question: str, options: dict[str, Any], stderr: OutputWrapper) -> None:
-    """Asks a person at a terminal. A script needs `--yes`."""
+    """Asks for confirmation at the terminal, and raises CommandError without it. A script needs `--yes`."""
     if not options["yes"] and not _ask(question, stderr):
         raise CommandError(f"{question} Add --yes to confirm. Nothing was changed.", returncode=exits.USAGE)
 
 
 def _ask(question: str, stderr: OutputWrapper) -> bool:
-    """Returns False if there is no terminal to ask at. Ends the command unless the answer is yes."""
+    """Asks a yes/no question. Returns True for yes, and False without a terminal; other answers end the command."""
     if not (sys.stdin and sys.stdin.isatty() and stderr.isatty()):
         return False
     stderr.write(f"{question} [y/N] ", ending="")
@@ -97,7 +99,7 @@ def _ask(question: str, stderr: OutputWrapper) -> bool:
 
 
 def duration_from(least: float) -> Callable[[str], float]:
-    """A `type=` for seconds, or text such as "1h30m", of `least` seconds or more."""
+    """Returns an argparse `type=` that parses a number or text such as "1h30m" into at least `least` seconds."""
 
     def parse(text: str) -> float:
         with suppress(ValueError):
@@ -111,7 +113,7 @@ def duration_from(least: float) -> Callable[[str], float]:
 
 
 def user_name() -> str:
-    """The name of the system user who runs the command."""
+    """Returns the name of the system user who runs the command."""
     try:
         return getpass.getuser()
     except (KeyError, OSError, ImportError):  # a container's user may have no name

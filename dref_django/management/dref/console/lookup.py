@@ -1,4 +1,4 @@
-"""How every subcommand reads names: what is a prefix, and what it says of a name that may be mistyped."""
+"""Parses the name and prefix arguments of subcommands, and explains names that may be mistyped."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from dref_django.refs.catalog import label
 from . import exits
 
 SUGGESTIONS: Final = 3
-"""At most."""
+"""The maximum number of similar names that are suggested for an unknown name."""
 
 
 def add_prefix(parser: CommandParser) -> None:
@@ -23,7 +23,7 @@ def add_prefix(parser: CommandParser) -> None:
 
 
 def prefix_of(pattern: str, stderr: OutputWrapper) -> str:
-    """What the names begin with: the pattern without its star."""
+    """Returns the pattern without its trailing star. Warns of characters that were probably not meant literally."""
     prefix = pattern.removesuffix("*")
     if bare(pattern) != pattern:
         stderr.write(f"Warning: the spaces, quotes or line break of {pattern!r} are part of the name.")
@@ -33,18 +33,18 @@ def prefix_of(pattern: str, stderr: OutputWrapper) -> str:
 
 
 def note_if_none(found: object, prefix: str, stderr: OutputWrapper) -> None:
-    """An empty listing may come from a mistyped prefix."""
+    """Writes a note if nothing was found for a prefix, because the prefix may be mistyped."""
     if prefix and not found:
         stderr.write(f"No name begins with {prefix!r}.")
 
 
 def is_prefix(text: str) -> bool:
-    """For an argument that may be a name or a prefix. Ask only if nothing has exactly that name."""
+    """Whether an argument looks like a name prefix. Call it only if nothing has exactly that name."""
     return not text or text.endswith(("*", ".", ":", "/", "-", "_"))
 
 
 def refuse_prefix(options: dict[str, Any], advice: str) -> None:
-    """For a listing subcommand that was given an action, which takes its own name."""
+    """Raises CommandError if a prefix was given. For actions such as `--pause NAME`, which take their own name."""
     if options["prefix"]:
         raise CommandError(f"Unexpected argument {options['prefix']!r}. {advice}", returncode=exits.USAGE)
 
@@ -58,7 +58,7 @@ def why_unknown(
     stored: Iterable[str] = (),
     verdict: str = "is neither declared nor stored",
 ) -> str:
-    """Says that there is no such name, and what may be meant.
+    """Returns a message that says that `name` is unknown, and suggests similar names or the backend that has it.
 
     `declared(alias)` returns the names that this process declares on a backend. `using=None` means all backends.
     """
@@ -74,7 +74,7 @@ def why_unknown(
 
 
 def _similar(typed: str, known: list[str]) -> list[str]:
-    """The names of which `typed` is the beginning or the last part, else those that are spelt nearly like it."""
+    """Returns a few known names that begin with `typed` or have it as their last part, or else similarly spelt ones."""
     typed = typed.strip().casefold()
     by_folded = {name.casefold(): name for name in known}
     endings = (f".{typed}", f":{typed}", f"/{typed}")

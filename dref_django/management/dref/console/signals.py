@@ -1,4 +1,4 @@
-"""Signals, for the subcommands that run until they are ended."""
+"""Signal handling for the subcommands that run until they are stopped."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ thread, and only the main thread can handle it."""
 
 @contextmanager
 def handling(numbers: Iterable[int], handler: Callable[[int, Any], object]) -> Iterator[None]:
-    """Calls `handler(number, frame)` for these signals within the block."""
+    """Installs `handler(number, frame)` for these signals for the duration of the `with` block."""
     before = {number: signal.signal(number, handler) for number in numbers}
     try:
         yield

@@ -1,4 +1,4 @@
-"""The output of every subcommand: stored text cannot command the terminal, and a long silence is reported."""
+"""Escapes control characters in the output of subcommands, and reports progress when there is no output for long."""
 
 from __future__ import annotations
 
@@ -21,24 +21,26 @@ SILENCE: Final = progress.INTERVAL
 """Seconds without output after which a command says that it is still working."""
 
 _CONTROLS: Final = r"\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff"
-"""What moves the cursor, turns the direction of writing or has no encoding; without the tab and the line feed."""
+"""Characters that move the cursor, change the writing direction or cannot be encoded, except tab and line feed."""
 _IN_LINE: Final = re.compile(rf"[\t\n{_CONTROLS}]")
 _IN_PARAGRAPH: Final = re.compile(rf"[{_CONTROLS}]")
 
 
 class Printable(str):
-    """Text whose line breaks and colours are the command's own."""
+    """A string that needs no more escaping: its line breaks and colour codes come from the command, not from data."""
 
     __slots__ = ()
 
 
 def one_line(text: str) -> str:
-    """Writes control characters as JSON does, so JSON keeps its meaning."""
+    """Escapes control characters, including line breaks. It uses JSON's escapes, so JSON text keeps its meaning."""
     return _IN_LINE.sub(_escape, text)
 
 
 def printable(text: str) -> Printable:
-    """Like `one_line`, for messages. Their further lines are indented, so that none passes for a new message."""
+    """Escapes a message like `one_line`, but keeps its lines. Later lines are indented, so none looks like a new
+    message.
+    """
     if isinstance(text, Printable):
         return text
     return Printable(re.sub(r"\n(?=[^\s])", "\n    ", _IN_PARAGRAPH.sub(_escape, text)))
@@ -49,7 +51,7 @@ def _escape(match: re.Match[str]) -> str:
 
 
 def printable_style(style: Style) -> Style:
-    """A style that escapes the text before it adds colours."""
+    """Returns a copy of `style` that escapes the text before it adds colours."""
 
     def escaping(paint: Callable[[str], str]) -> Callable[[str], str]:
         return lambda text: Printable(paint(printable(text)))
@@ -60,7 +62,9 @@ def printable_style(style: Style) -> Style:
 
 
 class Output(OutputWrapper):
-    """A subcommand's `stdout` or `stderr`."""
+    """A subcommand's `stdout` or `stderr`. It escapes control characters, and records when it last wrote to a
+    terminal.
+    """
 
     def __init__(self, out: OutputWrapper) -> None:
         super().__init__(out)  # type: ignore[arg-type]
@@ -70,7 +74,7 @@ class Output(OutputWrapper):
         self.is_busy = False
         """Whether a pager holds up a write, or a question waits for its answer."""
         self.done: Callable[[], str] | None = None
-        """Says how far the command has come."""
+        """Returns the command's progress so far, such as "1,200 moved"."""
 
     def write(self, msg: str = "", style_func: Any = None, ending: str | None = None) -> None:
         text: str = printable(msg) if style_func is None else style_func(printable(msg))
@@ -90,7 +94,7 @@ class Output(OutputWrapper):
 
 
 def show_count(stderr: OutputWrapper, done: Callable[[], str]) -> None:
-    """Adds `done()`, such as "1,200 moved", to the lines of `reporting_silence`."""
+    """Adds the result of `done()`, such as "1,200 moved", to the "Still working" lines of `reporting_silence`."""
     if isinstance(stderr, Output):
         stderr.done = done
 

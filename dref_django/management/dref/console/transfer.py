@@ -18,7 +18,10 @@ from .signals import handling
 
 
 def ending_with(handler: Callable[[int, Any], object]) -> AbstractContextManager[None]:
-    """Handles Ctrl-C and SIGTERM within the block, except where `call_command` runs in a thread, as in a schedule."""
+    """Installs `handler` for Ctrl-C and SIGTERM within a `with` block.
+
+    Does nothing outside the main thread, as when a schedule uses `call_command`.
+    """
     if threading.current_thread() is not threading.main_thread():
         return nullcontext()
     return handling((signal.SIGINT, signal.SIGTERM), handler)
@@ -26,7 +29,7 @@ def ending_with(handler: Callable[[int, Any], object]) -> AbstractContextManager
 
 class TransferCommand(BaseCommand):
     refused = ""
-    """Added to the reason when the command refuses, or cannot use its file."""
+    """A sentence that is appended to the error message when the transfer is rejected, or its file cannot be used."""
 
     def transfer(self, options: dict[str, Any]) -> None:
         raise NotImplementedError

@@ -29,7 +29,9 @@ import time
 CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 """The clock of leases, see dref_django/core/clock.py."""
 LONGEST_WAIT = 1.0
-"""The most seconds between two clock readings. The clock advances during system sleep; `select`'s timeout does not."""
+"""The maximum seconds between two clock readings. The clock advances during system sleep; `select`'s timeout does
+not.
+"""
 FORWARDED = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
 PR_SET_PDEATHSIG = 1
 LIBC = ctypes.CDLL(None) if sys.platform == "linux" else None
@@ -42,7 +44,7 @@ def now() -> float:
 class Watchdog:
     def __init__(self, status: int, stdin: int, grace: float, deadline: float, command: list[str]) -> None:
         self._status = status
-        self._stdin = stdin  # the command's
+        self._stdin = stdin  # for the command
         self._grace = grace
         self._deadline = deadline
         self._command = command
@@ -91,7 +93,9 @@ class Watchdog:
         return True
 
     def _has_exited(self) -> bool:
-        """Does not reap the command, if the system allows that, so that its process group id cannot be reused yet."""
+        """Whether the command has exited. Where possible it is not reaped, so that its process group id is not reused
+        yet.
+        """
         if not hasattr(os, "waitid"):
             return self._process.poll() is not None
         return os.waitid(os.P_PID, self._process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
@@ -122,7 +126,7 @@ class Watchdog:
             self._end(self._deadline)
 
     def _end(self, deadline: float) -> None:
-        """SIGTERM now, SIGKILL at the deadline."""
+        """Sends SIGTERM to the command's process group now, and sets the deadline for SIGKILL."""
         self._deadline = min(self._deadline, deadline)
         if not self._ending:
             self._ending = True

@@ -120,6 +120,8 @@ FORMS = {
     "form: sent unchanged": lambda row, value: submit(twin(row), input_of(row)),
     "form: has_changed()": lambda row, value: form_class(row)(input_of(row), instance=row).has_changed(),
     "form: new row": lambda row, value: submit(type(row)(), input_of(row)),
+    "form: a number is entered": lambda row, value: cleaned(row, input_of(row) | {"value": "1"}),
+    "form: a letter is entered": lambda row, value: cleaned(row, input_of(row) | {"value": "b"}),
     "form: emptied": lambda row, value: cleaned(row, input_of(row) | {"value": ""}),
     "form: in a test": lambda row, value: submit(twin(row), {"value": input_of(row).get("value", "")}),
     "form: left out": lambda row, value: submit(twin(row), {}),

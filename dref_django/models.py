@@ -61,3 +61,12 @@ class RefFlag(Ref):
         permissions = (("view_flag", "Can view flags"), ("change_flag", "Can change flags"))
         verbose_name = pgettext_lazy("dref", "flag")
         verbose_name_plural = pgettext_lazy("dref", "flags")
+
+
+class RefLock(Ref):
+    """A proxy model that provides the entry "Locks" on the admin's index. It uses the permissions of `Ref`."""
+
+    class Meta:
+        proxy = True
+        default_permissions = ()
+        verbose_name = "lock"

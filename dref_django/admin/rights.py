@@ -7,7 +7,7 @@ from typing import Final
 from django.core.exceptions import PermissionDenied
 from django.http import HttpRequest
 
-from dref_django.models import Ref, RefFlag, RefSettings
+from dref_django.models import Ref, RefFlag, RefLock, RefSettings
 
 VIEW: Final = "dref_django.view_ref"
 CHANGE: Final = "dref_django.change_ref"
@@ -18,12 +18,14 @@ _CHANGING: Final[dict[type[Ref], tuple[str, ...]]] = {
     Ref: (CHANGE,),
     RefSettings: (CHANGE, "dref_django.change_setting"),
     RefFlag: (CHANGE, "dref_django.change_flag"),
+    RefLock: (BREAK,),
 }
 """By entry of the admin's index. Settings and flags are refs, so the permissions of refs include them."""
 _VIEWING: Final[dict[type[Ref], tuple[str, ...]]] = {
     Ref: (VIEW,),
     RefSettings: (VIEW, "dref_django.view_setting"),
     RefFlag: (VIEW, "dref_django.view_flag"),
+    RefLock: (VIEW, CHANGE),
 }
 
 
@@ -47,7 +49,7 @@ def may_see_refs(request: HttpRequest) -> bool:
 
 
 def may_see_locks(request: HttpRequest) -> bool:
-    return may(request, VIEW, CHANGE, BREAK)
+    return may_see(request, RefLock)
 
 
 def demand(allowed: bool) -> None:

@@ -54,6 +54,7 @@ class RefAdmin(EntryAdmin):
             """Projects may reverse the name that the page has among those of refs."""
             return [pattern, path(str(pattern.pattern), pattern.callback, name=f"dref_django_ref_{name}")]
 
+        locks = page("locks/", "locks.listing", "locks")
         return [
             page("", "ref_list.listing", "changelist"),
             *also_named(page("settings/", "settings.listing", "changelist", RefSettings), "settings"),
@@ -62,7 +63,8 @@ class RefAdmin(EntryAdmin):
             page("settings/<str:object_id>/reset/", "ref_detail.remove", "remove", RefSettings),
             *also_named(page("flags/", "flags.listing", "changelist", RefFlag), "flags"),
             page("flags/<str:object_id>/change/", "flags.one", "change", RefFlag),
-            page("locks/", "locks.listing", "locks"),
+            locks,
+            path("locks/", locks.callback, name="dref_django_reflock_changelist"),  # the index links to this name
             page("locks/break/", "locks.breaking", "break"),
             page("elections/", "locks.elections", "elections"),
             page("presence/", "presence.presence", "presence"),

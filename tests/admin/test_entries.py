@@ -20,6 +20,7 @@ from tests.fields.shop.models import Article
 
 pytestmark = pytest.mark.django_db
 SETTINGS, FLAGS = f"{ROOT}settings/", f"{ROOT}flags/"
+LOCKS = f"{ROOT}locks/"
 FORM = f"{SETTINGS}tests.admin.test_5Fentries.Kiosk/form/"
 PRICE, OPEN = f"{SETTINGS}kiosk.price/change/", f"{FLAGS}kiosk.open/change/"
 
@@ -51,14 +52,14 @@ def words_of(page):
         ("onlooker", {SETTINGS, FLAGS}),
         ("pricer", {SETTINGS}),
         ("switcher", {FLAGS}),
-        ("breaker", {ROOT}),
-        ("viewer", {ROOT, SETTINGS, FLAGS}),
+        ("breaker", {ROOT, LOCKS}),
+        ("viewer", {ROOT, SETTINGS, FLAGS, LOCKS}),
     ],
 )
 def test_index_has_the_entries_that_the_user_may_see(client_of, kind, links):
     client = client_of(kind)
     assert set(re.findall(f'href="({ROOT}[^"]*)"', client.get("/admin/").text)) == links
-    for entry, pages in {SETTINGS: (FORM, PRICE), FLAGS: (OPEN,)}.items():
+    for entry, pages in {SETTINGS: (FORM, PRICE), FLAGS: (OPEN,), LOCKS: ()}.items():
         for address in (entry, *pages):
             assert client.get(address, follow=True).status_code == (200 if entry in links else 403)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 import pytest
 from django.contrib.admin.models import LogEntry
@@ -26,6 +27,58 @@ def test_locks_show_their_holder(superuser: Client) -> None:
     assert f"{socket.gethostname()} pid {os.getpid()}" in page
     assert str(held.token) in page
     assert "billing" not in text_of(superuser.get(f"{ROOT}locks/"))
+
+
+def take_and_release(count):
+    for number in range(count):
+        with lock(f"order:{number:03}"):
+            pass
+
+
+def test_held_lock_is_on_the_first_page_behind_many_released_ones(superuser, monkeypatch):
+    monkeypatch.setattr("dref_django.locks.inspection.SEARCH_STEP", 40)
+    monkeypatch.setattr("dref_django.locks.inspection.SEARCH_TIME", FOR_EVER)
+    take_and_release(110)
+    with lock("report"):
+        assert "report" in text_of(superuser.get(f"{ROOT}locks/"))
+
+
+def test_paging_shows_each_held_lock_once(superuser, monkeypatch):
+    monkeypatch.setattr("dref_django.admin.locks.PAGE", 2)
+    monkeypatch.setattr("dref_django.locks.inspection.SEARCH_STEP", 4)
+    monkeypatch.setattr("dref_django.locks.inspection.SEARCH_TIME", 0)
+    take_and_release(14)
+    names = [f"order:{number:03}" for number in (5, 6, 7, 12, 13)]
+    shown = []
+    with ExitStack() as held:
+        for name in names:
+            held.enter_context(lock(name))
+        address = f"{ROOT}locks/"
+        while address:
+            page = superuser.get(address)
+            assert "No locks" not in page.text
+            shown += [row["label"] for row in page.context["rows"]]
+            address = page.context["following"]
+    assert shown == names
+
+
+@pytest.mark.parametrize(
+    ("held", "query", "text"),
+    [
+        ("report", {"q": "order"}, "No name begins with this."),
+        ("report", {"after": "lock:z"}, "There are no more."),
+        ("report", {"kind": "semaphore"}, "No locks of this kind are held or awaited."),
+        ("dref.own", {}, "Only internal locks are held or awaited."),
+    ],
+)
+def test_empty_page_does_not_deny_a_held_lock(superuser, held, query, text):
+    with lock(held):
+        assert text in superuser.get(f"{ROOT}locks/", query).text
+
+
+def test_search_does_not_deny_a_leader(superuser):
+    with Election("boss").lead():
+        assert "No election has" not in superuser.get(f"{ROOT}elections/", {"q": "x"}).text
 
 
 def test_elections_show_their_leader(superuser: Client) -> None:

@@ -42,5 +42,10 @@ def test_page_by_page(superuser: Client, monkeypatch: pytest.MonkeyPatch) -> Non
     assert shown(superuser.get(page.context["following"])) == [("c", 1)]
 
 
+def test_empty_search_does_not_say_that_all_rooms_are_empty(superuser):
+    Presence("hall").join("alice")
+    assert "No name begins with this." in superuser.get(f"{ROOT}presence/", {"q": "x"}).text
+
+
 def test_nobody_anywhere(superuser: Client) -> None:
     assert b"No room has any members" in superuser.get(f"{ROOT}presence/").content

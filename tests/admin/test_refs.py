@@ -59,6 +59,15 @@ class TestList:
         assert names(superuser.get(ROOT, {"q": "shop."})) == ["shop.a", "shop.b"]
         assert "No name begins with this" in text_of(superuser.get(ROOT, {"q": "x"}))
 
+    def test_empty_page_does_not_say_that_nothing_is_stored(self, superuser, monkeypatch):
+        Counter("visits").set(1)
+        assert "There are no more." in text_of(superuser.get(ROOT, {"after": "z"}))
+        for number in range(3):
+            Counter(f"a{number}", group="dref.own").set(1)
+        monkeypatch.setattr("dref_django.admin.ref_list.PAGE", 1)
+        monkeypatch.setattr("dref_django.refs.catalog.SCANS_PER_PAGE", 1)
+        assert "The search continues" in text_of(superuser.get(ROOT, {"q": "dref.own"}))
+
     def test_tree_of_prefixes(self, superuser: Client) -> None:
         for name in ("a", "shop.site.visitors", "shop.site.buyers", "shop.cart", "users/1", "users/2", "shop.", "z"):
             Counter(f"tree.{name}").set(1)

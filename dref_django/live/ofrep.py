@@ -86,7 +86,7 @@ async def evaluate(request: HttpRequest, key: str, using: str = conf.DEFAULT_ALI
 @csrf_exempt
 @require_http_methods(["GET", "POST"])
 async def evaluate_all(request: HttpRequest, using: str = conf.DEFAULT_ALIAS) -> HttpResponseBase:
-    """POST evaluates all flags for the visitor. GET (ASGI only) streams an event when the client should refetch."""
+    """Evaluates all flags for the visitor on POST. On GET (ASGI only), streams events that ask for a refetch."""
     if (caller := await authenticate(request)) is None:
         return _unauthorized()
     refs = await _allowed(caller, [ref for ref in _declared(using) if isinstance(ref, Flag) or is_setting(ref)])
@@ -226,7 +226,10 @@ def _watching(refs: list[DRef[Any]], changed: asyncio.Event) -> Iterator[list[_W
 
 
 async def _refetches(refs: list[DRef[Any]]) -> AsyncIterator[str]:
-    """Yields a "refetch" event at once, for changes since the client's request, and after each change; also pings."""
+    """Yields the Server-Sent Events of an OFREP stream: pings, and a "refetch" after each change of `refs`.
+
+    The first "refetch" comes at once, to cover changes since the client's request.
+    """
     changed = asyncio.Event()
     watched = [*refs, *(ref.rollout for ref in refs if isinstance(ref, Flag))]
     with _watching(watched, changed) as watches:

@@ -63,7 +63,10 @@ class Index:
             self.parts.update(zip(missing, replies, strict=True))
 
     def items(self, part: int, start: int = 0) -> bytes:
-        """Returns the records in an index part of the pages that end at `start` or later, packed, as they are many."""
+        """Returns the packed records of the log pages in an index part that end at event `start` or later.
+
+        A part may list `SPAN` pages, so they are not unpacked.
+        """
         data = self.parts[part].data or b""
         if isinstance(data, int) or len(data) % ITEM.size:
             raise damaged(self._log)

@@ -86,13 +86,19 @@ def key_of_start(time: int) -> bytes:
 
 
 def may_have_expired(ttl: int, earlier: bytes, later: bytes) -> bool:
-    """Whether a log can have been created and have expired between the times in two keys from `key_of_start`."""
+    """Whether a whole log can have been created and have expired between two reads of its start position.
+
+    `earlier` and `later` are that position's keys, which hold a time; see `key_of_start`.
+    """
     minutes = int.from_bytes(later) - int.from_bytes(earlier)
     return earlier != NO_KEY and 0 < 2 * ttl < minutes * MARGIN - MARGIN
 
 
 class LogPage(NamedTuple):
-    """A page of a log: the events `first` to `last`, and the log's state at its start. Defaults mean an absent log."""
+    """One stored page of a log: the events `first` to `last`, and the log's state when the page was begun.
+
+    The defaults describe a log that does not exist.
+    """
 
     log: str
     last: int = 0

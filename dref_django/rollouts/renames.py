@@ -46,7 +46,10 @@ def _follow(sender: Any, instance: Any, using: str, **_: Any) -> None:
 
 
 def _rename(old: str, names: set[str]) -> bool:
-    """Replaces the group `old` with `names` in all rollouts, and returns whether any had it. Errors are only logged."""
+    """Replaces the group `old` with `names` in all rollouts, and returns whether any had it.
+
+    Errors are only logged, because they must not fail the group's save.
+    """
     from dref_django.backends.settings import aliases
 
     from .audience import GROUP_RULES

@@ -29,7 +29,10 @@ _CLOSED: Final = {"start": NEVER, "until": LONG_AGO}
 
 @dataclass(frozen=True, slots=True)
 class StoredRollout:
-    """A rollout as stored: the fields of 0.1.0, and `added`, with the newer rules and real times as conditions."""
+    """The stored form of a rollout: the fields that 0.1.0 knows, and `added`, which encodes the newer rules.
+
+    `added` has each of those rules, and the true `start` and `until`, as a condition.
+    """
 
     percent: float | None = None
     users: frozenset[str] = frozenset()

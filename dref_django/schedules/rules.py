@@ -145,7 +145,10 @@ def _declared_key(schedule: Schedule) -> str:
 
 
 def leave_times(schedule: Schedule, state: ScheduleState, now: datetime) -> ScheduleState:
-    """Returns the state for a switch to other times now. Occurrences that are already due become run requests."""
+    """Returns the state with which a schedule switches to other times, which an operator has just set.
+
+    Occurrences that are already due by the present times become run requests, so that they still start.
+    """
     due: list[RunRequest] = []
     first = first_due(schedule, state) if state.timetable and not state.paused_by else None
     while first is not None and first <= now:
@@ -205,7 +208,11 @@ def _must_wait(schedule: Schedule, state: ScheduleState, planned: datetime) -> b
 
 
 def _skips(schedule: Schedule) -> bool:
-    """Whether overlapping runs are skipped. Not for tasks: a slow enqueue means an outage, and must lose no runs."""
+    """Whether an occurrence is skipped while the schedule's previous run is in progress.
+
+    Not for a task, whose run only enqueues it. If that takes long, the queue is down, and later occurrences must not be
+    lost.
+    """
     return schedule.overlap == "skip" and not schedule.is_task
 
 
@@ -323,7 +330,10 @@ def give_back(state: ScheduleState, run: Run) -> ScheduleState | None:
 
 
 def is_late(schedule: Schedule, state: ScheduleState, now: datetime) -> bool:
-    """Whether an occurrence is overdue by more than `grace`, or a server clock that was ahead delays the next ones."""
+    """Whether an occurrence is overdue by more than `grace`, or future ones will be delayed.
+
+    They are delayed if the server's clock was ahead when the last one started.
+    """
     at = wake_at(schedule, state)
     return at is not None and (now - at > timedelta(seconds=schedule.grace) or state.after - now > CLOCK_ERROR)
 

@@ -26,7 +26,10 @@ def is_copied_page(name: str) -> bool:
 
 
 def merge(series: str, row: Row, *, overwrite: bool) -> Flow[None]:
-    """Merges one entry of a series into the target. With `overwrite`, a page's first copy replaces the target's."""
+    """Merges `row`, an entry of a series from the source backend, into the target backend.
+
+    With `overwrite`, a page that was not copied before replaces the target's page.
+    """
     if (page := page_named(row.name)) is not None:
         yield from _merge_page(page, row, overwrite)
         return

@@ -89,7 +89,7 @@ def _path_size(key: str) -> int:
 
 
 def _targets_of(key: str) -> list[_Target]:
-    """Returns the values or parts that `key` counts against. Empty for a plain name, which has only one spelling."""
+    """Returns the values or parts that a watched key is a spelling of. Empty for a plain name, which has only one."""
     name = wire.split_key(key)[0]
     whole = whole_of(name)
     if (series := series_of(whole)) is not None:

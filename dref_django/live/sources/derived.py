@@ -20,7 +20,10 @@ class Loaded:
 
 
 class DerivedValue:
-    """Presents a computed value as the changes of a ref. Each instance has its own epoch and versions."""
+    """Presents a value that this process computes, such as a chart's points, as the changes of a ref.
+
+    It counts its own versions. So it has an epoch of its own: those of another process are not comparable.
+    """
 
     def __init__(self, name: str, backend: Backend) -> None:
         self._name = name

@@ -55,9 +55,10 @@ def dead_letter_log_name(log: Log[Any], consumer: str) -> str:
 
 
 def put(stored: Stored, before: Checkpoint, event: Event[Any], failure: Failure) -> bool:
-    """Dead-letters `event`, which follows the checkpoint `before`. Returns False if the consumer has moved since.
+    """Moves `event`, which follows the checkpoint `before`, to the dead-letter log.
 
-    Raises `Full`, and `ValueTooLarge` for an event that leaves no room for its error within MAX_VALUE_SIZE.
+    Returns False if the consumer has moved meanwhile. Raises `Full`, and `ValueTooLarge` for an event that leaves no
+    room for its error within MAX_VALUE_SIZE.
     """
     second = _second(stored.log, before)
     if before.aside and drive(second.backend, reading.info(second)).last.number + 1 >= min(before.aside).number + KEEP:

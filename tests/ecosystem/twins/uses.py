@@ -97,6 +97,10 @@ def input_of(row):
     return {"value": text, "initial-value": text}
 
 
+def last_choice(row):
+    return str(row._meta.get_field("value").choices[-1][0])
+
+
 def submit(row, data):
     form = form_class(row)(data, instance=row)
     return stored(form.save()) if form.is_valid() else rejected(form.errors)
@@ -120,8 +124,7 @@ FORMS = {
     "form: sent unchanged": lambda row, value: submit(twin(row), input_of(row)),
     "form: has_changed()": lambda row, value: form_class(row)(input_of(row), instance=row).has_changed(),
     "form: new row": lambda row, value: submit(type(row)(), input_of(row)),
-    "form: a number is entered": lambda row, value: cleaned(row, input_of(row) | {"value": "1"}),
-    "form: a letter is entered": lambda row, value: cleaned(row, input_of(row) | {"value": "b"}),
+    "form: another choice": lambda row, value: submit(twin(row), input_of(row) | {"value": last_choice(row)}),
     "form: emptied": lambda row, value: cleaned(row, input_of(row) | {"value": ""}),
     "form: in a test": lambda row, value: submit(twin(row), {"value": input_of(row).get("value", "")}),
     "form: left out": lambda row, value: submit(twin(row), {}),

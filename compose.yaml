@@ -2,10 +2,16 @@
 #
 #     docker compose up --build --scale dref-example=3
 #
-# `docker compose ps` shows at which ports of this machine they are, from 8000 on. See docs/operations/raft.md.
+# `docker compose ps` shows at which ports of this machine they are, from 8000 on. To join the chat of their page:
+#
+#     docker compose exec dref-example python -m django chat
+#
+# `docker compose down --volumes` removes everything. See docs/operations/raft.md.
 
 x-example: &example
   build: .
+  read_only: true
+  tmpfs: /tmp  # for files of your own, such as a backup
 
 services:
   # The database has users, sessions and articles; the refs are not in it.

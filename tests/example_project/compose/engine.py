@@ -90,6 +90,25 @@ class Compose:
     def run(self, *command: str) -> str:
         return run(*self._program, *command, env=self._env)
 
+    def shell(self, lines: str, **variables: str) -> str:
+        """Runs lines of the manual."""
+        return run("sh", "-ec", lines, env={**self._env, **variables})
+
+    def chat_in(self, index: int) -> tuple[list[str], dict[str, str]]:
+        """Returns the command line and the environment of the chat in a replica."""
+        return [
+            *self._program,
+            "exec",
+            "-T",
+            "--index",
+            str(index),
+            SERVICE,
+            "python",
+            "-m",
+            "django",
+            "chat",
+        ], self._env
+
     def scale(self, replicas: int) -> None:
         """Until so many are healthy."""
         self.run("up", "--detach", "--scale", f"{SERVICE}={replicas}")

@@ -1,13 +1,17 @@
-"""The recipe on a real container engine. The tests follow each other on one cluster, whichever comes first."""
+"""The recipe on a real container engine. Most tests follow each other on one cluster, in any order."""
 
 from __future__ import annotations
 
+import re
+import subprocess
 from collections.abc import Iterator
 from uuid import uuid4
 
 import pytest
 
 from tests.example_project.compose.engine import PATIENCE, Compose, Replica, run
+from tests.example_project.containers.recipe import ROOT
+from tests.example_project.terminal import ChatTerminal
 from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.timeout(600)  # the first of them builds the image
@@ -60,6 +64,40 @@ def test_what_is_said_on_one_page_is_on_all(replicas: list[Replica], name: str) 
     visitors = [replica.visitor() for replica in replicas]
     visitors[0].post("say/", text=name)
     assert all(name in visitor.load("cluster/") for visitor in visitors)
+
+
+def test_terminals_in_two_replicas_chat_with_the_page_of_the_third(project, replicas, name):
+    with (
+        ChatTerminal("Ann", *project.chat_in(1)) as ann,
+        ChatTerminal("Bob", *project.chat_in(2)) as bob,
+    ):
+        ann.type(f"{name} from a terminal")
+        bob.wait_for(f"Ann: {name} from a terminal")
+        visitor = replicas[0].visitor()
+        assert f"{name} from a terminal" in visitor.load("cluster/")
+        visitor.post("say/", text=f"{name} from the page")
+        ann.wait_for(f"{name} from the page")
+
+
+def test_root_is_read_only(replicas):
+    done = subprocess.run(
+        ["docker", "exec", "-u0", replicas[0].container, "touch", "/x"], capture_output=True, check=False
+    )
+    assert b"Read-only file system" in done.stderr
+
+
+def test_recovery_of_the_manual_keeps_the_values(name):
+    (lines,) = re.findall(
+        r"```console\n(\$ docker compose stop\n.*?)```", (ROOT / "docs/operations/raft.md").read_text(), re.DOTALL
+    )
+    with Compose() as project:
+        project.replicas()[0].dref("add", name, "7", "--new")
+        project.run("up", "--detach", "--scale", "dref-example=1")
+        (survivor,) = project.replicas()
+        project.run("up", "--detach", "--scale", "dref-example=3")
+        project.shell(re.sub(r"(?m)^\$ ", "", lines), SURVIVOR=survivor.container)
+        project.wait_for(3)
+        assert [replica.dref("get", name) for replica in project.replicas()] == ["7"] * 3
 
 
 def test_killed_leader_is_followed_and_comes_back_as_itself(replicas: list[Replica], name: str) -> None:

@@ -28,10 +28,10 @@ class NothingDone(Exception):
 def recorded(
     request: HttpRequest, what: str, message: str, *, object_id: str = "", entry: type[Ref] = Ref, title: str = ""
 ) -> Iterator[None]:
-    """Writes the entry, runs the block, and removes the entry again if the block raises.
+    """Records a `with` block's action in the admin's log. The entry is written first, and rolled back after an error.
 
-    This order ensures that no change goes unrecorded. `object_id`: the name of the ref that the entry links to.
-    `entry` and `title` are for "Recent actions": among which pages the link leads, and its text if not `what`.
+    This order ensures that no change goes unrecorded. For "Recent actions", `object_id` names the ref to link to,
+    `entry` is the admin model whose page the link opens, and `title` is the link's text (default: `what`).
     """
     database = router.db_for_write(LogEntry)
     with transaction.atomic(using=database):

@@ -1,4 +1,4 @@
-"""The admin's page of one consumer of a log, with the buttons that help it on."""
+"""The admin's page for one consumer of a log, with actions such as skipping or retrying an event."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def one(layout: Layout, request: HttpRequest) -> HttpResponse:
 
 
 def _held_up(state: ConsumerState) -> dict[str, Any] | None:
-    """The event that fails or is stuck, if the log still has it."""
+    """Returns the template data of the event at which the consumer fails or is stuck, if the log still has it."""
     if state.failure is None and not (state.is_stuck and state.running and state.running.aside is None):
         return None
     return next((shown(each) for each in state.log.read(after=state.position, limit=1) if not each.gap), None)

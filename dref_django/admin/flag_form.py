@@ -25,14 +25,14 @@ CONDITIONS: Final = ("where", "exclude_where")
 
 
 def _text(label: Any, help_text: Any, *, lines: bool = True) -> forms.CharField:
-    """A list needs a text area: in a one-line input, browsers join the cells of a pasted column with spaces."""
+    """Returns an optional text field. Lists need a text area: a one-line input joins pasted cells with spaces."""
     attrs: dict[str, Any] = {"class": "vTextField"}
     widget = forms.Textarea(attrs | {"rows": 2}) if lines else forms.TextInput(attrs)
     return forms.CharField(label=label, help_text=help_text, widget=widget, required=False)
 
 
 class RulesForm(forms.Form):
-    """Renders the inputs. `edited_rules` reads them."""
+    """The inputs for the rules of a rollout. It is only rendered; `edited_rules` parses the posted data."""
 
     percent = forms.CharField(
         label=_("Percent of visitors"),
@@ -80,7 +80,7 @@ def form_for(rollout: Rollout | None, posted: Mapping[str, Any] | None = None) -
 
 
 def _texts(rollout: Rollout) -> dict[str, str]:
-    """What the inputs show, and a browser sends back if they are left alone."""
+    """Returns the initial text of each input, exactly as a browser sends it back if it is not edited."""
     rollout = with_names(rollout)
     lines = {
         "percent": repr(rollout.share).removesuffix(".0"),
@@ -100,9 +100,9 @@ def _line(condition: Condition) -> str:
 
 
 def edited_rules(sent: Mapping[str, Any], rollout: Rollout | None) -> Rules:
-    """Only the rules that were edited: the text of the others may not say all, as for a group with a comma.
+    """Parses the posted form, and returns only the edited rules. Reparsing others could split a name with a comma.
 
-    A field that was not sent is not edited. The form of an earlier release lacks some.
+    A field that was not sent counts as unedited, because the form of an earlier release lacks some fields.
     """
     before = rollout or Rollout()
     shown = _texts(before)
@@ -133,7 +133,7 @@ def _percent(text: str) -> float:
 
 
 def _conditions(text: str, before: tuple[Condition, ...]) -> dict[str, list[str]]:
-    """One condition per line. A line that was not edited keeps its exact values."""
+    """Parses one condition per line into values by attribute. A line that was not edited keeps its exact values."""
     known = {_line(each): {each.attribute: each.values} for each in before}
     conditions: dict[str, list[str]] = {}
     for line in _join_columns(text):
@@ -160,7 +160,10 @@ def _join_columns(text: str) -> list[str]:
 
 
 def _is_value(line: str, first_line: str) -> bool:
-    """A line such as "country de" may be a mistyped condition, so it is a value only below a line that ends in "="."""
+    """Whether `line` is another value of the condition that begins with `first_line`, and not a new condition.
+
+    A line such as "country de" may be a mistyped condition, so it is a value only below a line that ends in "=".
+    """
     if first_line.rstrip().endswith("="):
         return "=" not in line
     return "=" in first_line and re.search(r"[\s=:<>]", line.strip()) is None

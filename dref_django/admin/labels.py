@@ -1,4 +1,4 @@
-"""Finds the settings of a project, and the words by which people know settings and flags."""
+"""Finds the refs that a class declares as settings, and the display labels of settings and flags."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from dref_django.refs.internal import label_of
 
 
 def refs_of(owner: type[Any], using: str) -> list[tuple[BaseRef[Any], str]]:
-    """The class's refs in the order of declaration, inherited ones first, each with its label."""
+    """Returns (ref, label) for each of the class's refs on a backend, in declaration order, inherited ones first."""
     found: dict[str, tuple[BaseRef[Any], str]] = {}
     for attribute in dict.fromkeys(name for base in reversed(owner.__mro__) for name in vars(base)):
         ref = inspect.getattr_static(owner, attribute, None)
@@ -25,7 +25,7 @@ def refs_of(owner: type[Any], using: str) -> list[tuple[BaseRef[Any], str]]:
 
 
 def setting_labels(using: str) -> dict[str, str]:
-    """The label of every ref that is on a settings form, by its stored name."""
+    """Returns the label of every ref that is on a settings form, by its stored name."""
     return {ref.name: label for owner in declared_classes().values() for ref, label in refs_of(owner, using)}
 
 
@@ -34,5 +34,5 @@ def title_of(owner: type[Any]) -> str:
 
 
 def in_words(name: str) -> str:
-    """For a ref without a label: "shop.new-checkout" is "Shop new checkout"."""
+    """Makes a label from a ref's name: "shop.new-checkout" becomes "Shop new checkout"."""
     return pretty_name(re.sub(r"[\W_]+", " ", name).strip()) or name

@@ -37,7 +37,10 @@ def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
 
 
 def _one(layout: Layout, request: HttpRequest, alike: list[Limit]) -> HttpResponse:
-    """`alike`: the limits of one name, which share their counts. Keys are posted, to keep them out of access logs."""
+    """Shows the page of one limit, and a key's usage. `alike` are the limits with that name, which share their counts.
+
+    Keys are sent by POST, to keep them out of access logs.
+    """
     if not alike:
         raise Http404("this process declares no such limit")
     limit = alike[0]

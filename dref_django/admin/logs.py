@@ -24,11 +24,11 @@ from .layout import Layout
 
 LOGS: Final = 25
 EVENTS: Final = 50
-"""Per page."""
+"""The number of events on one admin page."""
 LARGEST: Final = 64_000
-"""Bytes of an event that is still decoded."""
+"""The size in bytes above which an event is not decoded for display."""
 SHOWN: Final = 2000
-"""Characters of its text."""
+"""The maximum number of characters that are shown of one event."""
 
 
 def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
@@ -58,7 +58,7 @@ def _consumers(layout: Layout, log: Log[Any]) -> list[dict[str, Any]]:
 
 
 def one(layout: Layout, request: HttpRequest) -> HttpResponse:
-    """Shows the events before the number `before`, the newest first. It reads only their pages."""
+    """Shows a log's events before the number `before`, newest first, and reads only those. A POST clears the log."""
     rights.demand(rights.may_see_refs(request))
     log = log_in(layout, request)
     if request.method == "POST":
@@ -101,7 +101,7 @@ def _clear(layout: Layout, request: HttpRequest, log: Log[Any]) -> HttpResponse:
 
 
 def log_in(layout: Layout, request: HttpRequest) -> Log[Any]:
-    """The log that the address names. Its consumers may have outlived it."""
+    """Returns the log that the URL names, or raises Http404. A deleted log is found while its consumers are stored."""
     try:
         log = catalog.log_for(request.GET.get("name", ""), layout.using)
     except InvalidName as error:
@@ -112,7 +112,7 @@ def log_in(layout: Layout, request: HttpRequest) -> Log[Any]:
 
 
 def asking(layout: Layout, request: HttpRequest, question: str, consequence: str, back: str) -> HttpResponse:
-    """A page that sends the same form again, with `sure`."""
+    """Renders a confirmation page, which posts the same form again with the field `sure` added."""
     fields = [(name, request.POST[name]) for name in ("action", "position") if name in request.POST]
     context = {"title": _("Are you sure?"), "question": question, "consequence": consequence}
     return layout.render("log_question.html", {**context, "fields": fields, "back": back})

@@ -21,7 +21,7 @@ from .layout import Layout
 PAGE: Final = 25
 """Rooms per page; the members of each room are read."""
 NAMED: Final = 20
-"""Members of a room that are named; the others are only counted."""
+"""How many members of a room are listed by name; the others are only counted."""
 _LAST: Final = "\U0010ffff"
 
 

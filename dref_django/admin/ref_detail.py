@@ -62,7 +62,7 @@ def one(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
 
 
 def _permitted_name(layout: Layout, request: HttpRequest, object_id: str) -> str:
-    """The pages of settings reach only the refs of settings forms, and of those no flags."""
+    """Returns the ref's name from the URL after checking permissions. Settings pages allow only non-flag settings."""
     rights.demand(rights.may_see(request, layout.entry))
     name = unquote(object_id)
     if not layout.is_inspector:
@@ -78,7 +78,7 @@ def _find(layout: Layout, name: str) -> catalog.StoredRef | None:
 
 
 def _sheet(layout: Layout, name: str) -> Sheet | None:
-    """None where the type gives the inspector no better form than JSON."""
+    """Returns the ref's typed form. None if it is undeclared or internal, or if the inspector would only get JSON."""
     declared = known_ref(name, layout.using)
     sheet = None if declared is None or is_reserved(name) else Sheet([(declared, _title(layout, name))], layout)
     if sheet is not None and sheet.broken:
@@ -191,7 +191,7 @@ def _unchanged(layout: Layout, request: HttpRequest, name: str) -> HttpResponse:
 
 
 def remove(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
-    """Asks, then deletes the stored value. For a ref with a declared default that is a change: a reset."""
+    """Asks for confirmation, then deletes the stored value. With a declared default, this is a change (a reset)."""
     name = _permitted_name(layout, request, object_id)
     ref = _find(layout, name)
     resets = _has_default(layout, name)

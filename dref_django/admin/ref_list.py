@@ -29,7 +29,7 @@ PAGE: Final = 50
 SHOWN: Final = 2048
 """The list shows values of up to this many bytes."""
 FOUND: Final = 50
-"""Declared refs that a search lists besides those with the prefix."""
+"""The maximum number of declared refs that a search lists because their name contains, not begins with, the text."""
 
 
 def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
@@ -128,7 +128,7 @@ def _shown(layout: Layout, ref: catalog.StoredRef) -> tuple[str, dict[str, str]]
 
 
 def _crumbs(layout: Layout, prefix: str) -> list[tuple[str, str]]:
-    """The shorter prefixes, longest last, each with its address."""
+    """Returns the breadcrumbs for a name prefix: (label, URL) for each of its parts, beginning with "all"."""
     crumbs, start = [(_("all"), layout.url("changelist"))], 0
     for place, character in enumerate(prefix, 1):
         if character in catalog.SEPARATORS or place == len(prefix):

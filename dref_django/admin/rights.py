@@ -20,7 +20,7 @@ _CHANGING: Final[dict[type[Ref], tuple[str, ...]]] = {
     RefFlag: (CHANGE, "dref_django.change_flag"),
     RefLock: (BREAK,),
 }
-"""By entry of the admin's index. Settings and flags are refs, so the permissions of refs include them."""
+"""The permissions that allow changes, by admin model. Those for refs also cover settings and flags."""
 _VIEWING: Final[dict[type[Ref], tuple[str, ...]]] = {
     Ref: (VIEW,),
     RefSettings: (VIEW, "dref_django.view_setting"),
@@ -40,7 +40,7 @@ def may_change(request: HttpRequest, entry: type[Ref]) -> bool:
 
 
 def may_see(request: HttpRequest, entry: type[Ref]) -> bool:
-    """The change permission includes viewing, as everywhere in Django's admin."""
+    """Whether the user may view the pages of `entry`. As elsewhere in Django's admin, a change permission is enough."""
     return may(request, *_VIEWING[entry], *_CHANGING[entry])
 
 

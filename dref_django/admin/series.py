@@ -97,7 +97,7 @@ def _read(listed: catalog.Listed, window: int) -> Reading:
 
 
 def _shown(value: Any, of: Statistic) -> str:
-    """Integers and decimals in full, floats and means with three digits or two places."""
+    """Formats a statistic: integers and decimals in full, floats and means with two places (three digits below 1)."""
     if value is None:
         return ""
     if isinstance(value, float) or of == "mean":

@@ -1,4 +1,4 @@
-"""The admin's pages of settings: the refs of one class are one form."""
+"""The admin's pages of settings. Each class that declares refs gets one form."""
 
 from __future__ import annotations
 
@@ -60,7 +60,10 @@ def form(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
 
 
 def _row(layout: Layout, request: HttpRequest, editor: Editor, last_change: LastChange | None) -> dict[str, Any]:
-    """A flag keeps the permissions of flags. One that is on for some has no checkbox, which would say "off"."""
+    """Returns the template data for one setting of the form. A flag needs the permissions of flags.
+
+    A flag that is on for some visitors shows its state as text, because a checkbox would say "off".
+    """
     name = editor.stored.name
     entry = RefFlag if isinstance(editor.ref, Flag) else RefSettings
     state = ""

@@ -1,4 +1,4 @@
-"""Numbers as a small line: the history of a ref, or the points of a series."""
+"""Draws numbers as a small SVG line: the history of a ref, or the points of a series."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ MARGIN: Final = 4
 
 
 class Sparkline(NamedTuple):
-    """`line` and `end` are SVG path data; `text` is the alternative text for screen readers."""
+    """A small line chart. `line` and `end` (its last dot) are SVG path data; `text` is for screen readers."""
 
     line: str
     end: str
@@ -73,7 +73,7 @@ def _number(value: Any) -> float | None:
 
 
 def _point(place: int, count: int, height: float | None, least: float, most: float) -> str:
-    """ "x y", or "" where there is no number."""
+    """Returns the SVG coordinates "x y" of the value at index `place` of `count`, or "" if it is not a number."""
     if height is None:
         return ""
     # Halved first: the distance between two finite numbers may be infinite.

@@ -32,11 +32,11 @@ TITLES: Final = {
     "health": _("Health"),
 }
 ALWAYS: Final = frozenset({"changelist", "locks", "health"})
-"""Locks are not declared, and most are held too briefly to tell whether a project has any."""
+"""The tabs that are always shown. Locks are not declared, and are held too briefly to tell if a project uses any."""
 
 
 def in_use(using: str) -> frozenset[str]:
-    """The pages of what this process declares or the backend holds."""
+    """Returns the tabs to show: `ALWAYS`, and those of features that are declared or have stored data."""
     try:
         found = {
             "elections": any(inspection.locks(kind="election", using=using)),

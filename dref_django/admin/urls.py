@@ -20,13 +20,13 @@ View = Callable[..., HttpResponse]
 
 
 class EntryAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
-    """An entry of the admin's index. Its pages are among those of `RefAdmin`."""
+    """An entry in the admin's index, such as "Flags". It has no URLs of its own: `RefAdmin` serves its pages."""
 
     def get_urls(self) -> list[URLPattern]:
         return []
 
     def has_module_permission(self, request: HttpRequest) -> bool:
-        """A project that unregisters `Ref` has none of the pages."""
+        """Whether the entry appears in the index. It never does if `Ref`, which serves the pages, is unregistered."""
         return self.admin_site.is_registered(Ref) and super().has_module_permission(request)
 
     def has_add_permission(self, request: HttpRequest, obj: Any = None) -> bool:
@@ -43,7 +43,7 @@ class EntryAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
 
 
 class RefAdmin(EntryAdmin):
-    """Pages over what the backends hold. The model has no table; none of its own pages are used."""
+    """Serves all admin pages of dref_django. `Ref` has no table, so none of `ModelAdmin`'s own views are used."""
 
     def get_urls(self) -> list[URLPattern]:
         def page(route: str, view: str, name: str, entry: type[Ref] = Ref) -> URLPattern:
@@ -51,7 +51,7 @@ class RefAdmin(EntryAdmin):
             return path(route, wrapped, name=f"dref_django_{entry._meta.model_name}_{name}")
 
         def also_named(pattern: URLPattern, name: str) -> list[URLPattern]:
-            """Projects may reverse the name that the page has among those of refs."""
+            """Returns the pattern and a copy named `dref_django_ref_<name>`, because projects may reverse that name."""
             return [pattern, path(str(pattern.pattern), pattern.callback, name=f"dref_django_ref_{name}")]
 
         locks = page("locks/", "locks.listing", "locks")
@@ -87,9 +87,11 @@ class RefAdmin(EntryAdmin):
         return rights.may_see_locks(request)
 
     def _with_layout(self, dotted: str, entry: type[Ref]) -> View:
-        """Imports the page with the URLconf. Not earlier: every process of a project with the admin loads this module.
+        """Imports the view named `dotted`, and wraps it so that it gets a `Layout` and shows an error page for a
+        DRefError.
 
-        Not at its first request either: threads that import one package at the same time may get it half loaded.
+        The import happens with the URLconf. Not earlier, because every process of a project with the admin loads this
+        module. Not at the first request, because threads that import one package at once may get it half loaded.
         """
         from dref_django.inputs.languages import messages_in
 

@@ -1,4 +1,4 @@
-"""The users of a rollout by their user names. Its rules store primary keys, which never change."""
+"""Converts between the usernames that the admin shows and the primary keys, which never change, that rollouts store."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from dref_django.rollouts.audience import may_be_user_key
 from dref_django.rollouts.rollout import Rollout
 
 KEY_MARK: Final = "#"
-"""Before a key that could be taken for a user name."""
+"""The prefix that marks a primary key which could be mistaken for a username."""
 
 
 def names_of(keys: Iterable[str]) -> dict[str, str]:
-    """What stands for each key in a form: the user's name, or the key if the name could not be typed in a list."""
+    """Returns the text to show for each primary key: the username, or the key if no name can be typed in a list."""
     found = {key: key if may_be_user_key(key) else KEY_MARK + key for key in keys}
     users = get_user_model()._default_manager.in_bulk([key for key in found if _fits_the_column(key)])
     names = {str(key): str(user.get_username()) for key, user in users.items()}
@@ -30,7 +30,7 @@ def names_of(keys: Iterable[str]) -> dict[str, str]:
 
 
 def _fits_the_column(key: str) -> bool:
-    """SQLite raises an error when it is asked for a number beyond 64 bits."""
+    """Whether `key` is a valid primary key of a user. SQLite raises an error if queried for a number beyond 64 bits."""
     column = get_user_model()._meta.pk
     try:
         column.run_validators(column.to_python(key))
@@ -40,20 +40,20 @@ def _fits_the_column(key: str) -> bool:
 
 
 def with_names(rollout: Rollout) -> Rollout:
-    """A copy to show, never to store."""
+    """Returns a copy of the rollout with usernames in place of primary keys. It is for display; never store it."""
     names = names_of(rollout.users | rollout.exclude_users)
     users = frozenset(names[key] for key in rollout.users)
     return replace(rollout, users=users, exclude_users=frozenset(names[key] for key in rollout.exclude_users))
 
 
 def keys_of(text: str, before: Iterable[str]) -> list[str]:
-    """Reads a list of names and keys. What the form has shown for the keys `before` keeps its meaning."""
+    """Parses a list of usernames and keys into primary keys. Text shown for a key in `before` still means that key."""
     shown = {name: key for key, name in names_of(before).items()}
     return [shown.get(entry) or _key_of(entry) for entry in _entries(text)]
 
 
 def _entries(text: str) -> list[str]:
-    """Japanese and Chinese keyboards have commas of their own."""
+    """Splits a typed list into its entries, also at the commas of Japanese and Chinese keyboards."""
     entries: list[str] = as_list(text.replace("\N{IDEOGRAPHIC COMMA}", ",").replace("\N{FULLWIDTH COMMA}", ","))
     return entries
 

@@ -31,7 +31,7 @@ GAUGES: Final[dict[str, tuple[str, Callable[[ConsumerState], float]]]] = {
 
 
 def is_event(command: Command) -> bool:
-    """Whether the command adds an event. The first of a page comes with the `Write` that begins the page."""
+    """Whether the command adds an event to a log: an `Append`, or a `Write` that starts a log page with an event."""
     if not isinstance(command, Write) or not command.name.startswith(PREFIX):
         return isinstance(command, Append)
     log = log_of(command.name)
@@ -44,7 +44,7 @@ def is_event(command: Command) -> bool:
 
 
 def consumer_metrics() -> Iterator[Metric]:
-    """These cover all hosts, so it is enough to scrape one process. An unreachable backend is skipped."""
+    """Yields the metrics of consumers, skipping unreachable backends. They cover all hosts, so one scrape is enough."""
     gauges = {name: GaugeMetricFamily(f"dref_consumer_{name}", GAUGES[name][0], labels=LABELS) for name in GAUGES}
     failures = CounterMetricFamily("dref_consumer_failures", "Failed attempts, on all hosts.", labels=LABELS)
     for alias in sorted({each.log.using for each in consumers()}):

@@ -29,7 +29,7 @@ def all_fields() -> list[DRefField[Any]]:
 
 
 def fields_of(using: str) -> list[DRefField[Any]]:
-    """The ref fields whose values are in the backend `using`."""
+    """Returns the ref fields whose values are in the backend `using`."""
     return [field for field in all_fields() if field.ref_using == using]
 
 

@@ -1,4 +1,4 @@
-"""Makes an OpenTelemetry span for every exchange with a backend (extra `otel`). Off, and without cost, unless
+"""Makes an OpenTelemetry span for every exchange with a backend (extra `otel`). Off, at no cost, unless you set:
 
     DREF_TRACING = True
 

@@ -13,11 +13,11 @@ from .ref_fields import fields_of
 
 SCAN_SIZE: Final = 500
 MAX_SCANS: Final = 20
-"""Bounds the work for one page, because most stored names may belong to model rows."""
+"""The maximum number of scans for one page of results. It is needed because most names may belong to model rows."""
 
 
 def page(prefix: str, after: str, limit: int, *, using: str) -> tuple[list[catalog.StoredRef], str]:
-    """Like `catalog.page`, without declared refs and the values of rows. An empty page need not be the last one."""
+    """Returns up to `limit` undeclared refs, without ref field values, and a cursor. More may follow an empty list."""
     fields = fields_of(using)
 
     def is_declared(name: str) -> bool:

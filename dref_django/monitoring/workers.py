@@ -1,8 +1,8 @@
 """Combines the metrics of a server's workers, in prometheus-client's multiprocess mode.
 
-That mode shares only what is counted as it happens. What a process computes at a scrape, each worker writes to a file
-of its own in the same directory. Not the library's `Gauge`: it counts a dead worker until a hook of the server
-removes it, and only gunicorn has such a hook.
+That mode shares only metrics that are counted as things happen. So each worker writes the metrics that it computes at a
+scrape to a file of its own in the same directory. The library's `Gauge` would not do: it counts a dead worker until a
+hook of the server removes it, and only gunicorn has such a hook.
 """
 
 from __future__ import annotations
@@ -40,11 +40,11 @@ GAUGES: Final[dict[str, Callable[[list[float]], float]]] = {
     "dref_live_rooms": sum,
     "dref_live_slow": sum,
 }
-"""How the workers' values of a gauge are combined. The others are delays, or describe the host: the highest counts."""
+"""How the workers' values of a gauge are combined. Other gauges are delays or describe the host, and use `max`."""
 
 
 class MultiprocessMetrics:
-    """Publishes what `of_process` computes, and collects the metrics of all workers that share `directory`."""
+    """Writes this worker's computed metrics to a file in `directory`, and collects those of all workers there."""
 
     def __init__(self, directory: str, registry: Collector, of_process: Callable[[], Iterable[Metric]]) -> None:
         self._directory = Path(directory)
@@ -60,7 +60,7 @@ class MultiprocessMetrics:
         self._stopping = Waker()
 
     def start(self) -> None:
-        """Starts this process's thread, unless it runs."""
+        """Starts the thread that writes this process's metrics file, unless it is already running."""
         if self._started.acquire(blocking=False):
             supervisor = Supervisor("publishing metrics")
             if start_thread(supervisor.run, "dref-metrics", self._keep_publishing, self._stopping) is None:
@@ -78,7 +78,7 @@ class MultiprocessMetrics:
             write_to_textfile(str(self._file), self._own)
 
     def collect(self) -> Iterator[Metric]:
-        """What the workers do not share, such as the state of schedules, comes from this process's registry."""
+        """Yields the combined metrics of all workers, then the rest (such as schedules) from the local registry."""
         lifecycle.current_pid()
         self._publish()
         counted = MultiProcessCollector(None, str(self._directory)).collect()  # type: ignore[no-untyped-call]

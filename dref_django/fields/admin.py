@@ -47,8 +47,14 @@ class _RefColumns(_Admin):
     """
 
     def get_list_display(self, request: HttpRequest) -> Any:
-        fields = {field.name: field for field in ref_fields(self.model) if field.name not in self.list_editable}
+        fields = {field.name: field for field in ref_fields(self.model) if not self._keeps_its_name(request, field)}
         return [_column(fields[item]) if item in fields else item for item in super().get_list_display(request)]
+
+    def _keeps_its_name(self, request: HttpRequest, field: DRefField[Any]) -> bool:
+        """Whether the list may need the name to find an input. A user who gets none would see "-" for a choice."""
+        if field.name not in self.list_editable:
+            return False
+        return field.choices is None or not hasattr(request, "user") or self.has_change_permission(request)
 
     def get_list_display_links(self, request: HttpRequest, list_display: Any) -> Any:
         links = super().get_list_display_links(request, list_display)

@@ -49,6 +49,14 @@ class PlainValues:
             return self._schema("msgpack").decode(b64decode(str(plain[STORED])))
         return self._schema("json").decode(json.dumps(plain).encode())
 
+    def accepts(self, plain: Any) -> bool:
+        """Whether the JSON data stands for a value of the field's type."""
+        try:
+            self.of_plain(plain)
+        except MISFIT:
+            return False
+        return True
+
     def of_input(self, text: str, like: Any = None) -> Any:
         """Reads the JSON of `to_plain` after a person has edited it. Refuses the unknown fields of records."""
         if STORED in text and _is_wrapped(plain := json.loads(text)):

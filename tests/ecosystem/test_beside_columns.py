@@ -1,7 +1,7 @@
 """A ref field answers as a column with the same value does, or raises an error, or has a recorded difference.
 
 `twins/differences.txt` records every cell that isn't equal. If you intend a change, replace it with the file that the
-failure names.
+failure names, and update the table in docs/reference/fields.md.
 """
 
 from collections import defaultdict
@@ -12,8 +12,27 @@ import pytest
 from dref_django.testing import isolate
 from tests.ecosystem.twins.models import CASES
 from tests.ecosystem.twins.uses import USES
+from tests.support.examples import ROOT
 
 RECORD = Path(__file__).parent / "twins" / "differences.txt"
+ROWS = {
+    "`is None`": ("is None", "isinstance()", "key of a dict"),
+    "`a.stock == b.stock`": ("== another row's",),
+    '`== ""`': ('== ""',),
+    "`== 3`": ("== its value", "bool()", "json.dumps()"),
+    "`str()`": ("str()", "f-string", "json.dumps(default=str)"),
+    "The initial value of a plain form": ("plain form",),
+    "A model form": ("form",),
+    "The admin without": ("admin",),
+    "The admin with": ("admin with the mixin",),
+    "REST framework: a field that you declare": ("REST framework: own",),
+    "REST framework: an empty choice": ("REST framework: PUT",),
+    "REST framework: a counter": ("REST framework: POST",),
+    "REST framework: a `Decimal`": ("REST framework: GET",),
+    "django-ninja": ("django-ninja",),
+    "django-import-export": ("django-import-export",),
+}
+"""By the beginning of a row in the reference's table: the beginnings of the uses that it describes."""
 
 
 @pytest.fixture
@@ -64,3 +83,13 @@ def test_only_the_recorded_cells_differ(rows, tmp_path):
     changes += [f"+ {line}" for line in lines if line not in recorded]
     if changes:
         pytest.fail(f"Cells have changed. The new table is {found}\n{''.join(changes)}", pytrace=False)
+
+
+def test_reference_has_a_row_for_each_recorded_use_and_no_other():
+    section = (ROOT / "docs/reference/fields.md").read_text().split("### Using the attribute as a value\n")[1]
+    documented = [line[2:] for line in section.split("\n#")[0].splitlines() if line.startswith("| ")][1:]
+    recorded = RECORD.read_text().splitlines()
+    for row, (beginning, uses) in zip(documented, ROWS.items(), strict=True):
+        assert row.startswith(beginning)
+        assert any(line.startswith(uses) for line in recorded), row
+    assert [line for line in recorded if not any(line.startswith(uses) for uses in ROWS.values())] == []

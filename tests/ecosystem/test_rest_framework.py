@@ -38,3 +38,44 @@ def test_empty_choice_is_rendered_during_an_outage(request):
         model.objects.bulk_create([model(), model()])
         server.stop()
         assert rendered(model.objects.all()) == '[{"value": ""}, {"value": ""}]'
+
+
+@pytest.mark.parametrize(
+    ("case", "options", "is_accepted"),
+    [
+        ('optional text "a"', {}, True),
+        ('optional text "a"', {"allow_null": False}, False),
+        ('text "a"', {}, False),
+        ("flag true", {}, False),
+        ("list []", {}, False),
+    ],
+)
+def test_null_is_accepted_if_the_field_is_optional(case, options, is_accepted):
+    _, with_ref, value = CASES[case]
+
+    class Serializer(serializers.ModelSerializer):
+        class Meta:
+            model = with_ref
+            fields = ["value"]
+            extra_kwargs = {"value": options}
+
+    with isolate():
+        assert Serializer(with_ref.objects.create(value=value), {"value": None}).is_valid() is is_accepted
+
+
+@pytest.mark.parametrize(
+    ("case", "option"), [('blank choice ""', "allow_blank"), ("optional choice null", "allow_null")]
+)
+def test_empty_choice_is_accepted_with_the_option_that_the_reference_names(case, option):
+    _, with_ref, value = CASES[case]
+
+    class Serializer(serializers.ModelSerializer):
+        class Meta:
+            model = with_ref
+            fields = ["value"]
+            extra_kwargs = {"value": {option: True}}
+
+    with isolate():
+        serializer = Serializer(with_ref.objects.create(value="a"), {"value": value})
+        assert serializer.is_valid()
+        assert serializer.save().value.get() == value

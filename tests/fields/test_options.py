@@ -166,6 +166,25 @@ class TestChecks:
         assert with_options(list_display=["views", "score"], sortable_by=["score"]) == []
         assert with_options(DRefAdminMixin, list_display=["views", "score"], list_filter=["score"]) == []
 
+    @pytest.mark.parametrize(
+        ("bases", "options", "expected"),
+        [
+            ((), {"list_display": ["state"], "sortable_by": []}, ["dref.E085"]),
+            ((), {"readonly_fields": ["state"]}, ["dref.E085"]),
+            ((), {"readonly_fields": ["views"]}, []),
+            ((), {"list_display": ["pk", "state"], "list_editable": ["state"], "sortable_by": []}, []),
+            ((DRefAdminMixin,), {"list_display": ["state"], "readonly_fields": ["state"]}, []),
+        ],
+    )
+    def test_admin_that_cannot_show_a_choice_is_reported(self, bases, options, expected):
+        thing = self.declare(views=DRefCounterField(), state=DRefField(default="a", choices=[("a", "A")]))
+        own = admin.AdminSite("own")
+        own.register(thing, type("ThingAdmin", (*bases, admin.ModelAdmin), options))
+        try:
+            assert self.ids() == expected
+        finally:
+            own.unregister(thing)
+
 
 def test_rows_of_other_models_are_sorted_by_a_mirrored_column() -> None:
     assert not Author.objects.order_by("article__score").exists()

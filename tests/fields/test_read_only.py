@@ -114,3 +114,18 @@ def test_get_form_may_change_the_read_only_fields(rf, admin_user):
     switching = Switching(Ticket, site)
     assert 'name="state"' not in switching.change_view(request, str(Ticket.objects.create().pk)).render().text
     assert 'name="state"' in switching.add_view(request).render().text
+
+
+@pytest.mark.parametrize(("permission", "shown"), [("view", ">Closed</td>"), ("change", "selected>Closed</option>")])
+def test_editable_choice_in_a_list_shows_its_label(rf, permission, shown):
+    class Listing(Admin):
+        list_display = ("title", "state")
+        list_editable = ("state",)
+
+    request = rf.get("/")
+    request.user = User.objects.create(is_staff=True)
+    request.user.user_permissions.add(
+        Permission.objects.get(content_type__app_label="shop", codename=f"{permission}_ticket")
+    )
+    Ticket.objects.create(state="done")
+    assert shown in Listing(Ticket, site).changelist_view(request).render().text

@@ -1,4 +1,4 @@
-"""Saves the values that only a mirrored column has, before `migrate` drops it from a field that lives on."""
+"""Saves values that only a mirrored column has, before `migrate` drops that column from a ref field that stays."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ SHOWN: Final = 20
 
 
 class _OldColumns(Columns):
-    """Those of a model in the state of migrations."""
+    """The mirrored columns of a historical model, as a migration sees it."""
 
     def __init__(self, destination: Destination, model: Any) -> None:
         self.field, self.model = destination.field, model
@@ -37,7 +37,7 @@ class _OldColumns(Columns):
 
 
 class _OldComparison(Comparison):
-    """Reads the refs under the names that they have before the plan's renames."""
+    """A comparison of columns with refs that reads the refs under their names from before the plan's renames."""
 
     destination: Destination
 
@@ -50,7 +50,7 @@ class _OldComparison(Comparison):
 
 
 def find_ahead(destination: Destination, rows: models.QuerySet[Any]) -> list[Pair]:
-    """Also marks these columns in the store, so that they stay ahead after `dref accept`."""
+    """Returns the rows whose mirrored column is ahead of its ref, and marks them so that `dref accept` keeps that."""
     backend = backends.get_backend(destination.field.ref_using)
     if backend.is_process_local or conf.is_test_run():
         return []

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from .definitions import DRefField
 
 ALL: Final = "*"
-"""In place of a field's name: all ref fields of the model."""
+"""Stands for all ref fields of the model when it is given in place of a field's name."""
 
 
 def check(model: type[models.Model], lookup: str) -> None:
@@ -42,7 +42,7 @@ def has_relations(lookups: Sequence[str]) -> bool:
 
 
 def targets(rows: Sequence[models.Model], lookups: Sequence[str]) -> Iterator[tuple[Sequence[models.Model], list[str]]]:
-    """Yields rows with the names of their fields. Prefetches the relations that the rows do not have yet."""
+    """Yields (rows, ref field names) for each relation path in the lookups, prefetching missing relations."""
     for path, names in _by_path(lookups).items():
         reached = rows
         for step in path.split(LOOKUP_SEP) if path else ():

@@ -18,7 +18,7 @@ STORED: Final = "dref.msgpack"
 """The only key of the JSON object that wraps a value which JSON cannot represent."""
 MISFIT: Final = (DRefError, ValueError, TypeError)
 _BOOLEANS: Final = {"True": True, "t": True, "1": True, "False": False, "f": False, "0": False}
-"""What a `BooleanField` takes."""
+"""The strings that a `BooleanField` accepts, with their values."""
 
 
 class PlainValues:
@@ -39,7 +39,7 @@ class PlainValues:
         return self.wrapped(value) if _is_wrapped(plain) else plain
 
     def wrapped(self, value: Any) -> dict[str, str]:
-        """Always msgpack, never the field's codec: reading it must not unpickle what a person has entered."""
+        """Returns the value as base64 msgpack in a JSON object. Not the field's codec, which might unpickle input."""
         data = self._schema("msgpack").encode(value)
         return {STORED: b64encode(get_codec("msgpack").encode(data) if isinstance(data, int) else data).decode()}
 
@@ -58,13 +58,13 @@ class PlainValues:
         return True
 
     def of_input(self, text: str, like: Any = None) -> Any:
-        """Reads the JSON of `to_plain` after a person has edited it. Refuses the unknown fields of records."""
+        """Parses the JSON of `to_plain` after a person has edited it. Rejects unknown fields of records."""
         if STORED in text and _is_wrapped(plain := json.loads(text)):
             return self.of_plain(plain)
         return read_json(self._name, self._type, text, like)
 
     def quoted(self, plain: Any) -> Any:
-        """Quotes a string that `read` might take for JSON text."""
+        """Returns JSON data unchanged, but quotes a string that `read` might mistake for JSON text."""
         if isinstance(plain, str) and self._type is not str:
             with suppress(ValueError):
                 json.loads(plain)
@@ -72,7 +72,7 @@ class PlainValues:
         return plain
 
     def dumped(self, value: Any) -> Any:
-        """The most readable form from which `read` makes exactly this value."""
+        """Returns the most readable JSON data from which `read` restores exactly this value."""
         plain = self.to_plain(value)
         if type(value) in (int, bool):
             return plain
@@ -84,7 +84,7 @@ class PlainValues:
         return exact
 
     def read(self, given: Any) -> Any:
-        """Takes JSON text, JSON data, or the value itself. Raises one of `MISFIT`."""
+        """Converts JSON text, JSON data, or the value itself to a value of the field's type. Raises one of `MISFIT`."""
         errors = []
         for plain in self._meanings(given):
             try:
@@ -98,7 +98,7 @@ class PlainValues:
         raise errors[0]
 
     def _meanings(self, given: Any) -> Iterator[Any]:
-        """The JSON data that the input may stand for, the most likely first."""
+        """Yields each piece of JSON data that the input may stand for, the most likely first."""
         if isinstance(given, str) and (self._type is not str or given.startswith(f'{{"{STORED}": "')):
             with suppress(ValueError):
                 yield json.loads(given)

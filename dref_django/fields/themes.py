@@ -1,4 +1,4 @@
-"""Gives the input of a ref field the widget that the admin, or its theme, has for a column with such an input."""
+"""Gives a ref field's form input the widget that the admin, or its theme, uses for a similar normal field."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _COLUMNS: Final[dict[type[forms.Widget], type[models.Field[Any, Any]]]] = {
     forms.NumberInput: models.BigIntegerField,
     forms.DateInput: models.DateField,
     forms.TimeInput: models.TimeField,
-    forms.DateTimeInput: models.CharField,  # the admin splits a column's into two inputs
+    forms.DateTimeInput: models.CharField,  # the admin would split a DateTimeField into two inputs
     forms.TextInput: models.CharField,  # also amounts, which are typed in the user's language
     forms.Textarea: models.TextField,
     forms.Select: models.CharField,

@@ -1,1 +1,1 @@
-"""Which database the refs of rows belong to. Begin with `ownership.py`."""
+"""Determines which database the refs of rows belong to. Begin with `ownership.py`."""

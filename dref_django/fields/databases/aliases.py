@@ -20,12 +20,12 @@ _OF_THE_CONNECTION: Final = frozenset({
     "TEST", "TIME_ZONE", "application_name", "connect_timeout", "isolation_level", "pool", "prepare_threshold",
     "server_side_binding", "sslmode", "timeout", "transaction_mode",
 })  # fmt: skip
-"""Settings and OPTIONS that cannot lead to other tables. USER can: it selects a schema on PostgreSQL and Oracle."""
+"""Settings and OPTIONS that never select other tables. USER does: it selects a schema on PostgreSQL and Oracle."""
 _RUNNING_INSTANCE: Final = (
     "SELECT concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), current_database(), "
     "coalesce(to_regclass('django_migrations')::oid::text, current_schema()))"
 )
-"""The table stands for the schema, whichever `search_path` leads to it."""
+"""The query for `running_instance`. The id of `django_migrations` identifies the schema, whatever `search_path` is."""
 
 
 def declared() -> Mapping[str, str]:
@@ -33,10 +33,10 @@ def declared() -> Mapping[str, str]:
 
 
 def naming_alias(model: type[models.Model], alias: str) -> str:
-    """The alias that the refs of this model's rows in `alias` are named after."""
+    """Returns the database alias after which the refs of this model's rows in `alias` are named."""
     first = primary(alias)
     if router.routers and len(others := same_database(first)) > 1:
-        # Where a router writes the model through a second alias, its values have always been stored under that one.
+        # If a router writes the model through a second alias, its values have always been stored under that alias.
         written = router.db_for_write(model)
         if written in others and written not in declared():
             return written
@@ -45,7 +45,7 @@ def naming_alias(model: type[models.Model], alias: str) -> str:
 
 @cache
 def primary(alias: str) -> str:
-    """The alias that stands for all aliases of the same database."""
+    """Returns the one alias that represents all aliases of the same database, such as the primary of a replica."""
     seen = set()
     while alias not in seen:
         seen.add(alias)
@@ -69,12 +69,12 @@ def _follows(alias: str) -> str:
 
 
 def in_order() -> list[str]:
-    """All aliases, `default` first."""
+    """Returns all database aliases, `default` first."""
     return sorted(connections, key=lambda alias: alias != DEFAULT_DB_ALIAS)
 
 
 def lookalikes() -> Iterator[tuple[str, str]]:
-    """Pairs of aliases that count as two databases, though they have one NAME and nobody has said that they differ."""
+    """Yields pairs of aliases that have the same NAME but count as two databases, unless the setting declares it."""
     first: dict[str, str] = {}
     for alias in in_order():
         name = _name(alias)
@@ -83,7 +83,7 @@ def lookalikes() -> Iterator[tuple[str, str]]:
 
 
 def address(alias: str) -> str:
-    """Where the database is, without credentials."""
+    """Returns the database's address without credentials: a file path, or host, port, name and `search_path`."""
     given = connections.settings[primary(alias)]
     if connections[primary(alias)].vendor == "sqlite":
         return _name(primary(alias)) or str(given["NAME"])
@@ -93,7 +93,7 @@ def address(alias: str) -> str:
 
 
 def running_instance(alias: str) -> str | None:
-    """The same text by every address of a PostgreSQL database, until its server restarts. No copy has it.
+    """Returns an id of a PostgreSQL database that is the same at every address until a restart. No copy has it.
 
     None for other databases, and while this one does not answer.
     """
@@ -108,7 +108,7 @@ def running_instance(alias: str) -> str | None:
 
 
 def _name(alias: str) -> str:
-    """Empty for a database in memory, of which each alias has its own."""
+    """Returns the database's NAME (for SQLite, the real path), or "" if it is in memory and so private to its alias."""
     given = connections.settings[alias]
     name = str(given.get("NAME") or "")
     if name == ":memory:" or "mode=memory" in name:

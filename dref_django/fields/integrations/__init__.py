@@ -1,1 +1,1 @@
-"""Ref fields in packages that serialize rows. Each file serves one, and does nothing in a project without it."""
+"""Support for ref fields in packages that serialize rows. Each file is for one package, and is inactive without it."""

@@ -1,6 +1,6 @@
-"""Keeps a version of django-reversion from setting the refs of an existing row back.
+"""Keeps django-reversion from resetting the refs of an existing row when it reverts to a version.
 
-It loads and saves a version exactly as `loaddata` does a fixture, and has no hook that tells the two apart.
+That package loads and saves a version exactly as `loaddata` does a fixture, and has no hook to tell the two apart.
 """
 
 from __future__ import annotations
@@ -38,7 +38,10 @@ def _wrap(version_model: Any) -> None:
 
 
 def drop_old_values(row: models.Model, using: str) -> None:
-    """Call it before a raw save. A deleted row that is recovered keeps its values, since its refs are gone."""
+    """Discards the ref values of a version that is being reverted to, if the row exists. Call it before a raw save.
+
+    A deleted row that is recovered keeps the version's values, since its refs are gone.
+    """
     staged = row_state.pending(row, row_state.Staged)
     if staged and _is_reverting.get() and type(row)._base_manager.using(using).filter(pk=row.pk).exists():
         for name, _ in staged:

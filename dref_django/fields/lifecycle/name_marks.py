@@ -1,6 +1,6 @@
-"""Remembers a mark for each of the latest names, in less than a megabyte.
+"""Remembers a small number (a mark) for each recently used ref name, in less than a megabyte.
 
-Every new row brings names, so each serving process fills this memory. As a dict it would take ten times as much.
+Every new row adds names, so each serving process fills this memory. A dict would take ten times as much.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from dref_django.core.concurrency.mutex import new_mutex
 from dref_django.core.process import lifecycle
 
 KEY: Final = 8
-"""Bytes of a name's hash. A record is these, and one byte for the mark."""
+"""The size of a name's hash in bytes. A record consists of the hash and one byte for the mark."""
 RECORD: Final = KEY + 1
 PER_BUCKET: Final = 300
 """The hash's first byte chooses one of 256 buckets. However unevenly they fill, the latest 50,000 names fit."""
@@ -21,7 +21,7 @@ _mutex = new_mutex(reentrant=True)
 
 
 class NameMarks:
-    """For any thread. A mark is a number up to 255. The names that were first marked longest ago are dropped."""
+    """A thread-safe, bounded map from names to numbers up to 255. The names that were added first are dropped first."""
 
     def __init__(self) -> None:
         self._buckets: defaultdict[int, bytearray] = defaultdict(bytearray)

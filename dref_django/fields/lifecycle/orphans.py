@@ -38,7 +38,7 @@ class Orphan(NamedTuple):
 
 
 def fields_with_tables(labels: list[str] | None = None) -> list[DRefField[Any]]:
-    """Every ref field that names refs; `labels` as `["shop", "blog.Article"]`. Raises LookupError for unknown ones."""
+    """Returns the ref fields of managed models, or only of `labels` ("shop", "blog.Article"). May raise LookupError."""
     chosen: list[type[models.Model]] = []
     for label in labels or []:
         chosen += [apps.get_model(label)] if "." in label else apps.get_app_config(label).get_models()
@@ -63,7 +63,10 @@ def databases_of(field: DRefField[Any], chosen: list[str] | None = None) -> list
 
 
 def _writable_table(model: type[models.Model], alias: str) -> object:
-    """What identifies the model's table; None without one. PostgreSQL reveals second aliases that the settings hide."""
+    """Returns a value that identifies the model's table, or None if it is missing or on a PostgreSQL standby.
+
+    On PostgreSQL, two aliases of one database get the same value, even if the settings do not show that.
+    """
     connection = connections[alias]
     if model._meta.db_table not in connection.introspection.table_names():
         return None
@@ -93,7 +96,7 @@ def orphans(field: DRefField[Any], databases: list[str], older_than: float) -> I
 
 
 def existing(rows: models.QuerySet[Any], keys: Iterable[Any]) -> set[Any]:
-    """Those of the primary keys that one of `rows` has, each written as it was given."""
+    """Returns those of the primary `keys` that exist in `rows`, each in the form in which it was given."""
     given = {pk_text(rows.model, pk): pk for pk in keys}
     listed = list(given.values())
     found = (

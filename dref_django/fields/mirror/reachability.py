@@ -18,7 +18,7 @@ TIMEOUT: Final = 2.0
 
 
 class DatabaseProbe:
-    """Calls `find_tables` on a thread of its own, because Django has no timeout for connecting."""
+    """Checks whether a database has mirrored tables. It uses a thread, because Django has no timeout for connecting."""
 
     def __init__(self, alias: str, find_tables: Callable[[], object]) -> None:
         self.problem = ""
@@ -30,7 +30,7 @@ class DatabaseProbe:
         self._done: Waker | None = None
 
     def has_tables(self) -> bool:
-        """Returns the latest answer, and asks again. Only the first call waits."""
+        """Whether the database had mirrored tables at the last check. Starts a new check; only the first call waits."""
         is_first = self._done is None
         if self._done is None or self._done.is_set():
             self._done = Waker()

@@ -41,9 +41,10 @@ def field_move(field: DRefField[Any], alias: str, source: str, new: Label) -> Mo
 
 
 def moves(old: str, new: str, group: str | None = None) -> list[tuple[str, Move]]:
-    """Each with the alias of its backend. Raises `InvalidName` if nothing is called `new`, or something is `old`.
+    """Returns (backend alias, move) for each move that renaming `old` to `new` needs.
 
-    `group`: the former group, "" for none; None if it has not changed.
+    `group` is the former group: "" for none, None if it has not changed. Raises `InvalidName` if no field or ref is
+    called `new`, or if `old` is still in use.
     """
     found = list(dict.fromkeys([*_of_fields(old, new, group), *_of_refs(old, new, group)]))
     if not found:
@@ -62,14 +63,14 @@ def moves(old: str, new: str, group: str | None = None) -> list[tuple[str, Move]
 
 
 def stored_label(text: str) -> str:
-    """`shop.Article.views` as it is written in stored names."""
+    """Returns a label such as `shop.Article.views` as it appears in stored names, with the model in lower case."""
     app, dot, rest = text.partition(".")
     model, second_dot, field = rest.partition(".")
     return text if "{pk}" in text else f"{app}{dot}{model.lower()}{second_dot}{field}"
 
 
 def _former(current: str, old: str, new: str) -> str | None:
-    """The former label of a field or attribute, if `new` names it, its class or its app."""
+    """Returns what the label `current` was before `old` became `new`, or None if that rename does not affect it."""
     new = stored_label(new)
     return stored_label(old) + current[len(new) :] if f"{current}.".startswith(f"{new}.") else None
 

@@ -22,7 +22,7 @@ Path: TypeAlias = tuple[str, ...]
 
 
 class NameChange(NamedTuple):
-    """`old` is empty where `new` is created."""
+    """A migration's creation or rename of a model or ref field. For a creation, `old` is empty."""
 
     migration: Key
     old: Path
@@ -31,7 +31,7 @@ class NameChange(NamedTuple):
 
 class Rename(NamedTuple):
     position: int
-    """Among all events."""
+    """Its index among all name changes in the project's migrations."""
     migration: Key
     old: Label
     new: Label
@@ -48,7 +48,7 @@ class FieldHistory:
         self._events: list[NameChange] = []
         self._operations: list[tuple[str, Any]] = []
         self._positions: dict[int, tuple[int, int]] = {}
-        """By the id of an operation: how many events and how many operations precede it."""
+        """By the id of an operation: how many name changes and how many operations precede it."""
         for key in keys:
             for outer in graph.nodes[key].operations:
                 for operation in all_operations([outer]):
@@ -59,17 +59,17 @@ class FieldHistory:
                         self._events.append(NameChange(key, *paths))
 
     def operations_before(self, operation: Any) -> list[tuple[str, Any]]:
-        """Each with its app."""
+        """Returns (app label, operation) for each database operation that comes before this one in the migrations."""
         return self._operations[: self._position(operation)[1]]
 
     def later_renames(self, label: Label, operation: Any) -> list[Rename]:
-        """Of the field that has this label at this operation, the oldest first."""
+        """Returns the renames after `operation` of the field that has this label at that point, oldest first."""
         found: list[Rename] = []
         for position, (migration, old, new) in list(enumerate(self._events))[self._position(operation)[0] :]:
             if old and _begins(label, old):
                 found.append(Rename(position, migration, label, _renamed(label, new)))
                 label = found[-1].new
-            elif _begins(label, new):  # from here on, the name is another's
+            elif _begins(label, new):  # from here on, another field has this name
                 break
         return found
 
@@ -77,18 +77,18 @@ class FieldHistory:
         return self._positions.get(id(operation), (len(self._events), len(self._operations)))
 
     def renames(self, label: Label, before: Any = None) -> list[Rename]:
-        """Of the field that has this label at the operation `before`, or after the last one; the oldest first."""
+        """Returns the renames that led to the field having this label at the operation `before` (default: the end)."""
         found: list[Rename] = []
         for position, (migration, old, new) in reversed(list(enumerate(self._events[: self._position(before)[0]]))):
             if old and _begins(label, new):
                 found.insert(0, Rename(position, migration, _renamed(label, old), label))
                 label = found[0].old
-            elif _begins(label, old or new):  # before this, the name was nobody's or another's
+            elif _begins(label, old or new):  # before this, no field or another one had the name
                 break
         return found
 
     def last_label(self, known: Label) -> Label:
-        """What a field of an earlier release is called after the last migration."""
+        """Returns the label that a field has after the last migration, given its label in an earlier release."""
         label = known
         for _, old, new in self._events:
             if _begins(known, new):
@@ -112,7 +112,10 @@ class FieldHistory:
         return None
 
     def _origin(self, app: str, created: Any) -> Path:
-        """The model that leaves its table to one that is created without a table: by the table, else by the name."""
+        """Returns the former (app, model) of a model that was moved by state-only operations, or () if it is new.
+
+        It looks for a model that was deleted from the state with the same table, or else with the same name.
+        """
         existing = {event.new for event in self._events} - {(app, created.name_lower)}
         gone = [(key, deleted) for key, deleted in self._departures if (key[0], deleted.name_lower) in existing]
         table = created.options.get("db_table") or f"{app}_{created.name_lower}"
@@ -124,7 +127,7 @@ class FieldHistory:
         return found[0][0][0], found[0][1].name_lower
 
     def _table(self, key: Key, model: str) -> str:
-        """The table of a model when this migration removes it from the state."""
+        """Returns the name of a model's table at the time that this migration removes the model from the state."""
         state = self._loader.project_state(key, at_end=False).models.get((key[0], model))
         table = state and state.options.get("db_table")
         for outer in self._loader.get_migration(*key).operations:
@@ -135,7 +138,7 @@ class FieldHistory:
 
 
 def all_operations(operations: Sequence[Any]) -> Iterator[Any]:
-    """The operations that run on the database, also those within `SeparateDatabaseAndState`."""
+    """Yields the operations that run on the database, including those within `SeparateDatabaseAndState`."""
     for operation in operations:
         if hasattr(operation, "database_operations"):
             yield from all_operations(operation.database_operations)
@@ -144,7 +147,7 @@ def all_operations(operations: Sequence[Any]) -> Iterator[Any]:
 
 
 def _flat(operations: Sequence[Any], only_state: bool = False) -> Iterator[tuple[Any, bool]]:
-    """The operations that change the state, and whether each leaves the database alone."""
+    """Yields each operation that changes the migration state, and whether it changes only the state."""
     for operation in operations:
         if hasattr(operation, "state_operations"):  # SeparateDatabaseAndState, RunSQL
             yield from _flat(operation.state_operations, True)

@@ -1,4 +1,4 @@
-"""Finds unclaimed values: they look like those of a field or class attribute, but have a name that none has.
+"""Finds unclaimed values: stored values that seem to be those of a field or class attribute under a former name.
 
 Refs may have any name, and most are not declared. So a name counts only if it differs from a declared one in just one
 of app, class and attribute, or only in its group, its backend, its key's type, or a second alias of its database.
@@ -41,9 +41,9 @@ from .moves import LEAVING
 
 PAGE: Final = 1000
 SAMPLE_PAGES: Final = 100
-"""Pages that a sample reads at most."""
+"""The maximum number of scans, of `PAGE` names each, that a sample makes per prefix."""
 SAMPLE_PAGES_ALIKE: Final = 10
-"""After so many pages of one model, a sample skips the rest of it."""
+"""After this many scans within one model, a sample skips the rest of that model."""
 _MODEL: Final = re.compile(r"[^.\x1f]*\.(\w+\.)?")
 _NUMBER_OR_UUID: Final = re.compile(r"\d+|[-0-9a-f]{36}")
 _LAST: Final = "\U0010ffff"
@@ -55,7 +55,7 @@ class Unclaimed:
 
     old: str
     candidates: list[str]
-    """Empty if no rename helps, as the keys are of a former type."""
+    """The names that the values may belong to now. Empty if no rename helps, as the keys are of a former type."""
     count: int = 0
     group: str | None = None
     """The former group, "" for none, if only that differs."""
@@ -102,7 +102,7 @@ def is_column(label: str) -> bool:
 
 
 def find(*, sample: bool = False) -> list[Unclaimed]:
-    """Reads all names, or a bounded `sample` of them."""
+    """Returns the unclaimed values of all backends. Reads all names, or with `sample` only a bounded number."""
     if sample and conf.is_forgotten() and not backends.in_use():
         return []  # a new memory backend would be empty, and would log that no backend is set
     found: dict[tuple[object, ...], Unclaimed] = {}
@@ -113,7 +113,7 @@ def find(*, sample: bool = False) -> list[Unclaimed]:
         for _, values in search.names(sample=sample):
             found.setdefault((values.old, values.group), values).count += 1
         for other in conf.aliases():
-            with suppress(DRefError, ImproperlyConfigured):  # a backend that this process does not need may be away
+            with suppress(DRefError, ImproperlyConfigured):  # a backend that this process does not need may be down
                 if other != using and not backends.get_backend(other).would_create_store():
                     for values in search.left_in(other, sample=sample):
                         found.setdefault((values.old, values.using), values).count += 1
@@ -128,12 +128,12 @@ def check_unclaimed() -> list[checks.CheckMessage]:
 
 
 class _Shape(NamedTuple):
-    """The names that a field would have under any label."""
+    """A namespace and a name pattern, which match the names that a field's refs would have under any label."""
 
     space: str
     template: str
     second_alias: str
-    """With its slash, if `space` is that of a replica or second alias."""
+    """The alias and a slash if `space` is that of a replica or second alias, else ""."""
 
     def regex(self) -> re.Pattern[str]:
         text = re.escape(self.template)
@@ -144,7 +144,7 @@ class _Shape(NamedTuple):
 
 
 class Search:
-    """In one backend."""
+    """Searches for the unclaimed values of one backend's ref fields and declared refs."""
 
     def __init__(self, using: str) -> None:
         self._using = using
@@ -160,7 +160,7 @@ class Search:
         self._shapes = [(shape, shape.regex(), fields) for shape, fields in shapes.items()]
 
     def names(self, *, sample: bool = False) -> Iterator[tuple[str, Unclaimed]]:
-        """The stored name of each unclaimed value, and what it may belong to."""
+        """Yields the stored name of each unclaimed value, with an `Unclaimed` that says what it may belong to."""
         for stored, name in self._unknown(self._using, sample):
             if any(known_ref(name, other) is not None for other in conf.aliases() if other != self._using):
                 continue  # no rename; `left_in` reports it
@@ -176,7 +176,7 @@ class Search:
                 yield stored, values
 
     def left_in(self, other: str, *, sample: bool) -> Iterator[Unclaimed]:
-        """One for each value that a ref of this backend lacks, while the backend `other` has it."""
+        """Yields an `Unclaimed` for each ref of this backend that has a value only in the backend `other`."""
         unknown = self._unknown(other, sample)
         ours = ((stored, ref) for stored, name in unknown if (ref := known_ref(name, self._using)) is not None)
         while page := list(islice(ours, PAGE)):
@@ -187,7 +187,7 @@ class Search:
                     yield Unclaimed(what, [what], using=(other, self._using))
 
     def _unknown(self, using: str, sample: bool) -> Iterator[tuple[str, str]]:
-        """The stored names that nothing declares in that backend, each with the name of its ref."""
+        """Yields (stored name, ref name) for the entries in the backend `using` that no field or declared ref has."""
         prefixes = {shape.space for shape, _, _ in self._shapes}
         if self._attributes:  # a tenant's search does not read the rows of all other tenants
             prefixes |= {ROLLOUTS, *(name.partition(".")[0] + "." for name in self._attributes)} if prefixes else {""}
@@ -220,7 +220,7 @@ class Search:
 
     @cached_property
     def _ungrouped(self) -> list[tuple[str, re.Pattern[str], DRefField[Any]]]:
-        """For each namespace of each field: its names without namespace and group."""
+        """For each namespace of each field: (namespace, regex for names without namespace and group, field)."""
         return [
             (space, _Shape("", field.pattern.label.fill(field.pattern.template[0]), "").regex(), field)
             for field in self._fields
@@ -241,7 +241,7 @@ class Search:
                     after = skip_to(after, models[-1] + _LAST)
 
     def _as_field(self, name: str) -> Iterator[tuple[int, str, str]]:
-        """For each field that may have had this name: in how many ways it differs, the old label, and the field's."""
+        """Yields (number of changed label parts, old label, field) for each field that may have had this name."""
         for shape, regex, fields in self._shapes:
             if (found := regex.fullmatch(name)) is None:
                 continue

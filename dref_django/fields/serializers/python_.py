@@ -14,7 +14,7 @@ from . import WithRefs
 
 class Serializer(WithRefs, _Serializer):
     def handle_ref(self, obj: models.Model, field: Any) -> None:
-        """Dates and numbers stay objects here, as those of columns do."""
+        """Serializes one ref field. Dates and numbers stay Python objects, as those of columns do."""
         if is_protected_type(field.value_from_object(obj)):
             self.handle_field(obj, field)
         else:

@@ -13,7 +13,7 @@ from django.db import models
 from . import WithRefs
 
 _DAMAGED: Final = re.compile(r"\A\s|\s\Z|[\x00-\x08\x0b-\x1f\ufffe\uffff]")
-"""What XML forbids, what its parsers change, and what Django's deserializer strips."""
+"""Matches text that XML forbids, that its parsers change, or that Django's deserializer strips."""
 
 
 class Serializer(WithRefs, _Serializer):

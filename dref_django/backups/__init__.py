@@ -1,4 +1,4 @@
-"""Takes all refs of a backend elsewhere: into a file and back, or into another backend.
+"""Backs up all refs of a backend to a file, restores them, or copies them to another backend.
 
-Begin with `backup.py`, the shortest of the three operations. `entries.py` decides what is taken along.
+Begin with `backup.py`, the shortest of the three operations. `entries.py` decides which entries are included.
 """

@@ -1,4 +1,4 @@
-"""Keeps versions and fencing tokens rising from one store to the next.
+"""Keeps versions and fencing tokens increasing when data moves to another store.
 
 Both are at least the time of the server that gives them out. A store forgets a free lock after an hour, while a fenced
 row remembers its token for ever. So tokens cannot be copied lock by lock: the target's clock has to pass them all.
@@ -20,7 +20,7 @@ CONSEQUENCE: Final = "versions and fencing tokens are lower than earlier ones, s
 
 
 def highest_token(backend: Backend) -> int:
-    """The server's time, or the token of a held lock if the clock was set back since."""
+    """Returns a bound for all fencing tokens so far: the server's time, or a held lock's token if that is higher."""
     held: list[int] = [lease.token for page in pages(backend, ScanLeases()) for lease in page]
     return max([*backend.server_times(), *held])
 

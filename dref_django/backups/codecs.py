@@ -1,4 +1,4 @@
-"""Refuses values that the target would read with another codec than the one that wrote them.
+"""Rejects values that the target of a restore or copy would read with another codec than wrote them.
 
 They are not converted: stored bytes name neither their type nor their codec, and a command does not know every ref.
 """
@@ -21,14 +21,14 @@ from .entries import TransferRefused, declaration
 
 
 class CodecCheck:
-    """For values that were written under the setting `CODEC` of the alias `using`."""
+    """Checks that `target` can read values which the backend `using` wrote with the `CODEC` setting `codec`."""
 
     def __init__(self, codec: str, using: str, target: Backend) -> None:
         self._codec, self._using, self._target = codec, using, target.params
         self.is_needed = _short_name(codec) != _short_name(target.params.codec)
 
     def check(self, name: str, data: Data | None) -> None:
-        """Raises `TransferRefused`. Integers need no codec, and refs with their own `codec=` ignore the setting."""
+        """Raises `TransferRefused` if the target would misread the entry. Integers and refs with `codec=` pass."""
         if not self.is_needed or not isinstance(data, bytes):
             return
         if not group_of(name).uses_codec or _is_history_of_integers(name, data):
@@ -51,7 +51,7 @@ class CodecCheck:
 
 
 def _has_unnamed_codec(log: str, name: str, data: bytes) -> bool:
-    """Events in msgpack or JSON name their codec, and are read with it under any setting."""
+    """Whether a log page has events that do not name their codec. Those in msgpack or JSON do, so they always work."""
     if name != open_name(log) and not name.startswith(entry_name(log, "page:")):
         return False
     try:
@@ -61,7 +61,7 @@ def _has_unnamed_codec(log: str, name: str, data: bytes) -> bool:
 
 
 def _short_name(codec: str) -> str:
-    """The short name for a dotted path to one of our codecs. Imports nothing: the path may come from a file."""
+    """Returns the short name for a dotted path to one of our codecs. Imports nothing: the path may come from a file."""
     return codec.rpartition(".")[2].removesuffix("Codec").lower() if codec.startswith("dref_django.") else codec
 
 

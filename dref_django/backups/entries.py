@@ -1,4 +1,4 @@
-"""Decides which entries a backup or a copy takes along, and reads and writes them in bulk."""
+"""Decides which entries a backup or a copy includes, and reads and writes them in bulk."""
 
 from __future__ import annotations
 
@@ -26,20 +26,20 @@ from dref_django.series.copy import is_copied_page
 
 C = TypeVar("C", bound=Add | Delete | Write)
 Progress: TypeAlias = Callable[[str, int], None]
-"""Called often, with what is being done ("saved") and to how many entries so far."""
+"""A callback that gets what is being done (such as "saved") and the number of entries so far. It is called often."""
 
 BATCH: Final = 250
-"""Changes per request. The server does nothing else meanwhile, or keeps their rows locked."""
+"""The number of changes per request. The server does nothing else meanwhile, or keeps their rows locked."""
 _OWNERS: Final = grouped("owner/", FIELDS)
-"""Which database uses this store."""
+"""The prefix of the entries that record which database owns this store's ref field values."""
 RECEIPT_SUFFIX: Final = GROUP_SEPARATOR + MARKERS + COPIED_SUFFIX
-"""Ends the names of the entries of `receipts.py`, and makes them reserved."""
+"""The suffix of the entries of `receipts.py`. It makes their names reserved."""
 _INTERVENTIONS: Final = grouped(states.GROUP, states.GROUP)
 _WAKEUPS: Final = (_INTERVENTIONS, grouped(wakeups.RECENT, states.GROUP))
 
 
 class TransferRefused(DRefError):
-    """A backup, restore or copy does not start or go on, because it could do harm. The message says why."""
+    """Raised when a backup, restore or copy stops or does not start because it could do harm. The message says why."""
 
 
 class EmptySource(TransferRefused):
@@ -53,22 +53,22 @@ def is_portable(name: str) -> bool:
 
 
 def is_of_move(name: str) -> bool:
-    """Whether the entry notes what a move has copied."""
+    """Whether the entry is one of `dref copy`'s own records of what it has copied."""
     return name.endswith(RECEIPT_SUFFIX) or is_copied_page(name) or is_record_of_move(name)
 
 
 def declaration(name: str, *aliases: str) -> BaseRef[Any] | None:
-    """The ref that this process has declared under the name, for the first of these aliases that has one."""
+    """Returns the ref that this process knows under the name, on the first of these backends that has one."""
     return next((ref for alias in aliases if (ref := known_ref(name, alias)) is not None), None)
 
 
 def portable_rows(backend: Backend, *, values: bool) -> Iterator[Row]:
-    """Page by page, so not of one moment."""
+    """Yields the entries that a backup or copy includes. It reads in chunks, so they are not a consistent snapshot."""
     return (row for row in all_rows(backend.execute, values=values) if is_portable(row.name))
 
 
 def is_empty(backend: Backend) -> bool:
-    """Logs without events do not count: consumers write them into any store."""
+    """Whether the store has no user data. Logs without events do not count: consumers write them into any store."""
     damage.repair_listing(backend)
     rows = portable_rows(backend, values=False)
     return all(group_of(row.name).kind is GroupKind.RECORD or _is_of_unused_log(backend, row) for row in rows)
@@ -90,7 +90,7 @@ def is_unused_log(backend: Backend, log: str) -> bool:
 
 @contextmanager
 def portable_contents(backend: Backend) -> Iterator[Contents]:
-    """Of one moment, if the backend can do that. Each log is whole in any case."""
+    """Provides the entries to back up, as a consistent snapshot if the backend can. Each log is always consistent."""
     # A project's subclass may change names or values in `send`, which its parent's `read_contents` would bypass.
     nearest = next(vars(each) for each in type(backend).__mro__ if vars(each).keys() & {"send", "read_contents"})
     with backend.read_contents() if "read_contents" in nearest else Backend.read_contents(backend) as contents:
@@ -105,7 +105,7 @@ def _with_whole_logs(execute: backup.Execute, rows: Iterator[Row]) -> Iterator[R
 
 
 def batches(backend: Backend, commands: Iterable[C]) -> Iterator[list[C]]:
-    """Splits changes of different names into batches that the backend takes."""
+    """Splits changes of different names into batches that are small enough, and within one Redis Cluster slot."""
     for _, together in groupby(commands, lambda command: backend.slot(command.name)):
         yield from in_batches(together, BATCH, _size)
 

@@ -1,4 +1,4 @@
-"""Records in the target what a copy has brought there, so that an interrupted copy can go on.
+"""Records in the target what `dref copy` has copied (its receipts), so that an interrupted copy can continue.
 
 Each ref has a receipt, which is changed by compare-and-set in one batch with the ref. So a difference is added exactly
 once, also if a reply is lost, the command is killed, or it runs twice at the same time.
@@ -22,19 +22,19 @@ from .entries import RECEIPT_SUFFIX, TransferRefused, apply, batches, is_of_move
 
 
 class Copied(NamedTuple):
-    """A ref of the source as it was copied last."""
+    """The state of a source ref when it was last copied. `number` is its value, if that was an integer."""
 
     version: int
     number: int | None
     deadline: float | None
-    """On this process's monotonic clock."""
+    """When the value expires, on this process's monotonic clock."""
 
     def has_expired(self, now: float) -> bool:
         return self.deadline is not None and self.deadline <= now
 
 
 class Outdated(Exception):
-    """The target has newer receipts than this process. `Receipts.load` reads them."""
+    """Raised when the target has newer receipts than this process knows. `Receipts.load` reads them."""
 
 
 class Receipts:
@@ -47,11 +47,11 @@ class Receipts:
 
     @property
     def overwrites(self) -> bool:
-        """True during the first pass of a copy with `--overwrite`."""
+        """Whether this is the first pass of a copy with `--overwrite`."""
         return bool(self._move["overwrites"])
 
     def exist(self) -> bool:
-        """Whether the target records a move from this source."""
+        """Whether the target has a record of an earlier copy from this source."""
         return self._read_move().get("source") == self._source_state()
 
     def begin(self, *, overwrite: bool) -> None:
@@ -84,7 +84,7 @@ class Receipts:
             apply(self._target, [Write(MOVE, data, op=new_idempotency_key())])
 
     def send(self, changes: list[Add | Write | Delete], after: dict[str, Copied | None]) -> list[Status]:
-        """Sends changes of one slot with their receipts (None deletes one), and returns their statuses."""
+        """Sends changes of one slot, and the receipts in `after` (None deletes one). Returns the statuses."""
         receipts = [self._change(name, copied) for name, copied in after.items()]
         if changes and self._target.slot(changes[0].name) != self._target.slot(receipts[0].name):
             apply(self._target, changes)  # internal records are never added to, so they may be copied twice
@@ -102,7 +102,10 @@ class Receipts:
         return statuses
 
     def _change(self, name: str, copied: Copied | None) -> Write | Delete:
-        """On a sharded store a receipt is in its ref's slot, but never among internal records, which are scanned."""
+        """Returns the compare-and-set that writes a ref's receipt, or deletes it if `copied` is None.
+
+        On a sharded store a receipt is in its ref's slot, but never among internal records, which are scanned.
+        """
         is_apart = self._target.slot(name) is None or (name.startswith(RESERVED) and is_reserved(name))
         receipt = grouped(name, MARKERS if is_apart else None) + RECEIPT_SUFFIX
         expect = self._versions.get(name, ABSENT)
@@ -117,18 +120,21 @@ class Receipts:
         return json.loads(reply.data) if isinstance(reply.data, bytes) else {}
 
     def _source_state(self) -> list[int]:
-        """Changes with a restore or a copy into the source, after which its differences are not counts."""
+        """Returns the source's store id and its version, which change with a restore or a copy into the source.
+
+        After that, the differences from the receipts are not counts, and must not be added.
+        """
         return [*store_id.lineage(self._source)[:1], self._source.execute([Read(store_id.ID)])[0].version]
 
 
 def end_move(target: Backend) -> None:
-    """Must precede whatever replaces the target's values."""
+    """Deletes the target's record of an earlier copy, if any. Call it before you replace the target's values."""
     if target.execute([Read(MOVE)])[0].data is not None:
         forget(target)
 
 
 def forget(target: Backend) -> int:
-    """Deletes the record of a move, and returns the number of its receipts."""
+    """Deletes the target's record of a copy, and returns the number of receipts that it had."""
     apply(target, [Delete(MOVE, op=new_idempotency_key())])
     count = 0
     names = (row.name for row in all_rows(target.execute, values=False))

@@ -1,4 +1,4 @@
-"""The marker that a store holds from the first change of a restore to its last."""
+"""Detects an unfinished restore, by a marker that the store holds from the restore's first change to its last."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from dref_django.core.commands import Data, Read
 from dref_django.core.names import grouped
 
 MARKER: Final = grouped("restoring", MARKERS)
-"""Its value is the checksum of the file in hexadecimal, then " replace" or " missing" for these options."""
+"""The marker's name. Its value is the file's checksum in hexadecimal, then " replace" or " missing" if used."""
 PROBLEM: Final = "a restore is running or was interrupted, so some refs are not restored"
 HINT: Final = "Unless it is still running, run the same `manage.py dref restore` again."
 
 
 def unfinished_restore(backend: Backend, timeout: float | None = None) -> Data | None:
-    """The marker's value; None if every restore has finished."""
+    """Returns the marker of a restore that is running or was interrupted, or None if there is none."""
     return backend.execute([Read(MARKER)], timeout=timeout)[0].data

@@ -1,4 +1,4 @@
-"""What the app does around `migrate`. Every project loads this module, so it imports the rest only then."""
+"""Connects our receivers of `pre_migrate` and `post_migrate`. Every project loads this, so they import lazily."""
 
 from __future__ import annotations
 

@@ -25,13 +25,13 @@ from dref_django.monitoring.ref_fields import all_fields
 logger: Final = logging.getLogger("dref_django")
 
 FIELDS: Final = "#field"
-"""In place of an alias in the table of stores: the row has the label of a ref field as its key prefix."""
+"""The value of the alias column, in the table of stores, for a row whose key prefix is a ref field's label."""
 PAGE: Final = "docs/operations/removing.md"
 SOME_NAMES: Final = "SELECT name FROM dref_entry WHERE num IS NOT NULL OR data IS NOT NULL LIMIT 1000"
 
 
 def record_fields(plan: Plan, alias: str) -> None:
-    """After `migrate`: records today's ref fields, and forgets those that the plan has copied to columns."""
+    """Records the current ref fields after `migrate`, and forgets those that the plan has copied to columns."""
     current = _current_fields()
     copied = {_label(migration, each) for migration, each in _added_columns(plan) if _is_filled(migration, each)}
     if not current and not copied:
@@ -60,7 +60,7 @@ def check_columns(plan: Plan, state: Apps, alias: str, warn: Callable[[str], obj
 
 
 def check_removal(first: migrations.Migration, alias: str, warn: Callable[[str], object], *, interactive: bool) -> None:
-    """For a plan that unapplies all our migrations, and begins with `first`."""
+    """Warns of the values that a plan which unapplies all our migrations would lose. `first` is its first migration."""
     from dref_django.fields.renames.unclaimed import is_column
 
     if labels := _current_fields() | set(filter(is_column, _recorded_fields(alias))):
@@ -92,7 +92,7 @@ def _recorded_fields(alias: str) -> set[str]:
 
 @contextmanager
 def _optional(alias: str, purpose: str) -> Iterator[None]:
-    """Queries that only serve a warning must not fail a deploy, nor break the caller's transaction."""
+    """Only logs a database error in the `with` block: a query for a warning must not fail a deploy or transaction."""
     savepoint = transaction.atomic(alias) if connections[alias].in_atomic_block else nullcontext()
     try:
         with savepoint:
@@ -118,7 +118,7 @@ def _label(migration: migrations.Migration, operation: Any) -> str:
 
 
 def _labels(migration: migrations.Migration, operation: Any, alias: str) -> list[str]:
-    """The label of the added column, and those that it would have had before its model was renamed."""
+    """Returns the label of the added column, and those that it would have had before its model was renamed."""
     from dref_django.fields.names import Label
     from dref_django.fields.renames.history import FieldHistory
 
@@ -128,7 +128,7 @@ def _labels(migration: migrations.Migration, operation: Any, alias: str) -> list
 
 
 def _is_empty(state: Apps, label: str, alias: str) -> bool:
-    """False if the rows are in another database, which may lack the table of stores and so cannot warn."""
+    """Whether the label's model has no rows. False if they are in another database, which may be unable to warn."""
     try:
         model = state.get_model(label.rpartition(".")[0])
     except LookupError:

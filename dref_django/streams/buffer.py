@@ -14,7 +14,7 @@ DEFAULT_BUFFER: Final = 1000
 
 
 class Buffer:
-    """Keeps the newest change per name, and with `every` also the last `limit` changes."""
+    """Buffers changes for one reader. It keeps the newest per name, and with `every` also the last `limit` changes."""
 
     def __init__(self, every: bool, limit: int, notify: Callable[[], None]) -> None:
         if limit < 1:

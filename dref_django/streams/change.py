@@ -1,4 +1,4 @@
-"""A change of a ref: encoded, as the hub hands it to readers, and as user code sees it."""
+"""The classes for a change of a ref: encoded, as the hub passes it on, and decoded, as user code sees it."""
 
 from __future__ import annotations
 
@@ -22,16 +22,18 @@ class RawChange(NamedTuple):
     base: int
     """The version that this hub delivered before; 0 for the first."""
     data: Data | None
-    """None: deleted or absent."""
+    """The encoded value, or None if it is deleted or absent."""
     gap: bool
-    """Changes between `base` and this one were missed."""
+    """Whether changes between `base` and this one were missed."""
     first: bool
-    """Part of the snapshot that a reader starts with, not a change."""
+    """Whether this is part of the snapshot that a reader starts with, and not a change."""
     epoch: str
 
 
 class Reader(Protocol):
-    """Receives changes, on the background loop. Must not block, and must bound its buffer."""
+    """A receiver of changes. The hub calls it on the background loop, so it must not block. It must bound its
+    buffer.
+    """
 
     every: bool
     """Whether it wants each change. If not, a newer value may replace those before it."""
@@ -39,7 +41,7 @@ class Reader(Protocol):
     def push(self, raw: RawChange) -> None: ...
 
     def end(self) -> None:
-        """The hub is closed, since its backend was discarded. Nothing follows."""
+        """Tells the reader that no more changes follow, because the hub's backend was discarded."""
 
 
 class Change(Generic[T]):

@@ -33,7 +33,7 @@ class Outage(NamedTuple):
 
 
 class Downtime:
-    """The outages of one backend, by shard. For any thread."""
+    """A circuit breaker that tracks one backend's outages by shard. It can be used from any thread."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
@@ -45,7 +45,7 @@ class Downtime:
 
     @contextmanager
     def reading(self, names: Collection[str]) -> Iterator[None]:
-        """A block that reads these names. During a known outage, it raises `Unavailable` instead of running."""
+        """Guards a `with` block that reads these names: raises `Unavailable` at once during a known outage."""
         self._raise_if_down(names)
         began = clock()
         try:
@@ -101,7 +101,7 @@ class Downtime:
                 )
 
     async def _probe(self, name: str) -> None:
-        """Does not rely on the hub's listener, which may stay disconnected while commands work."""
+        """Reads the name until its server answers. The hub's listener may stay disconnected while commands work."""
         while True:
             try:
                 await self._backend.aexecute([Read(name)])

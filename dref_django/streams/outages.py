@@ -1,4 +1,4 @@
-"""Lets a wait for a lock, a change or an event go on while the backend is away."""
+"""Lets a wait for a lock, a change or an event continue while the backend is down."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ R = TypeVar("R")
 
 
 def outlasting(attempt: Callable[[], Flow[R]], what: str, waker: Waker, deadline: float = math.inf) -> Flow[R]:
-    """Repeats `attempt` until the backend answers. Raises `Unavailable` if it is still away at the deadline.
+    """Repeats `attempt` until the backend answers. Raises `Unavailable` if it is still down at the deadline.
 
     `waker` ends the pause between two attempts early.
     """

@@ -10,7 +10,7 @@ from dref_django.backends.base import Feed, Sink
 
 
 async def listen(feed: Feed, sink: Sink) -> None:
-    """Runs the feed. If it fails, its sink learns that no notifications arrive."""
+    """Runs the listener (`feed`). If it fails, tells `sink` that no notifications arrive, and raises the error."""
     try:
         await feed.run()
     except Exception as error:
@@ -24,7 +24,7 @@ class Topic(NamedTuple):
 
 
 class FeedSubscriptions:
-    """Runs on the background loop."""
+    """Keeps the listener subscribed to the wanted names and prefixes. It runs on the background loop."""
 
     def __init__(self, feed: Feed, on_confirmed: Callable[[Topic], None]) -> None:
         self.is_up = False
@@ -53,7 +53,7 @@ class FeedSubscriptions:
         return topic in self._confirmed
 
     async def confirmed(self, topic: Topic) -> None:
-        """Returns when the feed is subscribed to the topic, or nobody wants it any more.
+        """Waits until the feed is subscribed to the topic, or nobody wants it any more.
 
         For a name, the feed may be disconnected: all names are read after the next connect. For a prefix, this also
         waits for the connection, because the prefix is scanned right afterwards.
@@ -69,7 +69,7 @@ class FeedSubscriptions:
         self.is_up = False
 
     async def run(self) -> None:
-        """Sends requests until cancelled."""
+        """Sends subscribe and unsubscribe requests for the topics that have changed, until cancelled."""
         while True:
             self._work.clear()
             changed, self._changed = self._changed, set()

@@ -39,10 +39,11 @@ class PollResult(NamedTuple, Generic[T]):
 
 
 class Watcher(ABC, Generic[T]):
-    """Supports `for`, `async for`, `with` and `async with`, each of which opens it. `Stream` describes when it ends.
+    """The base of iterators that wait for changes. `for` and `with`, sync or async, open it; `Stream` says when it
+    ends.
 
-    It waits while the backend is away. With a `timeout` it raises `Unavailable` if it cannot read its first item, or
-    if the time ends during an outage.
+    It waits while the backend is down. With a `timeout` it raises `Unavailable` if it cannot read its first item, or if
+    the timeout expires during an outage.
     """
 
     _hub: Hub | None = None
@@ -60,7 +61,7 @@ class Watcher(ABC, Generic[T]):
         every: bool = False,
         buffer: int = 1,
     ) -> None:
-        """`name` or `prefix`: the entries that are watched."""
+        """Prepares to watch the entry `name`, or else all entries whose names begin with `prefix`."""
         self._find_backend = backend
         self._timeout = math.inf if timeout is None else any_seconds("timeout", timeout)
         self._name = name
@@ -70,10 +71,10 @@ class Watcher(ABC, Generic[T]):
 
     @abstractmethod
     def _next_item(self) -> Flow[PollResult[T]]:
-        """Takes changes out of the buffer, and finds out what is new."""
+        """Takes changes out of the buffer, and returns the next item to deliver, or when to check again."""
 
     def _next(self) -> Flow[tuple[T] | None]:
-        """The next item; None at the end."""
+        """Waits for the next item, and returns it in a tuple. Returns None when the iteration is over."""
         yield from self._start()
         deadline = clock() + self._timeout
         while True:
@@ -102,7 +103,7 @@ class Watcher(ABC, Generic[T]):
             yield Pause(pause, self._waker)
 
     def _check_server(self) -> Flow[None]:
-        """Silence does not mean that nothing has changed if the listener is disconnected, or the server is frozen."""
+        """Raises `Unavailable` if the listener or server is down, since a timeout then does not prove "no change"."""
         if self._hub is None:
             return
         ended = f"the wait for a change of {self._name or self._prefix + '*'!r} ended"
@@ -131,7 +132,7 @@ class Watcher(ABC, Generic[T]):
                 yield Await(hub.subscribed(self._prefix), f"{what} cannot be watched: subscribing")
                 is_read = Waker()
                 opened.add_done_callback(lambda _: is_read.set())
-                yield Pause(None, is_read)  # there may be any number of pages, and each has the backend's time limit
+                yield Pause(None, is_read)  # there may be any number of scans, and each has the backend's time limit
             yield Await(opened, f"{what} cannot be watched: reading its value")
         except BaseException:
             opened.cancel()
@@ -140,7 +141,7 @@ class Watcher(ABC, Generic[T]):
             raise
 
     def _catch_up(self) -> Flow[None]:
-        """The snapshot must not be older than this process's own write. A prefix is read anew anyway."""
+        """Waits until a name's snapshot would include this process's own writes. A prefix is read anew anyway."""
         if self._name is not None and (catching_up := get_hub(self._find_backend()).catch_up(self._name)):
             yield Await(catching_up, f"{self._name!r} cannot be watched: reading its value")
 

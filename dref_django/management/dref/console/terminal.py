@@ -38,9 +38,7 @@ def one_line(text: str) -> str:
 
 
 def printable(text: str) -> Printable:
-    """Escapes a message like `one_line`, but keeps its lines. Later lines are indented, so none looks like a new
-    message.
-    """
+    """Escapes a message like `one_line`, but keeps its lines. It indents them, so none looks like a new message."""
     if isinstance(text, Printable):
         return text
     return Printable(re.sub(r"\n(?=[^\s])", "\n    ", _IN_PARAGRAPH.sub(_escape, text)))
@@ -62,9 +60,7 @@ def printable_style(style: Style) -> Style:
 
 
 class Output(OutputWrapper):
-    """A subcommand's `stdout` or `stderr`. It escapes control characters, and records when it last wrote to a
-    terminal.
-    """
+    """A subcommand's `stdout` or `stderr`. It escapes control characters, and notes when it last showed output."""
 
     def __init__(self, out: OutputWrapper) -> None:
         super().__init__(out)  # type: ignore[arg-type]

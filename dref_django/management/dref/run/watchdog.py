@@ -29,9 +29,7 @@ import time
 CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 """The clock of leases, see dref_django/core/clock.py."""
 LONGEST_WAIT = 1.0
-"""The maximum seconds between two clock readings. The clock advances during system sleep; `select`'s timeout does
-not.
-"""
+"""The longest wait between clock readings. The clock advances during system sleep; `select`'s timeout does not."""
 FORWARDED = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
 PR_SET_PDEATHSIG = 1
 LIBC = ctypes.CDLL(None) if sys.platform == "linux" else None
@@ -93,9 +91,7 @@ class Watchdog:
         return True
 
     def _has_exited(self) -> bool:
-        """Whether the command has exited. Where possible it is not reaped, so that its process group id is not reused
-        yet.
-        """
+        """Whether the command has exited. If possible it is not reaped, so its process group id is not reused yet."""
         if not hasattr(os, "waitid"):
             return self._process.poll() is not None
         return os.waitid(os.P_PID, self._process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None

@@ -34,7 +34,7 @@ else:
 
 _FIELD_HOOKS: Final = ("get_fields", "get_form", "get_formset", "get_readonly_fields")
 UNREADABLE: Final = "_dref_unreadable"
-"""An attribute of the rows of a list whose values could not be read, so that each cell does not wait again."""
+"""The attribute that marks change list rows whose values could not be read, so that each cell does not wait again."""
 
 
 class _RefColumns(_Admin):
@@ -74,7 +74,7 @@ class _RefColumns(_Admin):
         return [*names, *functions] if isinstance(names, list) else (*names, *functions)
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> Any:
-        """Django appends all read-only fields, which would show those ref fields twice."""
+        """Returns the fields without our read-only functions. Django appends them, which would show a field twice."""
         fields = super().get_fields(request, obj)
         names = [item for item in fields if not hasattr(item, "ref_field")]
         return fields if len(names) == len(fields) else names
@@ -93,8 +93,8 @@ class _RefColumns(_Admin):
         return [(title, {**options, "fields": replaced(options["fields"])}) for title, options in fieldsets]
 
     def _read_only_functions(self, request: HttpRequest, obj: Any) -> dict[str, Any]:
-        """Returns nothing if the project overrides a method in which it may expect names, or change the fields."""
-        if type(self).get_fieldsets is not _RefColumns.get_fieldsets:  # one after the mixin still sees names
+        """Returns display functions for read-only ref fields, or none if a project's override may expect names."""
+        if type(self).get_fieldsets is not _RefColumns.get_fieldsets:  # an override after the mixin still sees names
             return {}
         if any(_overrides_field_hooks(base) for base in type(self).__mro__):
             return {}
@@ -179,7 +179,7 @@ def _read_only(field: DRefField[Any], empty: str) -> Callable[[models.Model], An
 if TYPE_CHECKING:
 
     class DRefAdminMixin:
-        """Has no base class here, so that a type checker takes all members from `admin.ModelAdmin[Article]`."""
+        """The mixin for type checkers. Without a base class, all members come from `admin.ModelAdmin[Article]`."""
 
 else:
     DRefAdminMixin = _RefColumns

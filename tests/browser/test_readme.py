@@ -49,18 +49,20 @@ def test_processes_share_the_ref_and_the_fields(chrome, project):
         page.wait_for_text("p", "Tea: 0 likes")
         like(project)
         page.wait_for_text("p", "Tea: 1 likes")
+        in_the_shell(project, "Product.objects.update(name='Milk')")
+        page.wait_for_text("p", "Milk: 1 likes")
 
     in_the_shell(
         project,
         "from concurrent.futures import ThreadPoolExecutor",
         "from dref_django import lock",
-        "from shop.models import pick_featured",
-        "featured = Product.objects.get().featured",
-        "with lock('pick-featured'):",
-        "    ThreadPoolExecutor().submit(pick_featured).result()",
-        "assert not featured.get()",
-        "pick_featured()",
-        "assert featured.get()",
+        "from shop.models import award_badges",
+        "show_badge = Product.objects.get().show_badge",
+        "with lock('award-badges'):",
+        "    ThreadPoolExecutor().submit(award_badges).result()",
+        "assert not show_badge.get()",
+        "award_badges()",
+        "assert show_badge.get()",
     )
 
 
@@ -70,7 +72,7 @@ def test_a_row_appears_and_its_column_follows(chrome, project):
     project.write(project.directory / "shop/settings.py", "del DREF_BACKEND\n", append=True)
     project.write(project.directory / "shop/urls.py", "urlpatterns.pop()\n", append=True)
     template = project.directory / "shop/templates/shop/product_list.html"
-    template.write_text(template.read_text().replace("{% dref product.likes %}", ""))
+    template.write_text(re.sub(r"{% dref product\.\w+ %}", "", template.read_text()))
     project.run("python manage.py runserver")
     with chrome.page() as page:
         page.open(project.servers[0].url)

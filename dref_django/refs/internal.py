@@ -90,6 +90,11 @@ def run_recipe(ref: BaseRef[Any], flow: Flow[T]) -> T:
     return ref._run(flow)
 
 
+def shown_value(ref: BaseRef[T]) -> T:
+    """Returns the value that `str()` shows. It works in async code and during an outage."""
+    return ref._peek_briefly()
+
+
 def incrementing(counter: Counter, amount: int) -> Flow[int]:
     """Returns the recipe that does `counter.increment(amount)`."""
     return counter._add(amount)

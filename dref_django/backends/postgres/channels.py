@@ -1,7 +1,7 @@
 """Defines the NOTIFY payloads and channel names (see `docs/internals/format.md`). No I/O here.
 
 Names are spread over 16 channels per key prefix, so that a listener receives few unwanted notifications, and watching
-everything needs only 16 channels. Each process also has its own channel for wake-ups and for its listener's pings.
+everything needs only 16 channels. Each process also has its own channel for wake-ups.
 
 All schemas of a database share its channels. So a payload begins with the origin of its notices, a negative number
 that stands for the schema. 0.1.0 (5c37b41) sends none, and takes it for an old ping, which it ignores.
@@ -86,10 +86,6 @@ def _envelope(items: list[bytes]) -> str:
     return binascii.b2a_base64(head + b"".join(items), newline=False).decode()
 
 
-def ping(number: int) -> str:
-    return _envelope([msgpack.packb([number])])
-
-
 def _pack(notice: Notice, pack: Callable[[object], bytes]) -> bytes:
     name, version, base, patch, data, splice, left = notice
     body: Any = list(splice) if splice is not None else data
@@ -98,7 +94,7 @@ def _pack(notice: Notice, pack: Callable[[object], bytes]) -> bytes:
 
 
 def parse(payload: str) -> list[Item | Wake | int]:
-    """The items of a payload; an int is a ping, or the origin if negative.
+    """The items of a payload; an int is the origin if negative, or else a ping of a release up to 0.7.0.
 
     Raises ValueError if the payload has another format.
     """

@@ -21,12 +21,15 @@ holder keeps them if it has seen an orderly shutdown, which writes every lease t
 from __future__ import annotations
 
 import asyncio
+import logging
 import secrets
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from psycopg.conninfo import make_conninfo
+from psycopg.errors import InsufficientPrivilege
 from psycopg.pq import PGconn, Ping
 
 from dref_django.core.concurrency.threads import in_native_thread
@@ -37,6 +40,10 @@ from .statements import load
 if TYPE_CHECKING:
     from .backend import PostgresBackend
 
+logger = logging.getLogger("dref_django")
+
+Query: TypeAlias = Callable[[str], Awaitable[tuple[Any, ...]]]
+
 RANDOM_BITS: Final = 42
 """The bits above them are `dref_run()`."""
 TERMINATED: Final = "57P01"
@@ -44,6 +51,8 @@ TERMINATED: Final = "57P01"
 PING_TIMEOUT: Final = 0.25
 """Seconds to find out which of the two it was."""
 
+END_PREVIOUS: Final = load("end_previous")
+AS_LOGIN_ROLE: Final = "SET LOCAL ROLE NONE;\n"
 PROVE_LIFE: Final = load("prove_life")
 KNOWS_RUNS: Final = "SELECT to_regprocedure('dref_run()') IS NOT NULL"
 
@@ -60,15 +69,30 @@ class Liveness:
         self._latest = 0  # kept after its connection has ended
         self._epoch = self._server = self._doubt = ""
 
-    async def take_number(self, query: Callable[[str], Awaitable[tuple[Any, ...]]]) -> int:
+    async def take_number(self, query: Query) -> int:
         """Locks a new number on a new connection."""
         if (await query(KNOWS_RUNS))[0]:
             (run,) = await query("SELECT dref_run()")
             number: int = run << RANDOM_BITS | secrets.randbits(RANDOM_BITS)
         else:  # `migrate` has not run yet
             number = secrets.randbelow(2**62 - 1) + 1
-        await query(PROVE_LIFE.format(old=self._latest, new=number))
+        if self._latest:
+            await self._end_previous(query)
+        await query(PROVE_LIFE.format(new=number))
         return number
+
+    async def _end_previous(self, query: Query) -> None:
+        """Ends the previous session if the server has not noticed its disconnect, and so frees its leases."""
+        script = END_PREVIOUS.format(old=self._latest)
+        try:
+            # An assumed role may not end its login role's sessions, unless it has been granted that.
+            with suppress(InsufficientPrivilege):
+                await query(script)
+                return
+            await query(AS_LOGIN_ROLE + script)
+        except InsufficientPrivilege as error:
+            text = "dref: if PostgreSQL still has this process's previous session, its locks last for their ttl: %s"
+            logger.info(text, str(error).strip())
 
     def begin(self, number: int, epoch: str, connection: AsyncConnection) -> None:
         """The connection is ready. Leases that were kept stay only if this is the same database in a later run."""

@@ -9,7 +9,8 @@ import psycopg
 import pytest
 
 from dref_django.backends.postgres import PostgresBackend, background, listener
-from dref_django.backends.postgres.channels import PAYLOAD_LIMIT, Channels, parse, ping
+from dref_django.backends.postgres.channels import PAYLOAD_LIMIT, Channels, parse
+from dref_django.core import event_loop
 from dref_django.core.commands import Acquire, Add, Delete, Expire, Notice, Patch, Read, Release, Splice, Wake, Write
 from dref_django.core.splices import make_splice
 from tests.backends.postgres.conftest import OP, Database, MakeBackend
@@ -19,6 +20,7 @@ from tests.support.proxy import TcpProxy
 
 END_LISTENERS = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE query ~ '^(LISTEN|NOTIFY) dref'"
 FRIEND = Channels("friend")
+OLD_PING = "kZEH"  # the seventh of a listener of 0.7.0
 
 
 async def test_hears_what_is_watched_and_nothing_else(make_backend: MakeBackend) -> None:
@@ -133,18 +135,6 @@ async def test_ended_listener_comes_back_and_hears_again(make_backend: MakeBacke
         await until(lambda: [notice.data for notice in listening.heard.notices] == [1])
 
 
-async def test_listener_whose_own_messages_do_not_come_back_connects_again(
-    make_backend: MakeBackend, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """As behind a pooler that gives LISTEN and NOTIFY to different sessions: every statement succeeds."""
-    async with Listening(make_backend(heartbeat=0.05)) as listening:
-        monkeypatch.setattr(listener, "ping", lambda number: "kA==")  # an array of nothing
-        await until(lambda: bool(listening.heard.downs))
-        monkeypatch.undo()
-        await listening.ups(2)
-    assert "did not come back" in listening.heard.downs[0]
-
-
 async def test_half_open_connection_is_found_within_the_time_limit(
     make_backend: MakeBackend, through: TcpProxy
 ) -> None:
@@ -157,14 +147,35 @@ async def test_half_open_connection_is_found_within_the_time_limit(
 
 
 async def test_ping_keeps_a_quiet_connection_up(make_backend: MakeBackend, database: Database) -> None:
+    """It sends no notification, which would wake every session that listens."""
     backend = make_backend(heartbeat=0.05)
+    channel = backend.channels.of_node(backend.node_id())
+    pings = set()
+
+    def has_pinged() -> bool:
+        pings.update(database.sql("SELECT query_start FROM pg_stat_activity WHERE query ^@ %s", f"LISTEN {channel};"))
+        return len(pings) >= 4
+
+    with psycopg.connect(database.url, autocommit=True) as other:
+        other.execute(f"LISTEN {channel}".encode())
+        async with Listening(backend) as listening:
+            await until(has_pinged)
+            assert (len(listening.heard.epochs), listening.heard.downs) == (1, [])
+        database.sql("SELECT pg_notify(%s, 'first')", channel)
+        assert [each.payload for each in other.notifies(timeout=PATIENCE, stop_after=1)] == ["first"]
+
+
+async def test_process_that_only_takes_free_locks_listens_once_it_has_a_feed(make_backend: MakeBackend) -> None:
+    backend, other = make_backend(), make_backend()
+    backend.execute([Acquire("free", f"{backend.node_id()}/1", 10**9)])
+    channels = event_loop.submit(backend.listener._query("SELECT count(*) FROM pg_listening_channels()"))
+    assert channels.result(PATIENCE) == (0,)
+    waiter = f"{backend.node_id()}/2"
     async with Listening(backend) as listening:
-        async with await psycopg.AsyncConnection.connect(database.url, autocommit=True) as other:
-            await other.execute(f"LISTEN {backend.channels.of_node(backend.node_id())}".encode())
-            payloads = [each.payload async for each in other.notifies(timeout=PATIENCE, stop_after=4)]
-        numbers = [number for payload in payloads for number in parse(payload)]
-        assert numbers == list(range(numbers[0], numbers[0] + 4))  # type: ignore[arg-type, operator]
-        assert (len(listening.heard.epochs), listening.heard.downs) == (1, [])
+        other.execute([Acquire("lock", "holder", 10**9)])
+        backend.execute([Acquire("lock", waiter, 10**9, wait=10**9)])
+        other.execute([Release("lock", "holder")])
+        await until(lambda: listening.heard.wakes == [Wake("lock", waiter)])
 
 
 async def test_marker_of_the_tables_is_part_of_the_epoch(make_backend: MakeBackend, database: Database) -> None:
@@ -271,8 +282,8 @@ def test_payloads_carry_every_kind_of_item_and_never_more_than_fits() -> None:
     heard = [item for channel, payload in messages if channel == FRIEND.of_name("n") for item in parse(payload)]
     assert heard == [*notices, None]
     assert {channel for channel, _ in messages} == FRIEND.all
-    assert parse(ping(7)) == [7]
-    for foreign in ("", "hello", "gA==", ping(7)[:-1], "kpIBAg=="):
+    assert parse(OLD_PING) == [7]
+    for foreign in ("", "hello", "gA==", OLD_PING[:-1], "kpIBAg=="):
         with pytest.raises(ValueError, match=r"."):
             parse(foreign)
 

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import replace
 
+import psycopg
 import pytest
 from django.db import connections
 
@@ -25,6 +28,8 @@ from tests.support.proxy import TcpProxy
 from tests.support.servers import PostgresServer
 
 TTL = 3_600_000_000
+TERMINATE = "EXECUTE ON FUNCTION pg_terminate_backend"
+NO_TERMINATE = f"REVOKE {TERMINATE} FROM PUBLIC"
 
 
 def test_lock_is_lost_at_once_if_the_connection_ends_before_its_handle_is_known(
@@ -102,8 +107,6 @@ class lock_table:  # noqa: N801 - reads as a statement
         self._database = database
 
     def __enter__(self) -> None:
-        import psycopg
-
         self._connection = psycopg.connect(self._database.url)
         self._connection.execute("LOCK TABLE dref_lease")
 
@@ -145,3 +148,60 @@ class TestServer:
         assert len(losses.reasons) == 3
         assert tokens == sorted(set(tokens))
         assert take(own, "a").status is Status.APPLIED
+
+    @pytest.mark.trial
+    @pytest.mark.parametrize(
+        ("grants", "is_ended"),
+        [
+            ("REVOKE USAGE ON LANGUAGE plpgsql FROM PUBLIC", True),
+            (f"{NO_TERMINATE}; GRANT {TERMINATE} TO owner; GRANT pg_signal_backend TO owner", True),
+            (NO_TERMINATE, False),
+        ],
+        ids=["login role may end it", "assumed role may end it", "nobody may end it"],
+    )
+    def test_assumed_role_locks_again_while_the_server_keeps_the_old_session(self, server, own, grants, is_ended):
+        with psycopg.connect(server.url) as admin:
+            admin.execute("CREATE ROLE owner; CREATE ROLE web LOGIN NOINHERIT IN ROLE owner")
+            admin.execute(f"GRANT ALL ON ALL TABLES IN SCHEMA public TO owner; {grants}")
+        with TcpProxy("127.0.0.1", server.port) as proxy:
+            connections.settings["own"] |= {"USER": "web", "PORT": proxy.port, "OPTIONS": {"assume_role": "owner"}}
+            take(own, "a", 1)
+            proxy.blackhole(replies=False)
+            own.close()
+            proxy.blackhole(requests=False, replies=False)
+            assert take(own, "b").status is Status.APPLIED
+            assert take(own, "a", 2).status is (Status.APPLIED if is_ended else Status.HELD)
+
+    @pytest.mark.trial
+    def test_lock_is_kept_while_a_notification_waits_for_a_standby(self, server, own):
+        """That commit holds the lock which every NOTIFY on the server needs."""
+        holder = PostgresBackend(replace(own.params, heartbeat=0.05))
+        losses = Losses(holder)
+        site = psycopg.connect(server.url)
+        with closing(holder), closing(site), psycopg.connect(server.url, autocommit=True) as admin:
+
+            def ask_server(sql, *params):
+                return admin.execute(sql, params).fetchone()[0]
+
+            def site_waits():
+                if not site.pgconn.is_busy():  # the server has not applied the setting yet
+                    while site.pgconn.get_result():
+                        pass
+                    site.pgconn.send_query(b"UPDATE dref_meta SET value = value; NOTIFY orders")
+                site.pgconn.consume_input()
+                return ask_server("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
+
+            token = take(holder, "a").token
+            session = ask_server("SELECT pid FROM pg_locks WHERE locktype = 'advisory'")
+            admin.execute("ALTER SYSTEM SET synchronous_standby_names = 'down'")
+            admin.execute("SELECT pg_reload_conf()")
+            wait_until(site_waits, "a commit to wait for the standby", PATIENCE)
+            heartbeats = set()
+
+            def has_beaten():
+                heartbeats.add(ask_server("SELECT query_start FROM pg_stat_activity WHERE pid = %s", session))
+                return len(heartbeats) > 3
+
+            wait_until(has_beaten, "three heartbeats", PATIENCE)
+            assert ask(holder, Renew("a", owner(holder), token, TTL)).status is Status.APPLIED
+            assert losses.reasons == []

@@ -1,9 +1,11 @@
 """Behind a real PgBouncer."""
 
 import logging
+import os
+import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 
 import psycopg
 import pytest
@@ -14,7 +16,7 @@ from dref_django import Counter, lock
 from dref_django.backends.postgres import poolers
 from dref_django.core.commands import Acquire, Add, Delete, Inspect, Read, Release, Renew, Status, Write
 from dref_django.locks import lease
-from tests.backends.postgres.test_leases import number_of, owner, take
+from tests.backends.postgres.test_leases import Losses, number_of, owner, take
 from tests.support.kinds import installed
 from tests.support.listening import Listening, until
 from tests.support.patience import FOR_EVER, PATIENCE
@@ -142,6 +144,32 @@ async def test_session_mode_is_as_good_as_the_server_itself(behind_pgbouncer, ma
         await listening.feed.subscribe(["n"], [])
         holder.execute([Add("n", 1, op=b"12345678")])
         await until(lambda: bool(listening.heard.notices))
+
+
+@pytest.mark.parametrize("sharing", ["server_round_robin", "server_reset_query_always"])
+@pytest.mark.parametrize("watches", [False, True])
+async def test_switch_to_transaction_mode_is_noticed(
+    behind_pgbouncer, make_backend, database, caplog, sharing, watches
+):
+    """The listener's next statements succeed, but on another session, or on one that was reset."""
+    pooler = behind_pgbouncer(mode="session", options={sharing: "1"})
+    backend = make_backend(heartbeat=0.05)
+    losses = Losses(backend)
+
+    def is_noticed():
+        with psycopg.connect(database.url, port=pooler.port, prepare_threshold=None) as site:
+            site.execute("SELECT pg_sleep(0.1)")  # occupies a session for longer than a heartbeat
+        return losses.told.is_set()
+
+    async with Listening(backend) if watches else nullcontext():
+        take(backend, "a")
+        settings = pooler.dir / "pgbouncer.ini"
+        settings.write_text(settings.read_text().replace("pool_mode = session", "pool_mode = transaction"))
+        os.kill(pooler.pid, signal.SIGHUP)
+        await until(is_noticed)
+        assert "pooler" in losses.reasons[0]
+        take(backend, "b")
+    assert "through a pooler in transaction mode" in caplog.text
 
 
 def test_transactions_that_hold_the_whole_pooler_can_use_refs_and_locks(

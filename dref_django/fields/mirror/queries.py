@@ -13,6 +13,7 @@ from dref_django.backends import settings as conf
 from dref_django.exceptions import Unavailable
 from dref_django.fields.lifecycle import saving
 
+from . import staleness
 from .columns import Columns
 from .comparison import Comparison, MirrorSource
 from .writer import ColumnWriter
@@ -26,6 +27,7 @@ def column_of(field: DRefField[Any], alias: str, output_field: Any = None) -> Co
     if field.columns is not None:
         if conf.is_replaced_in_tests():
             return _CurrentColumn(alias, field.columns.value)
+        staleness.check_query(field.columns)
         return field.columns.value.get_col(alias)
     if output_field is not None:  # a filter
         raise _no_column(field)
@@ -35,7 +37,12 @@ def column_of(field: DRefField[Any], alias: str, output_field: Any = None) -> Co
 def _no_column(field: Any) -> FieldError:
     cure = f"Load the rows and use row.{field.name}.get()"
     if field.column_class is not None:
-        cure += ", or declare the field with mirror=True"
+        column = "a BooleanField" if field.value_type is bool else "an IntegerField"
+        cure += (
+            f", or make it {column}, which track(live=...) can show on live pages. If the results may be a second "
+            "old, declare the field with mirror=True instead. A web process updates that column; without one, as in "
+            "a shell, run `manage.py dref mirror --once` before the query"
+        )
     return FieldError(f"{field} has no column: the database cannot filter, sort or select by it. {cure}.")
 
 

@@ -1,0 +1,54 @@
+"""Makes `migrate` say that a mirrored column which it has added to a table is not filled yet."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, TextIO
+
+from django.db import DEFAULT_DB_ALIAS, router
+
+from dref_django.backends import settings as conf
+from dref_django.fields.registry import ref_fields
+
+if TYPE_CHECKING:
+    from django.apps import AppConfig
+    from django.db.migrations import Migration
+
+
+def after_migrate(
+    app_config: AppConfig,
+    verbosity: int = 1,
+    using: str = DEFAULT_DB_ALIAS,
+    plan: Sequence[tuple[Migration, bool]] | None = None,
+    stdout: TextIO | None = None,
+    **_: Any,
+) -> None:
+    """Receives `post_migrate`. It fills no column, because a deployment would wait for the whole table."""
+    if not plan or not verbosity or conf.is_test_run():
+        return
+    added = _added_columns(app_config.label, plan)
+    for model in app_config.get_models():
+        for field in ref_fields(model):
+            if field.columns is None or (model._meta.model_name, field.columns.value.name) not in added:
+                continue
+            if router.allow_migrate_model(using, model):
+                (stdout or sys.stdout).write(
+                    f"Filters and sorting by {field} see the default in existing rows until a web process or "
+                    "`manage.py dref mirror --once` has filled its new column.\n"
+                )
+
+
+def _added_columns(app_label: str, plan: Sequence[tuple[Migration, bool]]) -> set[tuple[str, str]]:
+    """Returns the model's and the field's name for each column that the plan adds to a table that existed before."""
+    from django.db.migrations import AddField, CreateModel  # slow to import, and only `migrate` needs it
+
+    operations: list[Any] = []
+    for migration, is_backwards in plan:
+        if migration.app_label == app_label and not is_backwards:
+            for operation in migration.operations:
+                operations += getattr(operation, "state_operations", [operation])  # SeparateDatabaseAndState, RunSQL
+
+    created = {each.name_lower for each in operations if isinstance(each, CreateModel)}
+    added = {(each.model_name_lower, each.name) for each in operations if isinstance(each, AddField)}
+    return {(model, name) for model, name in added if model not in created}

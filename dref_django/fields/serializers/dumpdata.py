@@ -23,7 +23,7 @@ _OURS: Final = {
     "django.core.serializers.pyyaml": ".yaml_",
     "django.core.serializers.xml_serializer": ".xml_",
 }
-"""By module of Django's, the one that extends its serializer. Other formats may not read our values back."""
+"""For each serializer module of Django, our module that extends it. Other formats may not read our values back."""
 
 
 @cache

@@ -45,7 +45,7 @@ logger = logging.getLogger("dref_django")
 Query: TypeAlias = Callable[[str], Awaitable[tuple[Any, ...]]]
 
 RANDOM_BITS: Final = 42
-"""The bits above them are `dref_run()`."""
+"""The random bits of an advisory lock's key. The bits above them are `dref_run()`, the id of the server's run."""
 TERMINATED: Final = "57P01"
 """The SQLSTATE of both a shutdown and `pg_terminate_backend()`."""
 PING_TIMEOUT: Final = 0.25
@@ -58,7 +58,8 @@ KNOWS_RUNS: Final = "SELECT to_regprocedure('dref_run()') IS NOT NULL"
 
 
 class Liveness:
-    """Used on the background loop; any thread may read `number`."""
+    """Holds the advisory lock that shows this process to be alive, and tells lease holders when it is lost. It runs on
+    the background loop; any thread may read `number`."""
 
     def __init__(self, backend: PostgresBackend) -> None:
         self._backend = backend
@@ -70,7 +71,7 @@ class Liveness:
         self._epoch = self._server = self._doubt = ""
 
     async def take_number(self, query: Query) -> int:
-        """Locks a new number on a new connection."""
+        """Takes the advisory lock that shows this process to be alive, and returns its key."""
         if (await query(KNOWS_RUNS))[0]:
             (run,) = await query("SELECT dref_run()")
             number: int = run << RANDOM_BITS | secrets.randbits(RANDOM_BITS)
@@ -95,7 +96,7 @@ class Liveness:
             logger.info(text, str(error).strip())
 
     def begin(self, number: int, epoch: str, connection: AsyncConnection) -> None:
-        """The connection is ready. Leases that were kept stay only if this is the same database in a later run."""
+        """Records a new connection and its lock key. Earlier leases survive only if the same database was restarted."""
         if self.awaits_restart and (epoch != self._epoch or _run_of(number) in (0, _run_of(self._latest))):
             self.lose("another server has taken over")
         self.awaits_restart = False
@@ -107,7 +108,8 @@ class Liveness:
         )
 
     def end(self, reason: str, sqlstate: str) -> None:
-        """The connection has ended. Notifies the holders at once, unless the server may be shutting down."""
+        """Handles a disconnect: tells lease holders at once that their leases are lost, unless the server may be
+        shutting down."""
         if not self.number:
             return
         self.number, self.awaits_restart, self._doubt = 0, True, reason
@@ -115,7 +117,8 @@ class Liveness:
             self.lose(reason)
 
     async def confirm_shutdown(self) -> None:
-        """Follows `end`. A server that still accepts connections has ended only ours, and gives our leases away."""
+        """Pings the server after `end`, and gives up the leases unless it is shutting down or down. A server that still
+        accepts connections has ended only ours, and gives our leases away."""
         reason, self._doubt = self._doubt, ""
         if not reason:
             return
@@ -128,12 +131,13 @@ class Liveness:
             self.lose(reason)
 
     def lose(self, reason: str) -> None:
-        """Ends the leases that were kept without a connection."""
+        """Tells this process's lease holders that their leases are lost, if those were still trusted after a
+        disconnect."""
         were_kept, self.awaits_restart, self._doubt = self.awaits_restart, False, ""
         if were_kept and self._backend.has_sessions and self._backend.on_loss is not None:
             self._backend.on_loss(f"the connection to PostgreSQL has ended: {reason}")
 
 
 def _run_of(number: int) -> int:
-    """0 for a number that names no run."""
+    """Returns the server run that is encoded in an advisory lock's key, or 0 if the key has none."""
     return number >> RANDOM_BITS if number >> 62 else 0

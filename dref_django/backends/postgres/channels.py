@@ -3,8 +3,8 @@
 Names are spread over 16 channels per key prefix, so that a listener receives few unwanted notifications, and watching
 everything needs only 16 channels. Each process also has its own channel for wake-ups.
 
-All schemas of a database share its channels. So a payload begins with the origin of its notices, a negative number
-that stands for the schema. 0.1.0 (5c37b41) sends none, and takes it for an old ping, which it ignores.
+All schemas of a database share its channels. So a payload begins with the origin of its notices, a negative number that
+stands for the schema. The second 0.1.0 sends none, and treats it as an old ping, which it ignores.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Channels:
         ]
 
     def outline(self, name: str, data: Data | None, schema: str) -> tuple[str, bytes, bytes] | None:
-        """The channel, and the parts of a write's payload that announce.sql does not make. None if it is too large.
+        """Returns the channel and the payload parts with which announce.sql notifies of a write; None if too large.
 
         `data` is None for an Add, whose sum only the server knows.
         """
@@ -94,7 +94,7 @@ def _pack(notice: Notice, pack: Callable[[object], bytes]) -> bytes:
 
 
 def parse(payload: str) -> list[Item | Wake | int]:
-    """The items of a payload; an int is the origin if negative, or else a ping of a release up to 0.7.0.
+    """Parses a NOTIFY payload. An int is the sender's schema if negative, or else a ping of a release up to 0.7.0.
 
     Raises ValueError if the payload has another format.
     """

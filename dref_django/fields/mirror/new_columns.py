@@ -24,7 +24,7 @@ def after_migrate(
     stdout: TextIO | None = None,
     **_: Any,
 ) -> None:
-    """Receives `post_migrate`. It fills no column, because a deployment would wait for the whole table."""
+    """Prints a note about new mirrored columns on `post_migrate`. Filling them would delay the deployment."""
     if not plan or not verbosity or conf.is_test_run():
         return
     added = _added_columns(app_config.label, plan)

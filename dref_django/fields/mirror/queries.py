@@ -1,4 +1,4 @@
-"""What the name of a ref field stands for in a query: its mirrored column, or an error that says what to do."""
+"""Resolves the name of a ref field in a query: to its mirrored column, or to an error that says what to do."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 def column_of(field: DRefField[Any], alias: str, output_field: Any = None) -> Col:
-    """The result of the field's `get_col`."""
+    """Returns the query expression for a ref field: its mirrored column. Without one, the query raises FieldError."""
     if field.columns is not None:
         if conf.is_replaced_in_tests():
             return _CurrentColumn(alias, field.columns.value)
@@ -47,17 +47,17 @@ def _no_column(field: Any) -> FieldError:
 
 
 class _MissingColumn(Col):
-    """Raises when the query runs. `values()` would replace an earlier error by a list of choices that has this name."""
+    """A column that raises FieldError only when the query runs, because `values()` would hide an earlier error."""
 
     def as_sql(self, compiler: Any, connection: Any) -> Any:
         raise _no_column(self.target)
 
 
 class _CurrentColumn(Col):
-    """In a project's tests no flusher runs, since its thread would not see their rows. Each query does its work."""
+    """A mirrored column that each query first brings up to date. For tests, whose rows a flusher could not see."""
 
     has_own_name = False
-    """It is called `score_mirror`: by django-filter, but also by each query that loads or saves a row."""
+    """Whether the query names it `score_mirror`, as django-filter does, and each query that loads or saves a row."""
 
     def as_sql(self, compiler: Any, connection: Any) -> Any:
         is_past_select_list = compiler.select is not None  # so this is a filter or an ordering

@@ -22,7 +22,7 @@ TIMEOUT: Final = 0.25
 
 
 def check_query(columns: Columns) -> None:
-    """Warns if no flusher runs. It looks only once: at the first query by a field that this process has changed."""
+    """Warns if no flusher runs. It checks only once: at the first query on a field that this process has changed."""
     if not columns.is_changed or columns.is_checked or conf.is_test_run():
         return
     from . import flusher, standby  # only now, because projects without a mirror load this module too

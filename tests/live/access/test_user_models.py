@@ -1,0 +1,43 @@
+"""A user model needs no more than `AbstractBaseUser` has, which lacks `is_staff` and permissions."""
+
+import json
+
+import pytest
+from django.contrib.auth.base_user import AbstractBaseUser
+from django.test.utils import isolate_apps
+
+from dref_django import Flag
+from dref_django.live.policy import AsRendered, Policy
+from dref_django.monitoring.health import HealthView
+
+
+@pytest.fixture(
+    params=[{}, {"is_staff": True}, {"has_perm": lambda user, permission: permission == "shop.order"}],
+    ids=["plain", "only is_staff", "only has_perm"],
+)
+def member(request):
+    with isolate_apps("tests.app"):
+        meta = type("Meta", (), {"app_label": "app"})
+        yield type("Member", (AbstractBaseUser,), {"__module__": __name__, "Meta": meta, **request.param})(pk=1)
+
+
+@pytest.mark.parametrize("policy", [Policy(), AsRendered()])
+def test_default_policies_deny(member, policy):
+    assert policy.allows(member, "visits", "watch") is False
+    assert policy.allows(member, "visits", "set") is False
+    assert policy.allows_prefix(member, "shop.", "watch") is False
+
+
+def test_health_view_answers_without_details(member, rf):
+    request = rf.get("/health/")
+    request.user = member
+    assert json.loads(HealthView.as_view()(request).content)["backends"] == {"default": "READY"}
+
+
+@pytest.mark.django_db
+def test_flag_for_staff_and_groups_is_answered(member, rf):
+    request = rf.get("/")
+    request.user = member
+    flag = Flag("test.beta")
+    flag.roll_out(staff=True, groups=["testers"])
+    assert flag.on(request) is hasattr(member, "is_staff")

@@ -9,7 +9,9 @@ from tests.releases.stores import RELEASES
 
 pytestmark = pytest.mark.trial
 
-INTENDED = {}
+INTENDED = {
+    "pages: serializer": ('{"stock":3,"remark":""}', "0.7.0 raised TypeError for an empty choice"),
+}
 """For each step that differs: its new result, and the reason. Empty it when you record a release."""
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -25,6 +26,23 @@ class NearValue(NamedTuple):
     @classmethod
     def of(cls, version: int, data: Data | None, left: int | None, now: float) -> NearValue:
         return cls(version, data, None if left is None or data is None else now + left / 1e6, now)
+
+    def data_at(self, now: float) -> Data | None:
+        """The data, or None if it has expired by then."""
+        if self.expires is not None and self.expires <= now:
+            return None
+        return self.data
+
+
+@dataclass(slots=True, eq=False)
+class Released:
+    """What is left of a value that is no longer watched; see `shown.py`. This process's reads and writes update it."""
+
+    near: NearValue
+    seen_at: float = -math.inf
+    """The `clock()` time of the last such read or write."""
+    quiet_reads: int = 0
+    """How often pages have read it since its last change."""
 
 
 class Recheck(NamedTuple):
@@ -49,8 +67,9 @@ class Recheck(NamedTuple):
 class CacheEntry:
     """What this process knows of one watched name.
 
-    Only the background loop uses the fields, except `near` and `read_at`, which `peek` uses from any thread. `near` may
-    be ahead of `version` (after a write by this process whose notification has not arrived yet), but never behind it.
+    Only the background loop uses the fields, except `near`, `read_at` and those of `shown.py`, which `peek` and pages
+    use from any thread. `near` may be ahead of `version` (after a write by this process whose notification has not
+    arrived yet), but never behind it.
     """
 
     name: str
@@ -66,6 +85,11 @@ class CacheEntry:
     peeked: bool = False
     read_at: int = 0
     """The hub's `arrivals` at the last `peek`."""
+    is_shown: bool = False
+    """A page has shown it as the value of a row, so `shown.py` may release it, unless it `is_pinned`."""
+    is_pinned: bool = False
+    changes_unshown: int = 0
+    heartbeats_unshown: int = 0
     waiting: list[asyncio.Future[None]] = field(default_factory=list)
     """Done when the entry has moved, or is forgotten."""
     early: dict[int, Notice] = field(default_factory=dict)

@@ -1,0 +1,48 @@
+"""Gets the value of a row that was loaded alone, after this process has released it (see `streams/shown.py`)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dref_django.backends.recipes import Flow
+from dref_django.core.clock import clock
+from dref_django.core.commands import Read
+from dref_django.exceptions import Unavailable
+from dref_django.streams.cache_entry import NearValue, Released
+from dref_django.streams.hub import Hub
+
+from .peers import send_briefly
+
+MAX_AGE: Final = 0.01
+"""Seconds for which a reply is shown without another read. A watched copy can lag behind by as much."""
+QUIET_READS: Final = 3
+"""A value is watched again when that many reads in a row have found it unchanged."""
+
+
+def read_for_page(hub: Hub, name: str, released: Released) -> NearValue:
+    """Reads the value, and waits only briefly. In an outage, returns the last one that this process has seen."""
+    if clock() - released.seen_at < MAX_AGE or hub.has_given_up(name):
+        return released.near
+    version = released.near.version
+    try:
+        with hub.downtime.reading([name]):
+            (reply,) = send_briefly(hub.backend, [Read(name)])
+    except Unavailable as error:
+        hub.give_up(name, error)
+        return released.near
+    hub.note(name, reply.version, reply.data, reply.left)
+    if reply.version <= version:
+        released.quiet_reads += 1
+        if released.quiet_reads >= QUIET_READS:
+            hub.watch_shown(name)
+    return NearValue.of(reply.version, reply.data, reply.left, hub.backend.clock.monotonic())
+
+
+def watch_for_peek(hub: Hub, name: str, released: Released, watching: Flow[NearValue]) -> Flow[NearValue]:
+    """Runs `watching`, which watches the value again. In an outage, returns the last one that this process has seen."""
+    if not hub.has_given_up(name) or hub.copy_of(name):
+        try:
+            return (yield from watching)
+        except Unavailable as error:
+            hub.give_up(name, error)
+    return released.near

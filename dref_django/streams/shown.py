@@ -1,0 +1,84 @@
+"""Stops watching the values of rows that pages no longer show.
+
+Each change of a watched value wakes the process, and each heartbeat reads it again. That pays while pages show the
+value often. With many workers, each of them shows it rarely. So a value that only pages have used is *released* when
+it has gone unshown for too long. Pages then read it (`fields/lone_rows.py`), until it has become quiet again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+from dref_django.core.commands import Notice
+
+from .cache_entry import CacheEntry, Released
+from .near_cache import NearCache
+from .recent import is_small
+
+MAX_CHANGES: Final = 4
+MAX_HEARTBEATS: Final = 20
+"""A value is released after that many changes or heartbeats since a page has last shown it."""
+FEW: Final = 100
+"""Up to so many values cost a heartbeat almost nothing, so heartbeats release none of them."""
+
+
+class ShownValues:
+    """Decides which values to release. `stop` ends the watching of an entry for `peek`."""
+
+    def __init__(self, cache: NearCache, peeked: Mapping[str, CacheEntry], stop: Callable[[CacheEntry], None]) -> None:
+        self._cache = cache
+        self._peeked = peeked
+        self._stop = stop
+
+    # --- from any thread ------------------------------------------------------------------------------------------
+
+    def note_shown(self, name: str) -> None:
+        """Records that a page has shown the value."""
+        entry = self._cache.entries.get(name)
+        if entry is not None:
+            entry.is_shown = True
+            entry.changes_unshown = 0
+            entry.heartbeats_unshown = 0
+
+    def pin(self, name: str) -> None:
+        """Keeps the value watched, because something other than a page relies on its copy."""
+        entry = self._cache.entries.get(name)
+        if entry is not None:
+            entry.is_pinned = True
+
+    def released(self, name: str) -> Released | None:
+        """Returns what is left of a released value. None if it was never released, or is watched again."""
+        released = self._cache.released.get(name)
+        if released is None:
+            return None
+        entry = self._cache.entries.get(name)
+        if entry is not None and entry.near is not None:
+            return None
+        return released
+
+    # --- on the loop ----------------------------------------------------------------------------------------------
+
+    def count_changes(self, notices: Sequence[Notice]) -> None:
+        """Call it after the notifications were applied, so that a released copy includes them all."""
+        for notice in notices:
+            entry = self._peeked.get(notice.name)
+            if entry is not None and entry.is_shown:
+                entry.changes_unshown += 1
+                if entry.changes_unshown >= MAX_CHANGES:
+                    self._release(entry)
+
+    def count_heartbeat(self) -> None:
+        for entry in list(self._peeked.values()):
+            if entry.is_shown:
+                entry.heartbeats_unshown += 1
+                if entry.heartbeats_unshown >= MAX_HEARTBEATS and len(self._peeked) > FEW:
+                    self._release(entry)
+
+    def _release(self, entry: CacheEntry) -> None:
+        if entry.is_pinned or entry.readers or self._cache.has_prefix(entry.name):
+            return
+        # The changes of a large value are cheaper to receive than the whole value is to read.
+        if entry.near is not None and is_small(entry.near.data):
+            self._cache.keep_released(entry)
+            self._stop(entry)

@@ -1,8 +1,8 @@
 """What does an article's page cost with 1, 8, 32 and 100 gunicorn workers, beside F() + 1 with django-waffle?
 
 Each site (`benchmarks.workers_site`) has its own gunicorn and its own servers. One of ours and the site with a column
-take turns for a whole heartbeat, and all that their processes do in that time is counted. Each request has a new
-connection, which Linux gives to a random worker. `python -m benchmarks.workers 1 4` measures other numbers of workers.
+take turns, and all that their processes do in that time is counted. Each request has a new connection,
+which Linux gives to a random worker. `python -m benchmarks.workers 1 4` measures other numbers of workers.
 """
 
 from __future__ import annotations
@@ -22,8 +22,9 @@ from benchmarks import harness, workers_site
 from tests.support.servers import PostgresServer, RedisServer, free_port
 
 WORKERS: Final = (1, 8, 32, 100)
-IDLE_FROM: Final = 32
-"""The idle cost of fewer workers is not measured, to save time."""
+MANY: Final = 32
+BRIEF: Final = 5.0
+"""The heartbeats of fewer workers cost little. So they are measured for only that many seconds, and not when idle."""
 HEARTBEAT: Final = 15.0
 """The default of that setting. Work that is done once per heartbeat falls into each measurement once."""
 TURN: Final = 25
@@ -148,13 +149,14 @@ def compare(workers: int, servers: dict[str, harness.Servers]) -> list[Sequence[
 
 
 def request_costs(sites: Sequence[Site]) -> list[Time]:
-    """The mean cost of a request on each site. Goes on for a heartbeat, and until each worker has answered."""
+    """The mean cost of a request on each site. Goes on at least until each worker has answered."""
+    seconds = BRIEF if sites[0].workers < MANY else HEARTBEAT
     before = [site.used() for site in sites]
     began = time.monotonic()
     workers = sum(site.workers for site in sites)
     answered = set[int]()
     requests = 0
-    while time.monotonic() - began < HEARTBEAT or len(answered) < workers:
+    while time.monotonic() - began < seconds or len(answered) < workers:
         assert time.monotonic() - began < PATIENCE, f"only {len(answered)} of {workers} workers answer"
         for site in sites:
             answered.update(site.visit() for _ in range(TURN))
@@ -165,7 +167,7 @@ def request_costs(sites: Sequence[Site]) -> list[Time]:
 
 def idle_costs(sites: Sequence[Site]) -> list[str]:
     """The cells that say what each site costs in the heartbeat after its last request."""
-    if sites[0].workers < IDLE_FROM:
+    if sites[0].workers < MANY:
         return [""] * len(sites)
     before = [site.used() for site in sites]
     time.sleep(HEARTBEAT)

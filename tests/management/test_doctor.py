@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from typing import Any
 
 import pytest
 from django.test import override_settings
 
 from dref_django.backends import Backend
+from dref_django.management.dref import listeners
+from dref_django.streams.hub import get_hub
 from tests.management.conftest import dref
 from tests.settings import NOWHERE_REDIS
 from tests.support.kinds import installed, make
+from tests.support.patience import PATIENCE
 from tests.support.probes import patient_probes  # noqa: F401
 
 NOWHERE = {"BACKEND": "redis", "TIMEOUT": 0.3, "OPTIONS": {"URL": NOWHERE_REDIS}}
@@ -115,3 +119,24 @@ def test_doctor_names_the_transports_and_the_policy(settings):
     assert "what their views have rendered" in said
     settings.DREF_POLICY = "dref_django.live.policy.Policy"
     assert "DREF_POLICY is dref_django.live.policy.Policy." in dref("doctor").out
+
+
+def test_doctor_points_to_the_manual_when_many_sessions_listen(request, own_postgres_tables, monkeypatch):
+    def listening():
+        backend = make("postgres", request, options=options)
+        stack.callback(backend.close)
+        get_hub(backend).keep_near("flag").result(PATIENCE)
+
+    options = {"DATABASE_ALIAS": own_postgres_tables}
+    monkeypatch.setattr(listeners, "MANY", 3)
+    with installed(make("postgres", request, options=options)), ExitStack() as stack:
+        listening()
+        few = dref("doctor")
+        records = ids()
+        listening()
+        many = dref("doctor")
+        assert ids() == records
+    assert "sessions listen" not in few.out
+    assert "default: 3 sessions listen" in many.out  # with that of the doctor
+    assert '"Many workers" in docs/operations/postgres.md' in many.out
+    assert many.code == few.code

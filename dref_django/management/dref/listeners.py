@@ -1,0 +1,38 @@
+"""What `manage.py dref doctor` says when many sessions listen on PostgreSQL. It is advice, and never a problem."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final, cast
+
+from dref_django import backends
+from dref_django.backends import settings as conf
+from dref_django.backends.base import Backend
+from dref_django.exceptions import DRefError
+from dref_django.fields.databases.ownership import alias_of
+
+if TYPE_CHECKING:
+    from dref_django.backends.postgres import PostgresBackend
+
+MANY: Final = 24
+
+
+def describe() -> Iterator[str]:
+    for alias in conf.aliases():
+        backend = backends.get_backend(alias)
+        try:
+            count = _count(backend)
+        except DRefError as error:
+            yield f"{alias}: the listening sessions could not be counted. {error}"
+            continue
+        if count >= MANY:
+            yield f"{alias}: {count} sessions listen in its PostgreSQL database, and every change wakes all of them."
+            yield '    If you have dozens of changes per second, see "Many workers" in docs/operations/postgres.md.'
+
+
+def _count(backend: Backend) -> int:
+    if alias_of(backend) is None:  # it has no tables in a database
+        return 0
+    from dref_django.backends.postgres import inspection  # other sites may lack psycopg
+
+    return inspection.count_listeners(cast("PostgresBackend", backend))

@@ -19,7 +19,7 @@ class NearValue(NamedTuple):
     version: int
     data: Data | None
     expires: float | None
-    """On the backend's monotonic clock."""
+    """When the value expires, on the backend's monotonic clock."""
     checked: float
     """When the value was last confirmed, on the same clock."""
 
@@ -49,13 +49,13 @@ class Recheck(NamedTuple):
     """Why a value is to be read again."""
 
     gap: bool = False
-    """Changes were missed, so a newer value is a gap."""
+    """Whether changes were missed, so that a newer value is reported as a gap."""
     fresh: bool = False
-    """After a fail-over: read it even if the version is the known one, and accept an older one."""
+    """Whether to read the value even if its version is unchanged, and accept an older one, as after a failover."""
     hints: Sequence[Notice] = ()
     """The first and the last of the notifications that announced a change without its data."""
     audit: bool = False
-    """At a heartbeat: a copy that is ahead of the stored version is wrong, and is replaced."""
+    """Whether a cached value that is ahead of the stored version is wrong and must be replaced, as at a heartbeat."""
 
     def with_(self, other: Recheck) -> Recheck:
         hints = [*self.hints, *other.hints]
@@ -74,12 +74,12 @@ class CacheEntry:
 
     name: str
     subscribed: bool = False
-    """The feed delivers this name's changes, so no change after a read goes unnoticed."""
+    """Whether the listener delivers this name's changes, so that no change after a read goes unnoticed."""
     known: bool = False
     version: int = 0
     data: Data | None = None
     has_deadline: bool = False
-    """The value has a time to live: if it is absent one version later, it has expired."""
+    """Whether the value has a time to live. If so, and it is absent one version later, it has expired."""
     near: NearValue | None = None
     readers: list[Reader] = field(default_factory=list)
     peeked: bool = False
@@ -91,7 +91,7 @@ class CacheEntry:
     changes_unshown: int = 0
     heartbeats_unshown: int = 0
     waiting: list[asyncio.Future[None]] = field(default_factory=list)
-    """Done when the entry has moved, or is forgotten."""
+    """Futures that are resolved when the entry gets a new version, or is forgotten."""
     early: dict[int, Notice] = field(default_factory=dict)
     """Notifications that arrived before their predecessor, keyed by base version."""
     announced: int = 0

@@ -59,6 +59,16 @@ ACTIONS = {
     "form": '<form action="/delete/{pk}/"><button class="ask" type="button">Delete</button></form>',
     "hidden key": '<form><input type="hidden" name="it" value="{pk}"><input class="ask" type="button"></form>',
 }
+CONFIRMATIONS = {
+    "buttons": "<button>Yes</button> <button>No</button>",
+    "loading": "Loading",
+    "fading in": "<p style='opacity: 0'><button>Yes</button></p>",
+    "spinner": "<progress></progress>",
+    "div buttons": "<div>Yes</div><div>No</div>",
+    "div buttons with a pointer": "<div style='cursor: pointer'>Yes</div>",
+    "web component": "<x-button></x-button>",
+    "text field": "<input>",
+}
 LISTS = {"tr": ("<table><tbody>", "</tbody></table>"), "li": ("<ul>", "</ul>"), "div": ("<div>", "</div>")}
 
 VISITOR = """<script>
@@ -96,15 +106,29 @@ function send(name) {
 const asked = {};
 const askIn = (name, pk) => rows(name).find((row) => pkOf(row) === pk)?.querySelector(".ask");
 const itemOf = (each) => Number(each.closest(".action").innerHTML.match(/(?:delete\\/|value="|data-id=")(\\d+)/)[1]);
-const ask = (name, pk) => askIn(name, pk).click();
-const answer = (name) => (asked[name] ?? []).filter((each) => each?.isConnected).map(itemOf);
+const itemOfPart = (each) => (each.matches(".row") ? pkOf(each) : itemOf(each));
+const answer = (name) => (asked[name] ?? []).filter((each) => each?.isConnected).map(itemOfPart);
 const focusOn = (name, pk) => askIn(name, pk)?.focus();
 const focused = () => (document.activeElement.matches(".ask") ? itemOf(document.activeElement) : null);
+
+// The click is dated back, because for five seconds any dialog holds its row.
+function ask(name, pk) {
+  const earlier = performance.now() - 6000;
+  performance.now = () => earlier;
+  askIn(name, pk).click();
+  delete performance.now;
+}
+
+customElements.define("x-button", class extends HTMLElement {
+  connectedCallback() { this.attachShadow({ mode: "open" }).innerHTML = "<button>Yes</button>" }
+});
 
 document.addEventListener("click", (event) => {
   if (!event.target.matches(".ask")) return;
   event.preventDefault();
-  asked[event.target.closest("section").id] = [event.target, event.target.closest(".action form")];
+  // The manual's limits: a position as an id, and a card without an id that is alone or contains an id.
+  const row = event.target.closest(".row:not([id*=position], div:not([id]):is(:only-of-type, :has([id])))");
+  asked[event.target.closest("section").id] = [event.target, event.target.closest(".action form"), row];
   document.querySelector("dialog").open = true;
 });
 
@@ -274,6 +298,9 @@ class Visit:
         self.call("send", blocks)
         self.page.wait_for("!document.querySelector('.htmx-request, .htmx-settling')")
 
+    def show_in_dialog(self, confirmation):
+        self.page.evaluate(f"document.querySelector('dialog').innerHTML = {json.dumps(CONFIRMATIONS[confirmation])}")
+
     def refresh(self):
         """Returns each block with what it shows afterwards."""
         change(self.site, step=self.site.context["step"] + 1)
@@ -292,7 +319,8 @@ def test_no_entry_moves_is_lost_or_stays_held(desk, visit, seed):
 
     asking = [block for block in tab.blocks if block.action]
     tab.call("ask", asking, row="asked")
-    for _ in range(ROUNDS):
+    for confirmation in tab.random.sample(list(CONFIRMATIONS), ROUNDS):
+        tab.show_in_dialog(confirmation)
         # An id that is a position claims that the row is the same.
         focused = tab.random.choice([block for block in asking if "position" not in block.row_id])
         tab.page.evaluate("document.activeElement.blur()")
@@ -321,6 +349,26 @@ def test_no_entry_moves_is_lost_or_stays_held(desk, visit, seed):
     for block, seen in tab.refresh():
         assert not seen["entered"] or block.kind == "file", f"does not follow the server: {block}"
     tab.page.wait_for(LIVE)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_no_kind_of_confirmation_acts_on_another_row(desk, visit, seed):
+    blocks = [Block(seed, number) for number in range(BLOCKS * 3 // 2) if number % 3]  # the others have no action
+    tab = Visit(desk, visit, seed, blocks)
+    for confirmation in CONFIRMATIONS:
+        asking = [block for block in blocks if block.rows]
+        for block in asking:
+            block.asked = block.random.choice(block.rows)
+        tab.show_in_dialog(confirmation)
+        tab.call("ask", asking, row="asked")
+        for block in blocks:
+            block.change_rows()
+        for block, seen in tab.refresh():
+            assert set(seen["asked"]) <= {block.asked}, f"{confirmation} confirms another row: {block}"
+            assert not seen["is_confused"], f"a button is for another row: {block}"
+        tab.page.evaluate("document.querySelector('dialog').close(); for (const name in asked) delete asked[name]")
+        for block, seen in tab.refresh():
+            assert (seen["is_held"], seen["rows"]) == (False, block.rows), f"stays held: {block}"
 
 
 def test_rejected_form_stays_when_a_new_row_pushes_out_the_last(desk, visit):

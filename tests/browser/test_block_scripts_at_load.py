@@ -12,6 +12,7 @@ from django.urls import path
 from tests.browser.test_block_forms import HELD, STEP, block, refresh
 from tests.browser.test_blocks import pytestmark, site, visit  # noqa: F401
 from tests.browser.test_blocks_beside_libraries import ALPINE, desk, table  # noqa: F401
+from tests.browser.test_blocks_beside_scripts import SELECT2
 
 ALL = "const all = (selector) => [...document.querySelectorAll(selector)];"
 FORM = "<form>{%% csrf_token %%}<div>%s</div><button>Save</button></form>"
@@ -101,6 +102,56 @@ def test_widget_that_is_started_after_each_refresh_stands_once(desk, visit, rest
         page.wait_for(f"String(all('.widget').map((each) => each.title)) === String({expected})")
 
 
+# A script may restart its widgets for a second after a refresh. With this clock, the second never ends.
+STOPPED_CLOCK = "<script>const now = performance.now(); performance.now = () => now</script>"
+
+
+@pytest.mark.parametrize("form", [FORM, "<form>{%% csrf_token %%}%s</form>"], ids=["in a div", "beside the token"])
+def test_attachment_that_is_added_soon_after_a_refresh_leaves_the_earlier_ones(desk, visit, form):
+    code = "window.attach = (name) => file.parentNode.insertAdjacentHTML('beforeend', `<i>${name}</i>`)"
+    page = visit(STOPPED_CLOCK + STEP + block(form % "<input type='file' id='file'>") + script(code))
+    for name in "abb":
+        page.evaluate(f"attach('{name}')")
+        refresh(desk, page)
+    assert texts(page, "i") == ["a", "b", "b"]
+
+
+@pytest.mark.parametrize(
+    "listener",
+    ["add(++count)", "setTimeout(() => add(0, ++count))", "setTimeout(() => add(++count, (field.hidden = true)))"],
+    ids=["at once", "later and the same", "later with a changed control"],
+)
+def test_counter_that_only_a_listener_adds_stands_once(desk, visit, listener):
+    code = f"""window.count = 0;
+        const add = (text) => field.insertAdjacentHTML("afterend", `<small>${{text}}</small>`);
+        document.addEventListener("dref:refresh", () => {listener})"""
+    page = visit(STOPPED_CLOCK + STEP + block(FORM % "<textarea id='field'></textarea>") + script(code))
+    for count in (1, 2, 3):
+        refresh(desk, page)
+        page.wait_for(f"count >= {count}")
+    assert len(texts(page, "small")) == 1
+
+
+def test_restarted_widget_leaves_that_of_the_next_control(desk, visit):
+    fields = "<select name='to'><option>One</select><select name='tags'><option>Two</select>"
+    code = "$('[name=tags]').select2({ tags: true }); $('select:not(.select2-hidden-accessible)').select2()"
+    page = visit(SELECT2 + STEP + block(FORM % fields) + script(code, restarts=True))
+    refresh(desk, page)
+    assert texts(page, ".select2") == ["One", "Two"]
+
+
+def test_rows_with_widgets_are_freed_when_they_have_left(desk, visit):
+    code = """for (const field of all("input:only-child")) {
+        field.after(document.createElement("span"));
+        (window.seen ??= []).push(new WeakRef(field.closest("tr"))) }"""
+    page = visit(STOPPED_CLOCK + STEP + table("<td><input name='a{{ n }}'>") + script(code, restarts=True))
+    for rows in ("54321", "654321", "76"):
+        refresh(desk, page, rows=rows)
+    page.call("HeapProfiler.collectGarbage")
+    # The notes on loading still have the first three rows.
+    assert page.evaluate("seen.slice(3).map((each) => each.deref()?.id).filter(Boolean)") == ["t6", "t7"]
+
+
 def test_work_is_recorded_under_a_policy_with_a_nonce(desk, visit):
     desk.policy = "script-src 'nonce-abc'"
     desk.context["csp_nonce"] = "abc"
@@ -159,6 +210,30 @@ def test_player_follows_another_file_but_not_another_signature(desk, visit):
     assert page.evaluate("all('audio').map((each) => each.paused)") == [False, False]
     refresh(desk, page, text="second")
     page.wait_for("all('audio').every((each) => each.currentSrc.includes('second'))")
+
+
+def test_player_follows_an_id_in_a_signed_query_but_not_a_timestamp(desk, visit):
+    desk.urlpatterns.insert(0, path("<name>.wav", sound))
+    url = "/call.wav?ts={{ step }}&amp;id={{ text }}&amp;sig={{ step }}"
+    page = visit(STEP + block(f"<audio src='{url}'></audio><audio><source src='{url}'></audio>") + script(""))
+    page.click("dref-status")
+    page.evaluate("Promise.all(all('audio').map((each) => each.play()))")
+    page.wait_for("all('audio').every((each) => each.played.length)")
+    refresh(desk, page)
+    assert page.evaluate("all('audio').map((each) => each.paused)") == [False, False]
+    refresh(desk, page, text="second")
+    page.wait_for("all('audio').every((each) => each.currentSrc.includes('second'))")
+
+
+def test_new_access_token_reaches_only_a_player_that_has_not_started(desk, visit):
+    desk.urlpatterns.insert(0, path("<name>.wav", sound))
+    player = "<audio id='%s'><source src='/1.wav?access_token={{ text }}'></audio>"
+    page = visit(STEP + block(player % "started" + player % "waiting"))
+    page.click("dref-status")
+    page.evaluate("started.play()")
+    refresh(desk, page, text="second")
+    page.wait_for("waiting.currentSrc.endsWith('second')")
+    assert not page.evaluate("started.paused")
 
 
 def test_player_goes_on_if_a_script_has_given_it_its_file_or_only_a_token_changes(desk, visit):

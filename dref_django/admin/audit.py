@@ -28,9 +28,9 @@ class NothingDone(Exception):
 def recorded(
     request: HttpRequest, what: str, message: str, *, object_id: str = "", entry: type[Ref] = Ref, title: str = ""
 ) -> Iterator[None]:
-    """Records a `with` block's action in the admin's log. The entry is written first, and rolled back after an error.
+    """Records a `with` block's action as an admin `LogEntry`, which is rolled back if the block raises.
 
-    This order ensures that no change goes unrecorded. For "Recent actions", `object_id` names the ref to link to,
+    It is written first, so that no change goes unrecorded. For "Recent actions", `object_id` names the ref to link to,
     `entry` is the admin model whose page the link opens, and `title` is the link's text (default: `what`).
     """
     database = router.db_for_write(LogEntry)

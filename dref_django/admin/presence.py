@@ -40,8 +40,8 @@ def presence(layout: Layout, request: HttpRequest) -> HttpResponse:
 
 
 def _rooms(prefix: str, after: str, using: str) -> tuple[list[str], bool]:
-    """Returns the next rooms in the order of their names, and whether there are more. Each scan skips to the next room,
-    because a room has one entry per process."""
+    """Returns the next `Presence` names in sorted order, and whether there are more. Each scan skips to the next name,
+    because a `Presence` has one entry per process."""
     backend = backends.get_backend(using)
     rooms: list[str] = []
     cursor = _cursor_after(after) if after else ""

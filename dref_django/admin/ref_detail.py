@@ -62,7 +62,10 @@ def one(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
 
 
 def _permitted_name(layout: Layout, request: HttpRequest, object_id: str) -> str:
-    """Returns the ref's name from the URL after checking permissions. Settings pages allow only non-flag settings."""
+    """Checks permissions and returns the ref's name from the URL. Only the refs inspector allows every ref.
+
+    Other admin pages allow only settings that are not flags.
+    """
     rights.demand(rights.may_see(request, layout.entry))
     name = unquote(object_id)
     if not layout.is_inspector:
@@ -78,7 +81,7 @@ def _find(layout: Layout, name: str) -> catalog.StoredRef | None:
 
 
 def _sheet(layout: Layout, name: str) -> Sheet | None:
-    """Returns the ref's typed form. None if it is undeclared or internal, or if the inspector would only get JSON."""
+    """Returns the ref's typed form. None if it is undeclared or internal, or is just JSON in the refs inspector."""
     declared = known_ref(name, layout.using)
     sheet = None if declared is None or is_reserved(name) else Sheet([(declared, _title(layout, name))], layout)
     if sheet is not None and sheet.broken:
@@ -157,7 +160,7 @@ def _refuse_revert(
 
 
 def _change(layout: Layout, request: HttpRequest, name: str, before: catalog.StoredRef | None) -> HttpResponse:
-    """Saves a whole value, only if the version is unchanged."""
+    """Handles the POST of a ref's whole new value. Saves it only if the ref still has the version that the user saw."""
     entered = request.POST.get("value", "")
     seen = _seen_version(request)
     is_current = before is not None and before.version == seen and not running_rollout(name, layout.using)

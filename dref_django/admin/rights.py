@@ -30,7 +30,6 @@ _VIEWING: Final[dict[type[Ref], tuple[str, ...]]] = {
 
 
 def may(request: HttpRequest, *permissions: str) -> bool:
-    """Whether the user has one of these permissions."""
     user = request.user
     return user.is_active and any(user.has_perm(permission) for permission in permissions)
 
@@ -40,7 +39,7 @@ def may_change(request: HttpRequest, entry: type[Ref]) -> bool:
 
 
 def may_see(request: HttpRequest, entry: type[Ref]) -> bool:
-    """Whether the user may view the pages of `entry`. As elsewhere in Django's admin, a change permission is enough."""
+    """Whether the user may view the pages of the admin model `entry`. As usual, a change permission is enough."""
     return may(request, *_VIEWING[entry], *_CHANGING[entry])
 
 

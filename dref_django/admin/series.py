@@ -97,7 +97,7 @@ def _read(listed: catalog.Listed, window: int) -> Reading:
 
 
 def _shown(value: Any, of: Statistic) -> str:
-    """Formats a statistic: integers and decimals in full, floats and means with two places (three digits below 1)."""
+    """Formats a statistic. Floats and means are rounded to two decimal places or, below 1, three significant digits."""
     if value is None:
         return ""
     if isinstance(value, float) or of == "mean":

@@ -29,7 +29,7 @@ class Sparkline(NamedTuple):
 
 
 def sparkline(records: Sequence[Record]) -> Sparkline | None:
-    """Plots the old and new values of the records (given newest first). None if fewer than two are numbers.
+    """Plots a ref's values from its history `records` (newest first). Returns None if fewer than two are numbers.
 
     The steps are equally wide, however long each took. Flags are 0 and 1. A value that is not a number interrupts the
     line; such values at the start are skipped.

@@ -99,7 +99,7 @@ class HotCounter(BufferedCounter, metaclass=_AnyBufferedCounter):
         drive(self._bind().backend, self._add_up(), in_loop=True)
 
     def _add_up(self) -> Flow[None]:
-        """Adds the stripes that an earlier release has stored into the counter, once for each backend.
+        """Merges the extra entries ("stripes") of an earlier release into the counter, once for each backend.
 
         It runs on the backend itself, because a `transaction()` cannot span the slots of a Redis Cluster.
         """

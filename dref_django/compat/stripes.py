@@ -115,7 +115,7 @@ def _overflow(name: str) -> CounterOverflow:
 
 
 def _record(name: str, what: str) -> str:
-    """Returns the name of a bookkeeping entry in the slot of `name`. Its suffix hides it, even from older releases."""
+    """Returns the name of a bookkeeping entry in the hash slot of `name`. Its suffix hides it, even in old releases."""
     return name + GROUP_SEPARATOR + what + COPIED_SUFFIX
 
 

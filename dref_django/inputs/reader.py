@@ -32,7 +32,7 @@ from .scalars import Choice, Scalar, scalar_for
 
 
 class _Fraction(float):
-    """A JSON number that remembers its digits, since no float equals 49.90."""
+    """A float parsed from JSON that keeps its original text, so that 49.90 can become an exact Decimal."""
 
     text: str
 

@@ -35,7 +35,7 @@ class RefusalCache:
         return len(self._by_name)
 
     def recall(self, take: Take) -> tuple[int, int] | None:
-        """Returns the calls left and the microseconds to wait if the same `take` was just rejected, or else None."""
+        """Returns the cached (calls left, microseconds to wait) if an equal command was just rejected, or else None."""
         refusal = self._by_name.get(take.name)
         if refusal is None or refusal.take != take:
             return None

@@ -108,7 +108,10 @@ class SimpleRateThrottle(throttling.SimpleRateThrottle):
         return address_behind(request.META, configured().proxies or Proxies(nearest=api_settings.NUM_PROXIES or 0))
 
     def _limit_name(self) -> str:
-        """Returns the limit's name: the scope or, if a class sets only `rate`, its path, so that it counts alone."""
+        """Returns the limit's name: the throttle's scope, or the dotted path of a class that sets only `rate`.
+
+        Such a class thus shares its counts with no other.
+        """
         nearest = next(each for each in type(self).__mro__ if vars(each).keys() & {"scope", "rate"})
         if "scope" in vars(self) or vars(nearest).get("scope"):
             return f"drf.{self.scope}"

@@ -70,7 +70,7 @@ def _class_of_method(view: Any) -> type | None:
 
 
 def _number_in_module(name: str, module: dict[str, Any]) -> int:
-    """Returns the number that tells this use of `@limit` from others named `name`. It survives a module's reload."""
+    """Numbers the uses of `@limit` that would get the same `name`, and returns this one's number. Reloads keep it."""
     called, spec = module.get("__name__"), module.get("__spec__")
     with _mutex:
         if called not in _imports or _imports[called][0] is not spec:

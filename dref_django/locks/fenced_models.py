@@ -88,7 +88,7 @@ FencedManager = models.Manager.from_queryset(FencedQuerySet)
 
 
 class _Options(Options):  # type: ignore[type-arg]  # generic only in the stubs
-    """Model options that fence the base manager, through which related managers write: `shop.orders.add(order)`.
+    """Model options that make the base manager check fencing tokens, as related managers (`orders.add()`) use it.
 
     A manager on `FencedModel` would appear in every project's migrations; a metaclass would clash with other packages.
     """
@@ -195,7 +195,7 @@ def _use_options(sender: type[models.Model], **_: object) -> None:
 
 
 def claim(rows: models.QuerySet[Any], token: int) -> None:
-    """Sets the rows' token and locks them until the transaction ends. Raises `LockLost` if a row's token is newer."""
+    """Locks the rows until the transaction ends, and sets their fencing token. Raises `LockLost` if one is newer."""
     rows = rows.order_by()
     table = _table_of(rows.model)
     mine = rows

@@ -89,7 +89,7 @@ class KeptLocks:
     # --- turns ----------------------------------------------------------------------------------------------------
 
     def take_turn(self, scope: LockScope, key: Key, holders: int, deadline: float) -> Flow[None]:
-        """Waits until fewer than `holders` other tasks are ahead for the lock. Always call `end_turn` afterwards."""
+        """Waits until fewer than `holders` tasks of this transaction are ahead for the lock. Call `end_turn` after."""
         ticket, (using, lease) = _Ticket(scope, key), key
         keys = [(using, rival) for rival in rivals(lease)]
         self._queue.append(ticket)
@@ -138,7 +138,7 @@ def kept_locks_of(thread: threading.Thread) -> KeptLocks:
 
 
 def current_kept_locks() -> KeptLocks | None:
-    """Returns the locks that the caller's transaction keeps, or None if a new block can simply ask the server."""
+    """Returns the locks held until the caller's transaction ends, or None if acquiring need not consider them."""
     if (lent := call_chain.lent_transactions()) is not None:
         return kept_locks_of(lent.thread)
     kept_locks = _kept_locks.get(threading.current_thread())

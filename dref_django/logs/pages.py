@@ -81,7 +81,7 @@ def packed(key: bytes, time: int, codec: int, value: bytes) -> bytes:
 
 
 def key_of_start(time: int) -> bytes:
-    """Returns the key of position 0 in a log with a `ttl`: the minute in which the log was begun or found absent."""
+    """Returns the idempotency key for position 0 of a log with a `ttl`: the minute it was begun or found absent."""
     return NUMBER.pack(time // MARGIN)
 
 

@@ -44,10 +44,10 @@ class Info:
 
 
 class Cursor(Generic[T]):
-    """A reader's place in a log.
+    """Reads a log's events in batches, and remembers how far it has come.
 
-    It begins after a position. Without one, it begins with the `last` events, at the number `first`, or with the oldest
-    event, whichever is latest.
+    It begins after the position `after`. Without one, it begins with the newest `last` events, at the event number
+    `first`, or with the oldest event, whichever is latest.
     """
 
     def __init__(
@@ -128,7 +128,7 @@ class _Walk:
             self._next = max(self._oldest, self._expected)
 
     def run(self, count: int) -> Flow[None]:
-        """Reads batches of pages, aiming at `count` events, until it has any events or reaches the log's end."""
+        """Reads log pages in batches, aiming at `count` events, until it has any events or reaches the log's end."""
         while self.end is None and not self.events:
             filed = yield from self.index.following(self._next, count, self._since)
             if filed:
@@ -143,7 +143,7 @@ class _Walk:
                 self.finish()
 
     def finish(self) -> None:
-        """Collects the events of the open page and sets `end`, which stays None if the pass must begin again."""
+        """Collects the events of the log's open page and sets `end`, which stays None if reading must start over."""
         page = self._open
         if self._add(page):
             self.end = Position(page.last, page.last_key, self._binding.checksum)

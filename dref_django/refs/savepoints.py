@@ -76,7 +76,7 @@ class UndoJournal:
         return any(step.scope.is_unfinished and not isinstance(step.effect, Read) for step in self._steps)
 
     def replay(self) -> tuple[TrackedValue, list[Savepoint]]:
-        """Returns the ref's value without the steps of failed inner blocks, and the blocks that relied on those."""
+        """Returns the ref's value with failed inner transactions undone, and the `Savepoint`s that relied on them."""
         tracked, misled = self._start.copy(), []
         steps, self._steps = self._steps, []
         for step in steps:

@@ -28,7 +28,7 @@ GRACE: Final = 60.0
 
 
 class _Default(str):
-    """An option's default string, which `is` can tell from an equal string that the caller has passed."""
+    """Marks a string as an option's default, so that `is` can tell it from an equal string that the caller passed."""
 
 
 _SKIP: Final = cast("Overlap", _Default("skip"))
@@ -66,7 +66,7 @@ class Schedule:
 
     @property
     def names(self) -> tuple[str, ...]:
-        """All names under which its state is stored."""
+        """The schedule's current and former names. Its state is stored under each."""
         return tuple(dict.fromkeys((self.name, *self.formerly)))
 
     @cached_property
@@ -75,7 +75,7 @@ class Schedule:
 
     @property
     def follows_tasks(self) -> bool:
-        """Whether `overlap` also waits for or skips queued tasks. Only if it is given: most queues keep no results."""
+        """Whether `overlap` also applies to tasks still in the queue. It must be explicit: few queues keep results."""
         return self.overlap is not _SKIP and self.overlap != "allow" and self.is_task
 
 

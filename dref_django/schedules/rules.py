@@ -121,7 +121,7 @@ class Claimant(NamedTuple):
 
 
 class Transition(NamedTuple):
-    """The next state, and the run that the claimant has to start, if any."""
+    """A schedule's next state, and the run that the claiming scheduler has to start, if any."""
 
     state: ScheduleState
     run: Run | None = None
@@ -137,7 +137,7 @@ def adopt(schedule: Schedule, state: ScheduleState, now: datetime) -> ScheduleSt
 
 
 def _declared_key(schedule: Schedule) -> str:
-    """Returns the key of the schedule's declared timetable, even if an operator has set other times.
+    """Returns the string that identifies the timetable declared in code, even if an operator has set other times.
 
     Otherwise, after rolling back a deploy, the timetable would count as new, and a due occurrence would be lost.
     """
@@ -145,9 +145,9 @@ def _declared_key(schedule: Schedule) -> str:
 
 
 def leave_times(schedule: Schedule, state: ScheduleState, now: datetime) -> ScheduleState:
-    """Returns the state with which a schedule switches to other times, which an operator has just set.
+    """Returns the schedule's state to store when an operator replaces its timetable.
 
-    Occurrences that are already due by the present times become run requests, so that they still start.
+    Occurrences that are already due by the old timetable become run requests, so that they still start.
     """
     due: list[RunRequest] = []
     first = first_due(schedule, state) if state.timetable and not state.paused_by else None
@@ -171,9 +171,9 @@ def first_due(schedule: Schedule, state: ScheduleState) -> datetime | None:
 
 
 def replaced_at(schedule: Schedule, state: ScheduleState) -> datetime | None:
-    """Returns the declared due time that the last occurrence at an operator's times replaced, if it is still ahead.
+    """Returns the future due time, by the declared timetable, that a run at an operator's times has replaced, or None.
 
-    The state's `after` has to pass it. Otherwise an earlier release would treat it as missed, and run the job twice.
+    The state's `after` has to pass that time. Otherwise an earlier release would run the job again, as missed.
     """
     if schedule.declared is None or (last := schedule.timetable.last(state.after)) is None:
         return None
@@ -182,7 +182,10 @@ def replaced_at(schedule: Schedule, state: ScheduleState) -> datetime | None:
 
 
 def _counterpart(moment: datetime, own: Timetable, other: Timetable) -> datetime | None:
-    """Returns the due time of `other` that matches `moment` of `own`, each being nearest to the other, or None."""
+    """Returns the due time of timetable `other` that matches `moment` of timetable `own`, or None.
+
+    Two times match if each is the nearest to the other.
+    """
     found = _nearest(other, moment)
     return found if found is not None and _nearest(own, found) == moment else None
 
@@ -201,7 +204,10 @@ def wake_at(schedule: Schedule, state: ScheduleState) -> datetime | None:
 
 
 def _must_wait(schedule: Schedule, state: ScheduleState, planned: datetime) -> bool:
-    """Whether the occurrence waits for the current run. With "skip", only if requested or due before that run began."""
+    """Whether an occurrence must wait for the schedule's current run to end.
+
+    With `overlap="skip"`, it waits only if it was requested, or was due before that run began.
+    """
     if schedule.overlap == "allow" or not state.running:
         return False
     return bool(state.requests) or not _skips(schedule) or planned < state.running[-1].started
@@ -352,7 +358,7 @@ def stuck_run(schedule: Schedule, state: ScheduleState, now: datetime) -> Run | 
 
 
 def pause(state: ScheduleState, actor: str) -> ScheduleState | None:
-    """Returns the state paused by `actor`, or None if already paused. The token is set above 0 for `keep_pause`."""
+    """Returns the state paused by `actor`, or None if already paused. Its token is at least 1, for `keep_pause`."""
     return None if state.paused_by else replace(state, paused_by=actor, token=max(state.token, 1))
 
 

@@ -32,7 +32,7 @@ def enqueue(job: Any) -> Any:
 
 
 def may_try_again(job: Any, error: BaseException, *, may_double: bool) -> bool:
-    """Whether to retry enqueueing after `error`. With `may_double`, even if the queue may already have the task."""
+    """Whether to retry enqueueing a task after `error`. `may_double` allows a retry that might enqueue it twice."""
     if isinstance(error, MISTAKES) or (_is_celery(job) and job.app.conf.task_always_eager):  # eager: the task failed
         return False
     causes = list(_causes(error))

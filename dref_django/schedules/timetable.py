@@ -131,7 +131,7 @@ class Cron:
         return before is not None and after is not None and after < before
 
     def _moments(self, local: datetime) -> list[datetime]:
-        """Returns the occurrences, in UTC, for this local time: none, one or two."""
+        """Returns the UTC times at which this local time is due: one, or none or two when the clocks change."""
         first, second = (local.replace(tzinfo=self.zone, fold=fold).astimezone(UTC) for fold in (0, 1))
         if first == second:
             return [first]

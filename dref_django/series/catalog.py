@@ -30,7 +30,7 @@ class Listed(NamedTuple):
 
     @property
     def usual_window(self) -> int:
-        """The default window in seconds: a day, or 24 steps if longer, but no more than the series is kept."""
+        """The seconds of data to show by default: a day, or 24 buckets if longer, but no more than the series keeps."""
         finest = min((step for step, keep in self.resolutions if keep >= min(DAY, self.longest)), default=1)
         return min(max(DAY, 24 * finest), self.longest)
 

@@ -28,7 +28,7 @@ def is_copied_page(name: str) -> bool:
 def merge(series: str, row: Row, *, overwrite: bool) -> Flow[None]:
     """Merges `row`, an entry of a series from the source backend, into the target backend.
 
-    With `overwrite`, a page that was not copied before replaces the target's page.
+    With `overwrite`, an entry of buckets that was not copied before replaces the one in the target.
     """
     if (page := page_named(row.name)) is not None:
         yield from _merge_page(page, row, overwrite)

@@ -22,7 +22,7 @@ MOST_RECEIPTS: Final = 512
 
 
 class ListedResolution(NamedTuple):
-    """One resolution (a step and how long it is kept) as the series' head stores it. Times are seconds since 1970."""
+    """A bucket length (`step`) and its retention (`keep`), as a series stores them. Times are seconds since 1970."""
 
     step: int
     keep: int
@@ -75,24 +75,24 @@ class Head:
 
     @property
     def ttl(self) -> int:
-        """The head's time to live in seconds, long enough to outlast every series page that is written now."""
+        """The ttl in seconds of the series' main entry, long enough to outlast all buckets that are written now."""
         return max(each.keep + SIZE * each.step for each in self.kept) + GRACE
 
     def steps(self) -> dict[int, int]:
-        """Maps each step that is written to how long it is kept, both in seconds."""
+        """Maps each bucket length that the series writes to how long those buckets are kept, both in seconds."""
         return {each.step: each.keep for each in sorted(self.kept)}
 
     def is_ready_for(self, resolutions: Iterable[Resolution], now: int) -> bool:
-        """Whether the head lists all `resolutions` as filled, and will not drop them soon."""
+        """Whether the series has all `resolutions`, backfilled with earlier values, and will not drop them soon."""
         ready = {(each.step, each.keep) for each in self.kept if each.is_filled and each.declared + GRACE // 2 > now}
         return ready.issuperset(resolutions)
 
     def sources_of(self, step: int) -> list[ListedResolution]:
-        """Returns the filled resolutions whose buckets can be merged into buckets of `step` seconds."""
+        """Returns the backfilled resolutions whose buckets can be merged into buckets of `step` seconds."""
         return [each for each in self.kept if each.is_filled and step % each.step == 0]
 
     def declare(self, resolutions: Iterable[Resolution], now: int) -> None:
-        """Adds the resolutions that are new, and drops those that nobody needs any more."""
+        """Adds new resolutions (bucket length and retention) to the series, and drops those that nobody needs."""
         today = now - now % DAY
         kept = {(each.step, each.keep): each for each in self.kept}
         for resolution in resolutions:

@@ -17,7 +17,7 @@ MOST_BUCKETS: Final = 600_000
 
 
 class Resolution(NamedTuple):
-    """One item of `keep`, in seconds: a bucket for each `step`, which is kept for `keep`."""
+    """One resolution of a series: buckets that are `step` seconds long, and are kept for `keep` seconds."""
 
     step: int
     keep: int

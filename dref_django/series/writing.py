@@ -27,7 +27,7 @@ PAGES_PER_READ: Final = 200
 
 
 class Unprovable(OutcomeUnknown):
-    """Raised if a write's reply was lost, and so many processes have written since that its receipt was dropped."""
+    """Raised if a write's reply was lost, and later writes have displaced the record that would prove its outcome."""
 
 
 @dataclass(slots=True)
@@ -44,7 +44,7 @@ class Delta:
 
 
 def write(series: str, declared: Collection[Resolution], delta: Delta, now: int, most: int) -> Flow[Head]:
-    """Adds `delta` to the series unless it is already there, in up to `most` attempts. Returns the series' head.
+    """Adds the buckets in `delta` to the series unless already added, in up to `most` attempts. Returns its `Head`.
 
     After an error, call it again with the same delta.
     """
@@ -107,7 +107,7 @@ def _has_arrived(delta: Delta, head: Head) -> bool:
 
 
 def adopt(series: str, declared: Collection[Resolution], now: int) -> Flow[Head]:
-    """Applies a changed `keep` to the stored series. Any process may do it, or continue where another has stopped."""
+    """Stores and backfills a series' newly declared resolutions. Any process may do it, or continue another's work."""
     head = yield from change_head(series, lambda head: head.declare(declared, now))
     unfilled = [each for each in head.kept if not each.is_filled and (each.step, each.keep) in declared]
     for kept in unfilled:
@@ -122,9 +122,9 @@ def adopt(series: str, declared: Collection[Resolution], now: int) -> Flow[Head]
 
 
 def fill(page: SeriesPage, kept: ListedResolution, sources: Sequence[ListedResolution], now: int) -> Flow[None]:
-    """Fills a series page of a new resolution with the values that only `sources` have, and extends its ttl.
+    """Backfills one entry of a new resolution's buckets from the resolutions `sources`, and extends its ttl.
 
-    Writers already add to this page, too. It is read before its sources, so if it is unchanged at the end, they had no
+    Writers already add to this entry, too. It is read before its sources, so if it is unchanged at the end, they had no
     value that was written later. Of two versions of one bucket, the one with the higher count is complete.
     """
     ttl = page.end + kept.keep - now

@@ -16,12 +16,12 @@ from .render_cache import is_in_cached_fragment, once_per_render
 
 
 def allow(context: Context, attributes: dict[str, Any]) -> None:
-    """Lets the next `dref_block` write the recorder script, with the Content Security Policy's `attributes`."""
+    """Lets the next `dref_block` output the script `block-recorder.js`, with `attributes` such as a CSP nonce."""
     _pending(context)[:] = [attributes]
 
 
 def script(context: Context) -> str:
-    """Returns the recorder's `<script>` for the first `dref_block` after `dref_script`, and "" for the others."""
+    """Returns the `<script>` for `block-recorder.js` in the first `dref_block` after `dref_script`, and else ""."""
     pending = _pending(context)
     if not pending or is_in_cached_fragment():
         return ""

@@ -111,7 +111,7 @@ def _carried(chart: Chart, steps: str = "") -> dict[str, str]:
 
 
 def _in_one_step(charts: list[Chart]) -> tuple[list[Chart], list[dict[str, Any] | None]]:
-    """Gives all charts a common, fixed step, and returns them with their data. Series may keep different steps."""
+    """Gives all charts one fixed interval per point, as their series may differ. Returns them and their data."""
     values = [_value(chart) for chart in charts]
     steps = {value["step"] if value else _declared_step(chart) for chart, value in zip(charts, values, strict=True)}
     charts = [chart._replace(query=chart.query._replace(step=math.lcm(*steps) or None)) for chart in charts]

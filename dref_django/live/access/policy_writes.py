@@ -49,7 +49,7 @@ class PolicyWrites:
             yield
 
     def answers_to(self, calls: Sequence[Callable[[], Any]]) -> list[Any]:
-        """Makes the policy's `calls` from the view, noting which of them write. Returns their results or exceptions."""
+        """Runs the policy `calls` in the handshake's view, noting which write. Returns their results or exceptions."""
         if not connection.in_atomic_block or connection.needs_rollback:
             return [call() for call in calls]
         answers: list[Any] = []
@@ -64,7 +64,10 @@ class PolicyWrites:
         return answers
 
     def roll_back_middleware(self) -> None:
-        """Rolls back the middleware's writes, and the policy's too if inseparable. Call it inside `watching`."""
+        """Rolls back the database writes that the middleware has made during the handshake.
+
+        The policy's writes are rolled back too, unless they can be committed alone. Call it inside `watching`.
+        """
         if self._has_middleware_written or not self.lost:
             transaction.set_rollback(True)
 
@@ -76,7 +79,7 @@ class PolicyWrites:
                     hook()
 
     def _call_until_write(self, calls: Sequence[Callable[[], Any]], answers: list[Any]) -> None:
-        """Makes the remaining calls until one writes or fails. A savepoint confines errors that a call catches."""
+        """Runs the remaining policy calls until one writes or fails. A savepoint confines errors that one catches."""
         self._has_call_written = self._has_call_failed = False
         answered = len(answers)
         try:

@@ -69,9 +69,9 @@ class Question:
         return await in_thread(self._call_each)
 
     async def ask_about_copy_of_user(self) -> list[Any]:
-        """Asks about a copy of the user, so that what the policy caches on it does not answer a later question.
+        """Calls the policy with a copy of the user, so that nothing it caches on the user affects later calls.
 
-        That may be a permission that has been revoked since, or a result that was found without a tenant.
+        A cached permission may have been revoked since, and a cached result may have been found without a tenant.
         """
         return await replace(self, user=copy_of(self.user)).ask()
 

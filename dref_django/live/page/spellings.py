@@ -45,7 +45,7 @@ class _Target(NamedTuple):
 
 
 class Spellings:
-    """Counts the parts and charts that one page watches, to limit how often it gets the same value."""
+    """Limits how often one live page can watch the same value or series under differently written names."""
 
     def __init__(self) -> None:
         self._targets: dict[str, list[_Target]] = {}
@@ -53,7 +53,7 @@ class Spellings:
         self._path_size = 0
 
     def admit(self, keys: Iterable[str], held: HeldRights, user: Any) -> list[str]:
-        """Counts new keys that the policy has allowed. Returns those that exceed a limit and have no token."""
+        """Counts newly allowed names against the page's limits. Returns those over a limit without a watch token."""
         excess = []
         room = MAX_PATHS - self._path_size
         for key in sorted(keys, key=lambda key: (_path_size(key), key)):
@@ -89,7 +89,7 @@ def _path_size(key: str) -> int:
 
 
 def _targets_of(key: str) -> list[_Target]:
-    """Returns the values or parts that a watched key is a spelling of. Empty for a plain name, which has only one."""
+    """Returns the values, or parts of values, that the watched name `key` refers to. Empty for a plain ref name."""
     name = wire.split_key(key)[0]
     whole = whole_of(name)
     if (series := series_of(whole)) is not None:

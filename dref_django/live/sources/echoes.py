@@ -10,7 +10,7 @@ from collections.abc import Set
 
 
 class RecentVersions:
-    """Tracks which of a ref's last `kept` versions are echoes, as an echo is reported only after its version."""
+    """Tracks which of a ref's last `kept` versions are echoes. A version may be marked as an echo after it arrives."""
 
     def __init__(self, cause: int, kept: int) -> None:
         self._cause = cause

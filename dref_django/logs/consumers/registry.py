@@ -16,7 +16,7 @@ PREFIX: Final = grouped("", LOGS + "s.consumed")
 
 
 def add(log: Log[Any]) -> None:
-    """Records that `log` has a consumer, whenever a process claims that consumer's checkpoint.
+    """Adds `log` to the stored list of logs that have consumers. Called whenever a process claims a checkpoint.
 
     Outages are ignored: on a Redis Cluster the list may be on another node, which must not stop the consumer.
     """

@@ -90,7 +90,7 @@ class Listener:
         self._wait(lambda: self.wakes.count(wake) >= times, repr(wake))
 
     def forget(self) -> None:
-        """Clears the recorded notices and wakes."""
+        """Clears the recorded notifications, including those that wake a lease's waiter."""
         with self._condition:
             self.notices.clear()
             self.wakes.clear()

@@ -43,7 +43,7 @@ ODD: Final = {
 
 
 def odd_endings(name: str) -> list[tuple[str, str]]:
-    """Returns a (unique stem, ending) pair for each unusual ending in `ODD`. The stem has its label, for failures."""
+    """Returns a (unique name prefix, ending) pair for each unusual ending in `ODD`. The prefix names the test case."""
     return [(f"{name}.{label.replace(' ', '-')}", ending) for label, ending in ODD.items()]
 
 

@@ -28,7 +28,7 @@ END_TIMEOUT: Final = 5.0
 
 
 class Ended(NamedTuple):
-    """How the command ended. `lost`: the watchdog ended it, because its lease could no longer be confirmed."""
+    """How the child command ended. `lost` means that it was stopped because its lock's lease could not be confirmed."""
 
     code: int
     lost: bool
@@ -41,7 +41,7 @@ class Ended(NamedTuple):
 
 
 class ChildProcess:
-    """One run of the command under one lease. `grace`: seconds between SIGTERM and SIGKILL."""
+    """Runs a command as a child process while a lease is held. `grace` is the seconds between SIGTERM and SIGKILL."""
 
     def __init__(self, held: LockHandle, command: Sequence[str], grace: float) -> None:
         self._held = held

@@ -48,7 +48,7 @@ class Call(NamedTuple):
 
 
 class Within(NamedTuple):
-    """A command with a shorter timeout than the backend's. Not for transactions."""
+    """A recipe's request to run a command with a shorter timeout than the backend's. Not for transactions."""
 
     seconds: float
     command: Command
@@ -205,7 +205,7 @@ def _late(backend: Executor, step: Await) -> Unavailable:
 def new_idempotency_key() -> bytes:
     """Returns a key for a mutation. After a lost reply, the key proves that the change was applied (`retry.py`).
 
-    Keys only need to be unique within one entry's ring. Each process counts up from a random 64-bit number.
+    Keys need only differ from the few that an entry remembers. Each process counts up from a random 64-bit number.
     """
     if not lifecycle.same_process[0]:
         lifecycle.current_pid()  # reseeds the counter in a child that has not run the fork hooks

@@ -28,7 +28,8 @@ class CodecCheck:
         self.is_needed = _short_name(codec) != _short_name(target.params.codec)
 
     def check(self, name: str, data: Data | None) -> None:
-        """Raises `TransferRefused` if the target would misread the entry. Integers and refs with `codec=` pass."""
+        """Raises `TransferRefused` if the target would decode this value with the wrong codec. Integers, and refs that
+        have their own `codec=`, always pass."""
         if not self.is_needed or not isinstance(data, bytes):
             return
         if not group_of(name).uses_codec or _is_history_of_integers(name, data):

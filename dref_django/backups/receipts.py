@@ -34,7 +34,7 @@ class Copied(NamedTuple):
 
 
 class Outdated(Exception):
-    """Raised when the target has newer receipts than this process knows. `Receipts.load` reads them."""
+    """Raised when the target's record of what was copied is newer than this process knows. Call `Receipts.load`."""
 
 
 class Receipts:
@@ -84,7 +84,7 @@ class Receipts:
             apply(self._target, [Write(MOVE, data, op=new_idempotency_key())])
 
     def send(self, changes: list[Add | Write | Delete], after: dict[str, Copied | None]) -> list[Status]:
-        """Sends changes of one slot, and the receipts in `after` (None deletes one). Returns the statuses."""
+        """Writes changes of one slot to the target, with the receipts in `after` (None deletes). Returns statuses."""
         receipts = [self._change(name, copied) for name, copied in after.items()]
         if changes and self._target.slot(changes[0].name) != self._target.slot(receipts[0].name):
             apply(self._target, changes)  # internal records are never added to, so they may be copied twice
@@ -102,7 +102,7 @@ class Receipts:
         return statuses
 
     def _change(self, name: str, copied: Copied | None) -> Write | Delete:
-        """Returns the compare-and-set that writes a ref's receipt, or deletes it if `copied` is None.
+        """Returns the compare-and-set that records a ref's last copied state (its receipt); None deletes that record.
 
         On a sharded store a receipt is in its ref's slot, but never among internal records, which are scanned.
         """
@@ -120,7 +120,7 @@ class Receipts:
         return json.loads(reply.data) if isinstance(reply.data, bytes) else {}
 
     def _source_state(self) -> list[int]:
-        """Returns the source's store id and its version, which change with a restore or a copy into the source.
+        """Returns the source's store id and that id's version, which change with a restore or a copy into the source.
 
         After that, the differences from the receipts are not counts, and must not be added.
         """
@@ -134,7 +134,7 @@ def end_move(target: Backend) -> None:
 
 
 def forget(target: Backend) -> int:
-    """Deletes the target's record of a copy, and returns the number of receipts that it had."""
+    """Deletes the target's record of what `dref copy` has copied, and returns the number of refs and logs in it."""
     apply(target, [Delete(MOVE, op=new_idempotency_key())])
     count = 0
     names = (row.name for row in all_rows(target.execute, values=False))

@@ -16,5 +16,5 @@ HINT: Final = "Unless it is still running, run the same `manage.py dref restore`
 
 
 def unfinished_restore(backend: Backend, timeout: float | None = None) -> Data | None:
-    """Returns the marker of a restore that is running or was interrupted, or None if there is none."""
+    """Returns the store's record of a restore that is running or was interrupted, or None if there is none."""
     return backend.execute([Read(MARKER)], timeout=timeout)[0].data

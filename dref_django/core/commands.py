@@ -405,7 +405,7 @@ class Notice(NamedTuple):
 
 
 def notice_of(command: Write | Add | Delete | Expire | Append, reply: Reply, base: int, number: int | None) -> Notice:
-    """Returns the notification for a change. `base`: the old version; `number`: the new integer, or Append's."""
+    """Returns the notification for a change from the version `base`. `number`: the new integer or record number."""
     name, version, left = command.name, reply.version, reply.left
     match command:
         case Delete():

@@ -28,7 +28,7 @@ _STORED: Final = re.compile(rb"\[%b(?:,%b)*\]" % (_TRIPLE, _TRIPLE))
 
 
 class WindowTally(NamedTuple):
-    """An amount, `taken`, that counts against the rate limit of `period` until `end`. Times are in milliseconds."""
+    """A count, `taken`, that uses up part of a rate limit of `period` until `end`. Times are in milliseconds."""
 
     period: int
     end: int
@@ -102,6 +102,6 @@ def _counted(tallies: Sequence[WindowTally], period: int, cost: int, now: int) -
 
 
 def _slice_end(tally: WindowTally) -> int:
-    """Returns the tally's end, rounded up to a sixteenth of its period, which spares PostgreSQL index updates."""
+    """Returns `tally.end`, rounded up to a sixteenth of the limit's period, to spare PostgreSQL index updates."""
     following = tally.end * SLICES // tally.period + 1
     return (following * tally.period + SLICES - 1) // SLICES

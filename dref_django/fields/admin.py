@@ -51,7 +51,8 @@ class _RefColumns(_Admin):
         return [_column(fields[item]) if item in fields else item for item in super().get_list_display(request)]
 
     def _keeps_its_name(self, request: HttpRequest, field: DRefField[Any]) -> bool:
-        """Whether the list may need the name to find an input. A user who gets none would see "-" for a choice."""
+        """Whether `list_display` must keep the field's name, not a display function, so that `list_editable` finds its
+        input. Not for a choice that the user may not change, which would show as "-"."""
         if field.name not in self.list_editable:
             return False
         return field.choices is None or not hasattr(request, "user") or self.has_change_permission(request)
@@ -66,7 +67,7 @@ class _RefColumns(_Admin):
         return [item for item in super().get_sortable_by(request) if item not in without_column]
 
     def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> Any:
-        """Adds the functions that `get_fieldsets` puts in place of read-only ref fields."""
+        """Returns the read-only fields, plus the display functions that stand in for read-only ref fields."""
         names = super().get_readonly_fields(request, obj)
         functions = self._read_only_functions(request, obj).values()
         if not functions:
@@ -74,7 +75,7 @@ class _RefColumns(_Admin):
         return [*names, *functions] if isinstance(names, list) else (*names, *functions)
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> Any:
-        """Returns the fields without our read-only functions. Django appends them, which would show a field twice."""
+        """Returns the form's fields without our display functions, which Django would append as duplicates."""
         fields = super().get_fields(request, obj)
         names = [item for item in fields if not hasattr(item, "ref_field")]
         return fields if len(names) == len(fields) else names
@@ -93,7 +94,7 @@ class _RefColumns(_Admin):
         return [(title, {**options, "fields": replaced(options["fields"])}) for title, options in fieldsets]
 
     def _read_only_functions(self, request: HttpRequest, obj: Any) -> dict[str, Any]:
-        """Returns display functions for read-only ref fields, or none if a project's override may expect names."""
+        """Returns display functions for read-only ref fields; none if a project's own method may expect field names."""
         if type(self).get_fieldsets is not _RefColumns.get_fieldsets:  # an override after the mixin still sees names
             return {}
         if any(_overrides_field_hooks(base) for base in type(self).__mro__):
@@ -132,7 +133,7 @@ def _overrides_field_hooks(base: type) -> bool:
 
 @cache
 def _column(field: DRefField[Any]) -> Callable[[models.Model], Any]:
-    """Returns a function for `list_display`. Given the field itself, the admin would compare its ref with values."""
+    """Returns a `list_display` function for the field's value. Given the field, the admin would compare its ref."""
 
     has_icon = field.value_type is bool and field.choices is None
 
@@ -156,7 +157,7 @@ def _column(field: DRefField[Any]) -> Callable[[models.Model], Any]:
 
 @cache
 def _read_only(field: DRefField[Any], empty: str) -> Callable[[models.Model], Any]:
-    """Returns a function for `readonly_fields`. Unlike a list, a form does not format what a function returns."""
+    """Returns a `readonly_fields` function that formats the field's value, which the admin's form would not do."""
     column: Any = _column(field)
 
     @wraps(column)
@@ -179,7 +180,7 @@ def _read_only(field: DRefField[Any], empty: str) -> Callable[[models.Model], An
 if TYPE_CHECKING:
 
     class DRefAdminMixin:
-        """The mixin for type checkers. Without a base class, all members come from `admin.ModelAdmin[Article]`."""
+        """`DRefAdminMixin` as type checkers see it: empty, so all members come from `admin.ModelAdmin[Article]`."""
 
 else:
     DRefAdminMixin = _RefColumns

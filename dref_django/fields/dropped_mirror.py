@@ -37,7 +37,7 @@ class _OldColumns(Columns):
 
 
 class _OldComparison(Comparison):
-    """A comparison of columns with refs that reads the refs under their names from before the plan's renames."""
+    """Compares mirrored columns with their refs, under the names that the refs had before the planned renames."""
 
     destination: Destination
 
@@ -50,7 +50,7 @@ class _OldComparison(Comparison):
 
 
 def find_ahead(destination: Destination, rows: models.QuerySet[Any]) -> list[Pair]:
-    """Returns the rows whose mirrored column is ahead of its ref, and marks them so that `dref accept` keeps that."""
+    """Returns the rows whose mirrored column is ahead of its ref, and records that so it outlasts `dref accept`."""
     backend = backends.get_backend(destination.field.ref_using)
     if backend.is_process_local or conf.is_test_run():
         return []
@@ -64,7 +64,7 @@ def find_ahead(destination: Destination, rows: models.QuerySet[Any]) -> list[Pai
 
 
 def save_ahead(migration: migrations.Migration, field: DRefField[Any], alias: str, ahead: list[Pair]) -> None:
-    """Copies the columns into missing refs. Raises `CommandError` where a ref has another value."""
+    """Copies mirrored columns that are ahead into missing refs. Raises `CommandError` if a ref has another value."""
     backend = backends.get_backend(field.ref_using)
     stop = (
         f"{migration} was not started: it drops the mirrored column of {field}, which has the last copy of some values."

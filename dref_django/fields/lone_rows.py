@@ -20,7 +20,7 @@ QUIET_READS: Final = 3
 
 
 def read_for_page(hub: Hub, name: str, released: Released) -> NearValue:
-    """Reads the value, and waits only briefly. In an outage, returns the last one that this process has seen."""
+    """Reads a value that is no longer watched, waiting only briefly. In an outage, returns the last one seen."""
     if clock() - released.seen_at < MAX_AGE or hub.has_given_up(name):
         return released.near
     version = released.near.version
@@ -39,7 +39,7 @@ def read_for_page(hub: Hub, name: str, released: Released) -> NearValue:
 
 
 def watch_for_peek(hub: Hub, name: str, released: Released, watching: Flow[NearValue]) -> Flow[NearValue]:
-    """Runs `watching`, which watches the value again. In an outage, returns the last one that this process has seen."""
+    """Watches a value again by running `watching`, and returns it. In an outage, returns the last one seen."""
     if not hub.has_given_up(name) or hub.copy_of(name):
         try:
             return (yield from watching)

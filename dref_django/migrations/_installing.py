@@ -1,4 +1,4 @@
-"""Makes the tables of the PostgreSQL backend before our migrations do, where `migrate` itself needs them.
+"""Creates the PostgreSQL backend's tables before our migrations do, if `migrate` itself needs them.
 
 Django orders independent apps by name, so a project's data migration may run before ours. The checks of a column that
 becomes a ref field run before all migrations, and so does the lock of `dref run`.
@@ -20,7 +20,7 @@ from ._repair import APP, make_early, make_for_lock
 
 
 def prepare_plan(plan: Plan, alias: str) -> None:
-    """For a plan that applies our first migration to a PostgreSQL database."""
+    """Creates the backend's tables, or schedules that, for a `migrate` that will apply our first migration."""
     if not _has_backend(alias):
         return
     connection = connections[alias]
@@ -30,7 +30,7 @@ def prepare_plan(plan: Plan, alias: str) -> None:
         make_early(connection, planned)
         return
 
-    # A new database gets the tables as late as possible: its first migrations may create the schema or grant rights.
+    # A new database gets the tables as late as possible: its first migrations may create the schema or run GRANT.
     previous = None
     for migration in ordered:
         if migration.app_label == APP:
@@ -40,12 +40,12 @@ def prepare_plan(plan: Plan, alias: str) -> None:
         previous = migration
     if previous is None:
         make_early(connection, planned)
-    else:  # not at the start of the next one, whose transaction would hide the tables from the backend
+    else:  # not at the start of the next migration, whose transaction would hide the tables from the backend
         append_step(previous, lambda _: make_early(connection, planned))
 
 
 def prepare_lock(using: str) -> None:
-    """For a lock in the backend `using` that is to be held while `migrate` runs."""
+    """Creates the tables of the backend `using`, if it is PostgreSQL, so that a lock can be held around `migrate`."""
     alias = _database_of(using)
     if alias is None or alias not in connections:  # the backend reports wrong settings
         return
@@ -59,7 +59,7 @@ def prepare_lock(using: str) -> None:
 
 
 def _database_of(using: str) -> str | None:
-    """The alias in DATABASES that holds the tables of this backend, if it has any. Does not load the backend."""
+    """Returns the alias in DATABASES that holds this backend's tables, or None. Does not load the backend."""
     configuration = conf.configuration_in_use(using)
     if configuration.path != conf.SHORT_NAMES["postgres"]:
         return None

@@ -1,7 +1,7 @@
-"""Makes the missing tables and functions of the PostgreSQL back end outside of our migrations.
+"""Creates the PostgreSQL backend's missing tables and functions outside of our migrations.
 
-They are no models, so Django does not make them in a test database without migrations; and it does not run a recorded
-migration again. This module does not import the back end, because it must work without psycopg 3.
+They are not models, so Django does not create them in a test database without migrations. Nor does it run a recorded
+migration again. This module does not import the backend, because it must work without psycopg 3.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ TABLES_LOCK: Final = (0x64726566, 0x74626C73)
 
 
 def complete(connection: BaseDatabaseWrapper, verbosity: int, stdout: TextIO | None) -> None:
-    """Changes nothing if the database is complete, or is not meant to have this release's tables."""
+    """Creates the backend's missing tables and functions, unless the database should not have this release's."""
     if not router.allow_migrate(connection.alias, APP):
         return
     try:
@@ -41,7 +41,7 @@ def complete(connection: BaseDatabaseWrapper, verbosity: int, stdout: TextIO | N
                 return
             cursor.execute(in_place())
             made = sorted(missing - _missing(connection))
-    except ProgrammingError as error:  # a project on another back end may have faked our migrations for lack of rights
+    except ProgrammingError as error:  # a project on another backend may have faked our migrations, lacking privileges
         logger.warning("the tables of dref_django in DATABASES[%r] could not be completed: %s", connection.alias, error)
         return
     if made and verbosity:
@@ -49,24 +49,24 @@ def complete(connection: BaseDatabaseWrapper, verbosity: int, stdout: TextIO | N
 
 
 def make_early(connection: BaseDatabaseWrapper, planned: Collection[tuple[str, str]]) -> None:
-    """Makes now what `complete` would find or make after the planned migrations."""
+    """Creates the backend's missing tables and functions now, if the `planned` migrations will lead to them."""
     if not router.allow_migrate(connection.alias, APP):
         return
-    # The migration reports a lack of rights itself, unless it is faked.
+    # The migration reports missing privileges itself, unless it is faked.
     with suppress(ProgrammingError), transaction.atomic(connection.alias), connection.cursor() as cursor:
         if _missing(connection) and _is_migrated(connection, planned):
             cursor.execute(in_place())
 
 
 def make_for_lock(connection: BaseDatabaseWrapper) -> None:
-    """Makes what a lock around `migrate` needs. Several processes may call this at once.
+    """Creates the tables that a lock around `migrate` needs. Several processes may call this at once.
 
     Tables that locks can use stay as they are, because another process may be migrating them already.
     """
     if not router.allow_migrate(connection.alias, APP):
         return
     with transaction.atomic(connection.alias), connection.cursor() as cursor:
-        # At a stricter level, a process that has waited would not see what the one before it has made.
+        # At a stricter level, a process that has waited would not see the tables that another has just created.
         cursor.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
         cursor.execute("SELECT pg_advisory_xact_lock(%s, %s)", TABLES_LOCK)
         if _missing(connection, MISSING[:1]) and not _has_later_release(connection):
@@ -86,7 +86,10 @@ def _missing(connection: BaseDatabaseWrapper, queries: Sequence[str] = MISSING) 
 
 
 def _is_migrated(connection: BaseDatabaseWrapper, planned: Collection[tuple[str, str]] = ()) -> bool:
-    """Whether migrations are off, or exactly ours are applied: not after `migrate ... zero` or a later release."""
+    """Whether exactly this release's migrations are applied or `planned`, or migrations are turned off.
+
+    That is not so after `migrate ... zero`, or after a later release has migrated the database.
+    """
     if MigrationLoader.migrations_module(APP)[0] is None:
         return True
     loader = MigrationLoader(connection)

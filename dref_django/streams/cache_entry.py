@@ -28,7 +28,7 @@ class NearValue(NamedTuple):
         return cls(version, data, None if left is None or data is None else now + left / 1e6, now)
 
     def data_at(self, now: float) -> Data | None:
-        """The data, or None if it has expired by then."""
+        """Returns the encoded value, or None if it has expired at the time `now`."""
         if self.expires is not None and self.expires <= now:
             return None
         return self.data
@@ -36,7 +36,7 @@ class NearValue(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class Released:
-    """What is left of a value that is no longer watched; see `shown.py`. This process's reads and writes update it."""
+    """The last copy of a value that is no longer watched. This process's own reads and writes update it."""
 
     near: NearValue
     seen_at: float = -math.inf
@@ -46,7 +46,7 @@ class Released:
 
 
 class Recheck(NamedTuple):
-    """Why a value is to be read again."""
+    """The reasons for reading a watched value again, which decide how the result is treated."""
 
     gap: bool = False
     """Whether changes were missed, so that a newer value is reported as a gap."""

@@ -24,7 +24,7 @@ FEW: Final = 100
 
 
 class ShownValues:
-    """Decides which values to release. `stop` ends the watching of an entry for `peek`."""
+    """Stops watching values that pages no longer show, by calling `stop` with their cache entries."""
 
     def __init__(self, cache: NearCache, peeked: Mapping[str, CacheEntry], stop: Callable[[CacheEntry], None]) -> None:
         self._cache = cache
@@ -48,7 +48,7 @@ class ShownValues:
             entry.is_pinned = True
 
     def released(self, name: str) -> Released | None:
-        """Returns what is left of a released value. None if it was never released, or is watched again."""
+        """Returns the last copy of a value that was dropped as no page showed it; None if not, or watched again."""
         released = self._cache.released.get(name)
         if released is None:
             return None
@@ -60,7 +60,8 @@ class ShownValues:
     # --- on the loop ----------------------------------------------------------------------------------------------
 
     def count_changes(self, notices: Sequence[Notice]) -> None:
-        """Call it after the notifications were applied, so that a released copy includes them all."""
+        """Counts changes of values that pages have shown, and stops watching those that changed too often unshown. Call
+        it after the notifications were applied, so that the copy that is kept includes them all."""
         for notice in notices:
             entry = self._peeked.get(notice.name)
             if entry is not None and entry.is_shown:

@@ -53,7 +53,7 @@ class FeedSubscriptions:
         return topic in self._confirmed
 
     async def confirmed(self, topic: Topic) -> None:
-        """Waits until the feed is subscribed to the topic, or nobody wants it any more.
+        """Waits until the listener is subscribed to `topic`, a name or a prefix, or nobody wants it any more.
 
         For a name, the feed may be disconnected: all names are read after the next connect. For a prefix, this also
         waits for the connection, because the prefix is scanned right afterwards.
@@ -69,7 +69,7 @@ class FeedSubscriptions:
         self.is_up = False
 
     async def run(self) -> None:
-        """Sends subscribe and unsubscribe requests for the topics that have changed, until cancelled."""
+        """Subscribes and unsubscribes the listener as the wanted names and prefixes change, until cancelled."""
         while True:
             self._work.clear()
             changed, self._changed = self._changed, set()

@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 
 class PollResult(NamedTuple, Generic[T]):
-    """The result of one check for a new item."""
+    """The result of a watcher's check for a new item: the item, or when to check again."""
 
     news: tuple[T] | None
     """Something to deliver; None if there is nothing new."""
@@ -118,7 +118,7 @@ class Watcher(ABC, Generic[T]):
         return outlasting(self._open, self._name or self._prefix + "*", self._waker)
 
     def _open(self) -> Flow[None]:
-        """Subscribes, and waits for the snapshot."""
+        """Subscribes to the name or prefix, and waits until the current values are read."""
         if self._hub is None and not self._closed:
             yield from self._catch_up()
         if self._hub is not None or self._closed:
@@ -141,7 +141,7 @@ class Watcher(ABC, Generic[T]):
             raise
 
     def _catch_up(self) -> Flow[None]:
-        """Waits until a name's snapshot would include this process's own writes. A prefix is read anew anyway."""
+        """Waits until a name's first value would include this process's own writes. A prefix is read anew anyway."""
         if self._name is not None and (catching_up := get_hub(self._find_backend()).catch_up(self._name)):
             yield Await(catching_up, f"{self._name!r} cannot be watched: reading its value")
 

@@ -90,20 +90,20 @@ def note(backend: Backend, cause: Cause) -> Cause:
 
 
 def noticed_at(backend: Backend) -> int:
-    """Returns the version at which the store got its id or its damage was recorded. All lost changes are older."""
+    """Returns a version that is newer than all lost changes: that of the store's id or of its record of data loss."""
     replies = backend.execute([Read(ID), Read(DAMAGE)])
     return max((reply.version for reply in replies if reply.data is not None), default=0)
 
 
 def accept(backend: Backend) -> None:
-    """Clears the record of damage, and sets the tally to the server's time, above every earlier tally and version."""
+    """Accepts a data loss: deletes its record, and lifts the tally above all earlier ones, to the server's time."""
     _accept_evictions(backend)
     backend.repair_listing()
     backend.execute([Write(TALLY, max(backend.server_times()), op=_key()), Delete(DAMAGE, op=_key())])
 
 
 def begin(backend: Backend) -> None:
-    """Accepts all evictions so far if the store has no id yet, because they cannot have hit any of its values."""
+    """Records the server's evictions so far as harmless if the store has no id yet, and so had no values to lose."""
     if not has_id(backend):
         _accept_evictions(backend)
 
@@ -115,7 +115,7 @@ def repair_listing(backend: Backend) -> None:
 
 
 def may_have_evicted_id(backend: Backend) -> bool:
-    """Whether the server may have evicted the store's previous id. If so, this is recorded in the store.
+    """Whether the server may have evicted the key that held the store's previous id. If so, records that in the store.
 
     A server counts evictions since its start. Under `noeviction` they count as old, unless that record exists.
     """

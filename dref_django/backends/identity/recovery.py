@@ -38,7 +38,7 @@ class Recovery(NamedTuple):
 
 
 def from_replies(loss: Loss | None, record: Reply, damage: Reply) -> Recovery | None:
-    """Returns the recorded recovery from the replies to `READS`; None if there is none, or it is for another loss."""
+    """Parses the stored record of a recovery from data loss. None if there is none, or it is for another loss."""
     if not isinstance(record.data, bytes):
         return None
     recovery = Recovery(**json.loads(record.data))
@@ -48,7 +48,7 @@ def from_replies(loss: Loss | None, record: Reply, damage: Reply) -> Recovery | 
 
 
 def find(backend: Backend, loss: Loss | None) -> Recovery | None:
-    """Returns the recovery that is recorded, or else a new one if there is a loss. Writes nothing."""
+    """Returns the recovery from data loss that is under way, or else a new one if there is a `loss`. Writes nothing."""
     record, damage = backend.execute(READS)
     recorded = from_replies(loss, record, damage)
     if recorded is not None or loss is None:
@@ -57,21 +57,21 @@ def find(backend: Backend, loss: Loss | None) -> Recovery | None:
 
 
 def begin(backend: Backend, recovery: Recovery) -> None:
-    """Stores the recovery's record, without expiry: an interrupted restore may be repeated much later."""
+    """Records that a recovery from data loss has begun. It never expires: a restore may be retried much later."""
     data = json.dumps(recovery._asdict()).encode()
     if backend.execute([Read(RECORD)])[0].data != data:
         backend.execute([Write(RECORD, data, op=new_idempotency_key())])
 
 
 def finish(backend: Backend) -> None:
-    """Makes the recovery's record expire after `LIFE`. Repeating the restore does not extend that."""
+    """Makes the record of a recovery from data loss expire after `LIFE`. Repeating the restore does not extend that."""
     (record,) = backend.execute([Read(RECORD)])
     if record.data is not None and record.left is None:
         backend.execute([Write(RECORD, record.data, record.version, LIFE, new_idempotency_key())])
 
 
 def end(backend: Backend) -> bool:
-    """Deletes the recovery's record, and returns whether there was one."""
+    """Deletes the record that a recovery from data loss is under way, and returns whether there was one."""
     if backend.execute([Read(RECORD)])[0].data is None:
         return False
     backend.execute([Delete(RECORD, op=new_idempotency_key())])

@@ -77,7 +77,7 @@ def note_replaced(backend: Backend, own: int, former: int) -> None:
 
 
 def replaced(backend: Backend, own: int) -> int | None:
-    """Returns the id that a process saw before the store got the id `own` (see `note_replaced`), or None."""
+    """Returns the id of the store that the store `own` has replaced, if a process has recorded that, or None."""
     (reply,) = backend.execute([Read(REPLACED + label(own))])
     return reply.data if isinstance(reply.data, int) else None
 

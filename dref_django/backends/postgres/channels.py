@@ -65,7 +65,8 @@ class Channels:
         ]
 
     def outline(self, name: str, data: Data | None, schema: str) -> tuple[str, bytes, bytes] | None:
-        """Returns the channel and the payload parts with which announce.sql notifies of a write; None if too large.
+        """Prepares the NOTIFY that a write sends in its own statement: returns the channel and the two payload parts
+        that announce.sql completes, or None if the value is too large.
 
         `data` is None for an Add, whose sum only the server knows.
         """
@@ -94,7 +95,8 @@ def _pack(notice: Notice, pack: Callable[[object], bytes]) -> bytes:
 
 
 def parse(payload: str) -> list[Item | Wake | int]:
-    """Parses a NOTIFY payload. An int is the sender's schema if negative, or else a ping of a release up to 0.7.0.
+    """Parses a NOTIFY payload into notifications, lock wake-ups and integers. A negative integer stands for the
+    sender's schema; any other is a ping of a release up to 0.7.0.
 
     Raises ValueError if the payload has another format.
     """

@@ -148,7 +148,7 @@ def _existing(alias: str) -> Any:
 def _new_connection(
     wrapper: Any, get_new_connection: Callable[[dict[str, Any]], Any], params: dict[str, Any], driver: _Driver
 ) -> Connection:
-    """Gets a connection from the engine, and gives it LISTEN_DSN's host and user, for which it may make a token."""
+    """Gets a connection from Django's engine, passing LISTEN_DSN's host and user, for which it may make a token."""
     given = params | {name: value for name, value in driver.overrides[0].items() if value is not None}
     try:
         connection = get_new_connection(given)

@@ -83,7 +83,7 @@ class Liveness:
         return number
 
     async def _end_previous(self, query: Query) -> None:
-        """Ends the previous session if the server has not noticed its disconnect, and so frees its leases."""
+        """Terminates this process's previous PostgreSQL session, if the server still has it, to free its leases."""
         script = END_PREVIOUS.format(old=self._latest)
         try:
             # An assumed role may not end its login role's sessions, unless it has been granted that.
@@ -96,7 +96,8 @@ class Liveness:
             logger.info(text, str(error).strip())
 
     def begin(self, number: int, epoch: str, connection: AsyncConnection) -> None:
-        """Records a new connection and its lock key. Earlier leases survive only if the same database was restarted."""
+        """Records a new listener connection and its advisory lock key, `number`. Reports earlier leases as lost, unless
+        the disconnect was a restart of the same database."""
         if self.awaits_restart and (epoch != self._epoch or _run_of(number) in (0, _run_of(self._latest))):
             self.lose("another server has taken over")
         self.awaits_restart = False
@@ -117,8 +118,8 @@ class Liveness:
             self.lose(reason)
 
     async def confirm_shutdown(self) -> None:
-        """Pings the server after `end`, and gives up the leases unless it is shutting down or down. A server that still
-        accepts connections has ended only ours, and gives our leases away."""
+        """Checks after a disconnect whether the server is shutting down or down, and else gives up the leases. A server
+        that still accepts connections has ended only ours, and gives our leases away."""
         reason, self._doubt = self._doubt, ""
         if not reason:
             return
@@ -139,5 +140,5 @@ class Liveness:
 
 
 def _run_of(number: int) -> int:
-    """Returns the server run that is encoded in an advisory lock's key, or 0 if the key has none."""
+    """Returns the part of an advisory lock's key that identifies one start of the PostgreSQL server, or 0 if absent."""
     return number >> RANDOM_BITS if number >> 62 else 0

@@ -42,7 +42,7 @@ TRIES: Final = 5
 
 
 class Changes:
-    """Collects the changes that happen during a scan, up to the marker write. The callbacks run on the raft loop."""
+    """Collects the changes during a scan, until a write marks the snapshot's moment. Callbacks use the raft loop."""
 
     def __init__(self) -> None:
         self.marker = grouped(secrets.token_hex(8), MARKERS)
@@ -71,7 +71,7 @@ class Changes:
                 self.by_name[event.name] = [event]
 
     def applied_to(self, scanned: Iterable[Row], scanned_at: int) -> Iterator[Row]:
-        """Yields the scanned rows with the collected changes applied, so all are as they were at the marker write."""
+        """Yields the scanned rows with the changes made during the scan applied, so that all are of the same moment."""
         changed = (Row(name, ABSENT, 0, None, None) for name in sorted(self.by_name))
         for name, rows in groupby(heapq.merge(scanned, changed, key=attrgetter("name")), attrgetter("name")):
             _, version, _, left, data = next(rows)  # the scanned one, if there is one
@@ -109,7 +109,7 @@ def read_contents(backend: RaftBackend) -> Iterator[Contents]:
 
 
 def _scan(backend: RaftBackend, now: int, file: IO[bytes]) -> Changes:
-    """Scans all entries into `file`, and returns the changes made meanwhile (steps 1 to 3 of the module docstring)."""
+    """Scans all entries into `file`, and returns the changes made meanwhile, from which a snapshot can be computed."""
     changes, attachment, timeout = Changes(), backend.attach(), backend.params.timeout
     # Not a feed: after an overrun it may deliver later changes before it reports that it has dropped some.
     subscriber = Subscriber(backend.params.key_prefix, changes.marker, changes.up, changes.down, changes.receive)

@@ -76,7 +76,7 @@ class Notifier:
                 subscriber.events(wanted)
 
     def up(self, epoch: str) -> None:
-        """Tells all subscribers that notifications are flowing. If they already were, it means some were missed."""
+        """Tells all subscribers that notifications are arriving. A repeated call means that some were missed."""
         self.epoch, self.is_up = epoch, True
         for subscriber in self._subscribers:
             subscriber.up(epoch)

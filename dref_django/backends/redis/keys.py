@@ -64,7 +64,7 @@ class Keys:
         return self.channels + name.encode()
 
     def shard_channel(self, name: str) -> bytes:
-        """Returns the sharded channel of `name`, in its slot. It and the beacons must match announce_sharded.lua."""
+        """Returns the Redis Cluster channel for changes of `name`. Channel names must match announce_sharded.lua."""
         return self.channels + self.entry(name)
 
     def name_beacon(self, name: str) -> bytes:
@@ -89,7 +89,7 @@ class Keys:
         return f"{self.opening}{escape(group)}}}?".encode()
 
     def group_index(self, group: str) -> bytes:
-        """Returns the key of the index that lists the keys in the group's slot. Must match entries.lua."""
+        """Returns the key of the index of all keys in the Redis Cluster slot of `group`. Must match entries.lua."""
         return self.entry(group) + b"#"
 
     def unused_in(self, slot: int) -> bytes:

@@ -125,7 +125,8 @@ class Lister:
             yield from self._list_slot(self._keys.unused(group), self._start)
 
     def _fill_index(self, group: str, keys: list[bytes]) -> Operation[None]:
-        """Adds `keys` to a large group's index until it is complete. Its entries go last: writers add most of them."""
+        """Fills the index of a large group's cluster slot with `keys`. The group's own keys go last, because writers
+        add most of them anyway."""
         tag = self._keys.entry(group + GROUP_SEPARATOR)
         own, others = [key for key in keys if key.startswith(tag)], [key for key in keys if not key.startswith(tag)]
         if len(own) < FEW_KEYS or len(own) < len(others):  # each listing checks all the others

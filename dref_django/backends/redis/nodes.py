@@ -74,7 +74,7 @@ class Nodes:
         return self._topology.known_owner(slot)
 
     def primaries(self, *, fresh: bool = False) -> Operation[list[Address]]:
-        """Returns the addresses of all primaries, those that have failed last. `fresh` reloads the slot map first."""
+        """Returns the addresses of all primaries, with failed ones at the end. `fresh` reloads the slot map first."""
         if not self.has_map:
             return [None]
         if self._topology.is_stale:
@@ -98,7 +98,7 @@ class Nodes:
     # --- sending ------------------------------------------------------------------------------------------------
 
     def send(self, exchange: Exchange) -> Operation[list[Any]]:
-        """Carries out the exchange, and remembers whether the node has answered."""
+        """Sends a request to a Redis node and returns its replies. Remembers whether the node has answered."""
         try:
             answers: list[Any] = yield exchange
         except (NotSent, ReplyLost):

@@ -27,7 +27,7 @@ LARGEST_WRITE: Final = 16 * 1024
 
 
 class Claim:
-    """Decides whether a batch may be pipelined with others. Counts it in `changing`, the changes under way by name."""
+    """Decides whether a batch may be pipelined with others, and counts its changes as in progress in `changing`."""
 
     __slots__ = ("_changing", "_is_fit", "_names")
 

@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class _Condition(_thread.RLock):  # type: ignore[misc]  # only the stubs call it final
-    """A `threading.Condition` for a single notification, which `with` locks and unlocks in one instruction each."""
+    """A `threading.Condition` for one notification, which an interrupting exception cannot leave locked."""
 
     if NEEDS_GUARD:
         __enter__: Any = guarded_enter

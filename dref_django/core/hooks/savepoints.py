@@ -37,7 +37,7 @@ class SavepointOrder:
         return self._read_count() == savepoints.number and savepoints == set(self._connection.savepoint_ids)
 
     def release(self, sid: str) -> None:
-        """Moves a released savepoint's commit hooks to the outer ones: `clean_savepoints()` may reuse its number."""
+        """Moves a released savepoint's commit hooks to the outer savepoints: `clean_savepoints()` may reuse its id."""
         for savepoints in self._since(sid):
             savepoints.number = _number(sid) - 1
 

@@ -58,7 +58,7 @@ class _Hooks(NamedTuple):
 
 
 class _ProcessId:
-    """The fallback for `same_process` on systems that cannot wipe memory on fork. Each read costs a system call."""
+    """Detects a fork by comparing process ids, where memory cannot be wiped on fork. Each read is a system call."""
 
     def __init__(self) -> None:
         self._pid = os.getpid()
@@ -74,7 +74,7 @@ _WIPE_ON_FORK: Final = 18  # MADV_WIPEONFORK of Linux 4.14, which the module mma
 
 
 def _mark() -> mmap.mmap | _ProcessId:
-    """Returns an object whose first item is true in this process, and false in a child until the child sets it."""
+    """Returns a fork detector: its first item is true in this process, and false in a child until set there."""
     try:
         page = mmap.mmap(-1, mmap.PAGESIZE, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
         page.madvise(_WIPE_ON_FORK)

@@ -33,7 +33,7 @@ def declared() -> Mapping[str, str]:
 
 
 def naming_alias(model: type[models.Model], alias: str) -> str:
-    """Returns the database alias after which the refs of this model's rows in `alias` are named."""
+    """Returns the database alias that determines the ref names of this model's rows in the database `alias`."""
     first = primary(alias)
     if router.routers and len(others := same_database(first)) > 1:
         # If a router writes the model through a second alias, its values have always been stored under that alias.

@@ -70,7 +70,7 @@ def stored_label(text: str) -> str:
 
 
 def _former(current: str, old: str, new: str) -> str | None:
-    """Returns what the label `current` was before `old` became `new`, or None if that rename does not affect it."""
+    """Returns the name that `current` had before `old` was renamed to `new`; None if that does not affect it."""
     new = stored_label(new)
     return stored_label(old) + current[len(new) :] if f"{current}.".startswith(f"{new}.") else None
 

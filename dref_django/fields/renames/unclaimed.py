@@ -51,7 +51,7 @@ _LAST: Final = "\U0010ffff"
 
 @dataclass
 class Unclaimed:
-    """The values under one former name, and the names that they may have now."""
+    """Values that are still stored under a former name of a field or ref, and the names that they may belong to."""
 
     old: str
     candidates: list[str]
@@ -128,7 +128,7 @@ def check_unclaimed() -> list[checks.CheckMessage]:
 
 
 class _Shape(NamedTuple):
-    """A namespace and a name pattern, which match the names that a field's refs would have under any label."""
+    """A namespace and a name pattern, which match a field's ref names whatever app, model and field were called."""
 
     space: str
     template: str
@@ -160,7 +160,7 @@ class Search:
         self._shapes = [(shape, shape.regex(), fields) for shape, fields in shapes.items()]
 
     def names(self, *, sample: bool = False) -> Iterator[tuple[str, Unclaimed]]:
-        """Yields the stored name of each unclaimed value, with an `Unclaimed` that says what it may belong to."""
+        """Yields the name of each value that seems left behind by a rename, with what it may belong to now."""
         for stored, name in self._unknown(self._using, sample):
             if any(known_ref(name, other) is not None for other in conf.aliases() if other != self._using):
                 continue  # no rename; `left_in` reports it
@@ -187,7 +187,7 @@ class Search:
                     yield Unclaimed(what, [what], using=(other, self._using))
 
     def _unknown(self, using: str, sample: bool) -> Iterator[tuple[str, str]]:
-        """Yields (stored name, ref name) for the entries in the backend `using` that no field or declared ref has."""
+        """Yields (stored name, ref name) for values in the backend `using` that belong to no field or declared ref."""
         prefixes = {shape.space for shape, _, _ in self._shapes}
         if self._attributes:  # a tenant's search does not read the rows of all other tenants
             prefixes |= {ROLLOUTS, *(name.partition(".")[0] + "." for name in self._attributes)} if prefixes else {""}
@@ -220,7 +220,7 @@ class Search:
 
     @cached_property
     def _ungrouped(self) -> list[tuple[str, re.Pattern[str], DRefField[Any]]]:
-        """For each namespace of each field: (namespace, regex for names without namespace and group, field)."""
+        """Lists (namespace, regex for ref names without namespace and group, field) for each field and namespace."""
         return [
             (space, _Shape("", field.pattern.label.fill(field.pattern.template[0]), "").regex(), field)
             for field in self._fields
@@ -241,7 +241,7 @@ class Search:
                     after = skip_to(after, models[-1] + _LAST)
 
     def _as_field(self, name: str) -> Iterator[tuple[int, str, str]]:
-        """Yields (number of changed label parts, old label, field) for each field that may have had this name."""
+        """Yields (number of renamed parts, old label, field) for each field whose ref may once have been `name`."""
         for shape, regex, fields in self._shapes:
             if (found := regex.fullmatch(name)) is None:
                 continue
@@ -265,7 +265,7 @@ class Search:
 
     @cached_property
     def _labels(self) -> dict[Label, list[Label]]:
-        """Each field's label, and those that it had according to the migrations."""
+        """Maps each field's label to all labels that it has had according to the migrations, including the current."""
         history = FieldHistory(MigrationLoader(None, ignore_no_migrations=True))
         labels = [field.pattern.label for field in self._fields]
         return {label: [label, *(rename.old for rename in history.renames(label))] for label in labels}

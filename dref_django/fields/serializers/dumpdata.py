@@ -51,7 +51,7 @@ def install() -> None:
 
 
 def _with_warning(format_name: str, rows: Iterator[models.Model]) -> Iterator[models.Model]:
-    """Yields the rows, and then names their ref fields on standard error."""
+    """Yields the rows, and then warns on standard error that the dump lacks the values of their ref fields."""
     dumped_models = set()
     for row in rows:
         dumped_models.add(row._meta.model)

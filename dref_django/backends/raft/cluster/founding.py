@@ -40,7 +40,7 @@ class News(NamedTuple):
 
     @classmethod
     def decode(cls, data: bytes) -> News:
-        """Raises ValueError."""
+        """Parses another node's announcement. Raises ValueError if it is invalid."""
         try:
             has_state, sees, promised, voters = msgpack.unpackb(data)
             return cls(bool(has_state), node_ids(sees), node_ids(promised), int(voters))

@@ -112,7 +112,7 @@ class Situation:
         return self._demote_one_of(spare)
 
     def _hand_over(self) -> Change | None:
-        """Returns a demotion, even below `FLOOR`, if a stopping one-off command would otherwise end the majority."""
+        """Returns a voter's demotion, even below `FLOOR` voters, if a one-off command's exit would end the majority."""
         living, ending = self._voters & self._staying, self._voters & self._leaving & self._one_off
         if ending and living - self._one_off and len(living) < quorum(self._voters):
             return self._demote_one_of([*sorted(self._voters - self._present), *self._leader_last(ending)])

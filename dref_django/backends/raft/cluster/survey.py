@@ -67,8 +67,8 @@ class Survey:
         self._errors: dict[str, Exception] = {}  # of the last probe, by listed address
 
     def unanswered(self, heard: Collection[str]) -> dict[str, str]:
-        """Returns the addresses that block founding, because a cluster may exist there, each with the reason. `heard`
-        are the nodes that have sent their announcement."""
+        """Returns the addresses that prevent founding a new cluster, because one may exist there, each with the reason.
+        `heard` are the nodes that have sent their announcement."""
         found = self._identity.found
         is_site = self._options.is_lasting() and not self._options.is_one_off
         may_be_empty = bool(self._listed) or is_site  # else the site is stopped, and has the values

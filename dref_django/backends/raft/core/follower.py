@@ -125,7 +125,7 @@ class FollowerRole:
             self._collect(message)
 
     def _collect(self, message: SnapshotChunk) -> None:
-        """Buffers a chunk. The snapshot is installed and acknowledged only when it is complete."""
+        """Buffers a chunk of the leader's snapshot, which is installed and acknowledged only when it is complete."""
         replica = self._replica
         if message.index < self._incoming_index:
             return  # delayed: the leader has sent a newer snapshot meanwhile

@@ -70,7 +70,7 @@ class LeaderRole:
         return first
 
     def _follow_members(self) -> None:
-        """Starts replication to new members, and schedules its end for removed members."""
+        """Starts to replicate the Raft log to new members, and schedules the end of replication to removed members."""
         members, me = self._replica.members, self._replica.node_id
         for peer in sorted((members.voters | members.learners) - {me}):
             progress = self.progress.setdefault(peer, Progress(self._replica, peer, self.now))
@@ -104,8 +104,8 @@ class LeaderRole:
         return index
 
     def read(self, context: object, witness: str) -> None:
-        """Starts to confirm a linearizable read. `witness` is a node that was still in this term after the read was
-        requested, or "" if there is none."""
+        """Starts to confirm that this node still leads, as a linearizable read requires. `witness` is a node that was
+        still in this term after the read was requested, or "" if there is none."""
         if witness and self._is_quorum_with(witness) and self._knows_commit():
             self._replica.reads.append((self._replica.log.commit, context))
         else:
@@ -162,7 +162,7 @@ class LeaderRole:
         return progress is not None and self.now - progress.replied_at < self._replica.config.election_ticks
 
     def _has_caught_up(self, progress: Progress) -> bool:
-        """Whether a peer has all that was committed at the last heartbeat. Under load it never has the last entry."""
+        """Whether a peer has all that was committed at the last heartbeat. Under load, none has the very last entry."""
         return progress.state is ReplicationState.REPLICATE and progress.match >= self._commit_at_heartbeat
 
     def has_active_leader(self) -> bool:

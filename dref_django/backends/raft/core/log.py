@@ -106,7 +106,7 @@ class RaftLog:
             self.base = index
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Replaces the whole log with the snapshot, which counts as durable only after the driver confirms it."""
+        """Replaces the whole Raft log with the snapshot, which counts as durable only once it is reported as saved."""
         self.entries.clear()
         self.base, self.base_term = snapshot.index, snapshot.term
         self.commit = self.applied = self.offered = snapshot.index

@@ -52,7 +52,7 @@ def changed(members: Members, change: Change) -> Members:
 
 
 class MembershipHistory:
-    """The current members, and earlier memberships for as long as the log may return to them."""
+    """The current cluster members, and earlier member lists while truncating the Raft log could bring them back."""
 
     def __init__(self, snapshot: Snapshot | None, log: RaftLog) -> None:
         self._entries: list[tuple[int, Members]] = [(0, Members())]
@@ -66,7 +66,7 @@ class MembershipHistory:
 
     @property
     def index(self) -> int:
-        """The index of the entry that set the current members."""
+        """The index of the Raft log entry that set the current members."""
         return self._entries[-1][0]
 
     def as_of(self, index: int) -> Members:
@@ -82,7 +82,7 @@ class MembershipHistory:
             self._entries.pop()
 
     def compact(self, index: int) -> None:
-        """Drops the memberships that were replaced at or before `index`."""
+        """Forgets the earlier member lists that were replaced at or before this index of the Raft log."""
         while len(self._entries) > 1 and self._entries[1][0] <= index:
             del self._entries[0]
 

@@ -69,13 +69,13 @@ class Progress:
         self._flight_bytes = 0
 
     def probe(self) -> None:
-        """Switches back to the PROBE state, after messages to the follower were dropped."""
+        """Goes back to searching for the point where the follower's log matches, after messages to it were dropped."""
         self._enter(ReplicationState.PROBE, self.match + 1)
 
     # Messages to the follower
 
     def send(self, now: int) -> None:
-        """Sends the entries or the chunk that may be sent now; otherwise the commit index, if it is new."""
+        """Sends the follower the log entries or the snapshot chunk that are due; otherwise the commit index, if new."""
         log, config = self._replica.log, self._replica.config
         if self._next <= log.base and not self._probing and self.state is not ReplicationState.SNAPSHOT:
             self._enter(ReplicationState.SNAPSHOT, self._next)
@@ -115,7 +115,7 @@ class Progress:
         replica.early.append(Heartbeat(replica.node_id, self._peer, replica.term, self._sent_commit, number))
 
     def _send_chunk(self, now: int) -> None:
-        """Sends the next chunk once the follower has answered the last one; resends after a timeout."""
+        """Sends the follower the next snapshot chunk once it has answered the last one; resends after a timeout."""
         replica, snapshot, offset = self._replica, self._snapshot, self._offset
         is_silent = now - self.replied_at >= replica.config.election_ticks
         if snapshot is None or is_silent or now < self._resend_at:

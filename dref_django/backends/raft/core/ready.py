@@ -18,7 +18,7 @@ class Dice(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Config:
-    """Settings of one node. Times are in ticks of the driver's clock; all nodes should agree on them."""
+    """The settings of one node's consensus logic. Times are in calls of `Raft.tick`; all nodes should agree on them."""
 
     node_id: str
     election_ticks: int = 10
@@ -43,8 +43,8 @@ class Role(Enum):
 
 
 class Ready(NamedTuple):
-    """The driver's work for one turn: what to save, send and apply, in the order of the fields. The driver then calls
-    `Raft.advance(ready)`.
+    """The work that the consensus logic asks of its caller: what to save, send and apply, in the order of the fields.
+    The caller then calls `Raft.advance(ready)`.
 
     When `must_sync`, first put `hard_state`, `truncate_from`, `snapshot` and `entries` on disk in one transaction and
     make sure that it is durable; `early_messages` may travel meanwhile; then send `messages`; then restore

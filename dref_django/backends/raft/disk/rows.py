@@ -121,7 +121,7 @@ def read_state(connection: sqlite3.Connection) -> tuple[HardState, int]:
 
 
 def append_entries(connection: sqlite3.Connection, entries: Sequence[LogEntry]) -> None:
-    """Inserts many rows per statement: each statement releases the GIL, which is slow to regain in a busy process."""
+    """Inserts Raft log entries, many per statement, as each statement releases the GIL, which is slow to regain."""
     for start in range(0, len(entries), ROWS_PER_STATEMENT):
         some = entries[start : start + ROWS_PER_STATEMENT]
         places = ", ".join(["(?, ?, ?, ?, ?)"] * len(some))
@@ -193,7 +193,7 @@ def read_snapshot(connection: sqlite3.Connection) -> Snapshot | None:
 
 
 def drop_some(connection: sqlite3.Connection, snapshot: int, keep_from: int) -> bool:
-    """Deletes a batch of obsolete rows: entries before `keep_from`, and pieces that are not of the index `snapshot`.
+    """Deletes some obsolete rows: log entries before `keep_from`, and pieces of snapshots other than `snapshot`.
 
     Returns whether there may be more.
     """

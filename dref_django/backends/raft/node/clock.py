@@ -30,7 +30,7 @@ def monotonic() -> int:
 
 
 class LeaderClock:
-    """The leader's clock. It shows 0 while stopped; an entry stamped 0 gets the previous entry's time."""
+    """The Raft leader's clock. It shows 0 while stopped; a log entry with time 0 gets the previous entry's time."""
 
     def __init__(self) -> None:
         self._offset: int | None = None

@@ -40,7 +40,7 @@ Key: TypeAlias = tuple[str, str]
 
 
 class Record(NamedTuple):
-    """The clock and leases when a process began to lead, stored for the node's next process. Times are microseconds."""
+    """A leader's clock and inherited leases (in microseconds), stored so the next process can measure downtime."""
 
     term: int
     clock_id: str
@@ -92,7 +92,7 @@ class Downtime:
         return max(machine.now, min(reached, last_deadline))
 
     def finish(self, machine: StateMachine, term: int, now: int) -> bytes:
-        """Warns of overdue leases, and returns the record for the next process. `now` is the leader's clock."""
+        """Warns of overdue leases, and returns the encoded `Record` for the next process. `now`: the leader's time."""
         held = {(space, lease.name): lease for space, lease in machine.held_leases()}
         deadlines = {key: lease.deadline for key, lease in held.items()}
         expected = {key: self._expected[key] for key in held}

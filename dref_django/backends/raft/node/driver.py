@@ -61,7 +61,7 @@ class Driver:
     def __init__(
         self, raft: Raft, storage: Storage, disk: Disk, machine: StateMachine, downtime: Downtime | None = None
     ) -> None:
-        """Starts from `machine`, the state in the storage's snapshot. Only a cluster's sole voter has a `downtime`."""
+        """Sets up the driver with `machine`, the state from the stored snapshot. Only a sole voter has a `downtime`."""
         self.raft = raft
         self.notifier = Notifier()
         self.machine = machine
@@ -162,8 +162,8 @@ class Driver:
         self._schedule()
 
     def collect(self) -> None:
-        """Proposes a TIME entry when there is garbage to collect, or a lease from an earlier leader is still not
-        renewed.
+        """Proposes a Raft log entry that only advances the time, if garbage is due for collection, or a lease from an
+        earlier leader is still not renewed.
 
         The next leader counts only the time up to the last entry against such a lease.
         """
@@ -253,7 +253,7 @@ class Driver:
             self._reads.submit(self.raft)
 
     def _is_ready(self) -> bool:
-        """Whether proposals may go to the core. A new leader's first entries must come first; this proposes them."""
+        """Whether requests may be proposed now. A new leader must first propose its initial entries; this does so."""
         status = self.raft.status()
         if status.role is not Role.LEADER:
             return True
@@ -288,7 +288,7 @@ class Driver:
         await self._failure
 
     def _take_turns(self) -> None:
-        """Processes one `Ready` of the core after another, until none is left or one must wait for the disk."""
+        """Saves, sends and applies what the consensus logic has pending, until nothing is left or the disk is busy."""
         while self.raft.has_ready():
             ready = self.raft.ready()
             self._note_role(ready.role, ready.term, ready.leader)
@@ -303,8 +303,8 @@ class Driver:
             self.send(ready.messages + ready.early_messages)
 
     def _save(self, hard_state: HardState | None, ready: Ready) -> StateMachine | None:
-        """Writes `ready` to disk, and returns the state machine restored from its snapshot, if it has one. Runs on the
-        disk thread, because restoring is slow too."""
+        """Writes the Raft state and log entries in `ready` to disk. If it has a snapshot, returns the state machine
+        restored from that. Runs on the disk thread, because restoring is slow too."""
         self._storage.save(hard_state, ready.truncate_from, ready.entries, ready.snapshot)
         if ready.snapshot is None:
             return None
@@ -325,7 +325,7 @@ class Driver:
         self._pump()
 
     def _finish(self, ready: Ready) -> None:
-        """Applies the committed entries of `ready` and answers its reads, once saved. The caller sends messages."""
+        """Applies the committed log entries in `ready` and answers its reads, once it is saved. Sends no messages."""
         for entry in ready.committed:
             self._apply(entry)
         for query in ready.reads:
@@ -438,7 +438,7 @@ class Driver:
         self._fail_on_error(task)
 
     async def finish_snapshot(self, timeout: float) -> None:
-        """Waits for a single node's unfinished snapshot. A node run only by short commands would never get one."""
+        """Waits until a sole node has finished its snapshot. If only short commands ran it, it would never get one."""
         if self._snapshotting is not None and self._is_alone():
             await asyncio.wait([self._snapshotting], timeout=timeout)
 

@@ -29,7 +29,7 @@ RENEWALS: Final = 100
 
 
 def first_entries(machine: StateMachine, index: int, now: int, reached: int | None = None) -> list[bytes]:
-    """Returns the entries, from `index` on, with which a leader starts its clock at `now`. The last one is LEAD.
+    """Returns a new leader's first log entries, from `index` on. The last one, LEAD, starts its clock at `now`.
 
     `machine` must have applied all entries before `index`. `reached` is the previous leader's clock, if it is known.
     """
@@ -47,7 +47,7 @@ def first_entries(machine: StateMachine, index: int, now: int, reached: int | No
 
 
 def _renewals(spaces: dict[str, list[Lease]], index: int, now: int) -> list[bytes]:
-    """Returns the entries, from `index` on, that renew these leases for the time that they have left at `now`."""
+    """Returns Raft log entries, from `index` on, that renew these leases for the time they have left at `now`."""
     entries: list[bytes] = []
     for space, leases in spaces.items():
         renewals = [Renew(each.name, each.owner, each.token, each.deadline - now) for each in leases]

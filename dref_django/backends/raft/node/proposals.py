@@ -32,7 +32,7 @@ class Proposal(NamedTuple):
 
 
 def grouped(proposals: Iterable[Proposal]) -> Iterator[list[Proposal]]:
-    """Yields one list of proposals per entry, in order."""
+    """Splits the proposals, in order, into groups that each share one Raft log entry."""
     group: list[Proposal] = []
     size = 0
     for proposal in proposals:
@@ -48,6 +48,6 @@ def grouped(proposals: Iterable[Proposal]) -> Iterator[list[Proposal]]:
 
 
 def entry_of(group: Sequence[Proposal], now: int) -> bytes:
-    """Encodes a group from `grouped` as an entry. A batch gets the timestamp `now`."""
+    """Encodes a group of proposals as one Raft log entry. Batches of commands get the timestamp `now`."""
     requests = [proposal.request for proposal in group if proposal.request is not None]
     return batch_entry(now, requests) if requests else group[0].entry

@@ -34,7 +34,7 @@ class Reads:
     """The leader's pending reads. Each is answered once, even if the core confirms it after it has failed."""
 
     def __init__(self, move_time: Callable[[Answered], None], downtime: Downtime | None) -> None:
-        """Takes `move_time`, a function that proposes a TIME entry."""
+        """Takes `move_time`, a function that proposes a Raft log entry which only advances the cluster's time."""
         self.queued: list[PendingRead] = []
         """The reads that have not been given to the core yet."""
         self._move_time = move_time

@@ -44,7 +44,7 @@ class ClientSession:
                     self.holders.add((space, process + slash))
 
     def answer(self, number: int) -> tuple[Answer, bytes] | None:
-        """Returns the answer for a repeated request, or None if `number` is new."""
+        """Returns the stored answer if the client has sent the request `number` before, or None if it is new."""
         if number < self.floor:
             return Answer.FORGOTTEN, b""
         if number not in self.results:
@@ -67,7 +67,7 @@ class ClientSession:
 
 
 class Sessions:
-    """All sessions, the least recently used first."""
+    """The Raft sessions of all clients, the least recently used first."""
 
     def __init__(self) -> None:
         self._sessions: dict[int, ClientSession] = {}

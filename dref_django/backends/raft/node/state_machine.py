@@ -95,8 +95,8 @@ def batch_entry(now: int, requests: Iterable[BatchRequest]) -> bytes:
 
 
 def plain_entry(kind: Kind, now: int, argument: int | str = 0) -> bytes:
-    """Encodes an entry of any kind but BATCH. `argument` is the session for CLOSE, a cluster id for LEAD (used if there
-    is none yet), the new cluster id for RENAME, and the version for VERSION."""
+    """Encodes a Raft log entry that has no client commands. `argument` is the session for CLOSE, a cluster id for LEAD
+    (used if there is none yet), the new cluster id for RENAME, and the version for VERSION."""
     packed: bytes = msgpack.packb((kind, now, argument))
     return packed
 
@@ -110,7 +110,7 @@ def stores_value(commands: Sequence[Command]) -> bool:
 
 
 class Capture(NamedTuple):
-    """A copy of the state at one entry. It can be encoded while the machine applies further entries."""
+    """A copy of the state machine for a snapshot. It can be encoded while further Raft log entries are applied."""
 
     head: tuple[int, int, str]
     """Version, time and cluster id."""
@@ -246,7 +246,7 @@ class StateMachine:
     # --- called by the leader -----------------------------------------------------------------------------------
 
     def checked(self, encoded: bytes) -> tuple[list[Command], int]:
-        """Returns a request's commands and the version they need. If that exceeds `version`, they must not be proposed.
+        """Decodes a batch into its commands and the protocol version they need. Don't propose them above `version`.
 
         Raises ValueError if `encoded` is not a valid batch in any version.
         """
@@ -279,12 +279,12 @@ class StateMachine:
         return [(space, lease) for space, lease in self.leases_in_use() if lease.owner and lease.deadline > self.now]
 
     def unrenewed(self) -> dict[str, list[Lease]]:
-        """Returns the held leases that were not renewed since the last LEAD entry, by space (key prefix)."""
+        """Returns the held leases that were not renewed since the latest leader took over, by key prefix."""
         found = {space: store.unrenewed(self._led_at, self.now) for space, store in self._spaces.items()}
         return {space: leases for space, leases in found.items() if leases}
 
     def is_due(self, now: int) -> bool:
-        """Whether a session has expired or garbage is due for collection at `now`, so that a TIME entry is needed."""
+        """Whether a client session has expired or garbage is due at `now`, so a log entry must advance the time."""
         ends = [self._sessions.next_end(), *(store.next_sweep() for store in self._spaces.values())]
         return any(end is not None and end <= now for end in ends)
 

@@ -1,4 +1,4 @@
-"""Every error that dref_django raises, and what it means for the caller.
+"""The main errors that dref_django raises, and what they mean for the caller.
 
 - `DRefError`: the root; catch it to catch everything below.
 - `Conflict`: another writer was first. Nothing was changed; read again and retry.
@@ -38,7 +38,7 @@ class OutcomeUnknown(DRefError):
 
 
 class Unavailable(DRefError):
-    """The backend could not be reached within its `TIMEOUT`. Nothing was changed."""
+    """The operation failed, usually because the backend couldn't be reached within `TIMEOUT`. Nothing was changed."""
 
 
 class Unsupported(Unavailable):
@@ -49,11 +49,11 @@ class Unsupported(Unavailable):
 
 
 class LockTimeout(DRefError, TimeoutError):
-    """The lock could not be acquired within `timeout` seconds."""
+    """The lock could not be acquired within `timeout` seconds, or the wait was ended early because of a deadlock."""
 
 
 class LockLost(DRefError):
-    """A lock that you acquired has expired or was released by force, so another process may hold it now."""
+    """You don't hold the lock, for example because it expired or was released by force. Another process may hold it."""
 
 
 class LimitTimeout(DRefError, TimeoutError):
@@ -79,15 +79,15 @@ class NotFound(DRefError, LookupError):
 
 
 class InvalidName(DRefError, ValueError):
-    """The name of a ref or lock is empty, is too long, or contains control characters or invalid Unicode."""
+    """A name can't be used, for example because it is empty, too long, or has control characters or invalid Unicode."""
 
 
 class InvalidValue(DRefError, TypeError):
-    """A value doesn't match the ref's type, or can't be encoded or decoded. The message says which part is wrong."""
+    """A value fails a type check or validation, or can't be encoded or decoded. The message says what is wrong."""
 
 
 class ValueTooLarge(DRefError, ValueError):
-    """The encoded value is larger than the backend's `MAX_VALUE_SIZE` setting. Nothing was changed."""
+    """The encoded data exceeds the backend's `MAX_VALUE_SIZE` setting or another size limit. Nothing was changed."""
 
 
 class WrongKind(DRefError, TypeError):

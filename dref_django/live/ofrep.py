@@ -159,7 +159,7 @@ def _context(request: HttpRequest) -> dict[str, Any]:
 
 
 async def _result(ref: DRef[Any], visitor: Visitor) -> dict[str, Any] | None:
-    """Evaluates one ref, and returns OFREP's success or failure object, or None if the ref has no value.
+    """Evaluates one ref, and returns OFREP's success or failure object, or None if its value is None.
 
     Each success has a variant: the protocol makes it optional, but OpenFeature's Python provider needs it.
     """
@@ -226,7 +226,7 @@ def _watching(refs: list[DRef[Any]], changed: asyncio.Event) -> Iterator[list[_W
 
 
 async def _refetches(refs: list[DRef[Any]]) -> AsyncIterator[str]:
-    """Yields the Server-Sent Events of an OFREP stream: pings, and a "refetch" after each change of `refs`.
+    """Yields the Server-Sent Events of an OFREP stream: pings, and a "refetch" whenever `refs` have changed.
 
     The first "refetch" comes at once, to cover changes since the client's request.
     """

@@ -88,7 +88,7 @@ FencedManager = models.Manager.from_queryset(FencedQuerySet)
 
 
 class _Options(Options):  # type: ignore[type-arg]  # generic only in the stubs
-    """Model options that make the base manager check fencing tokens, as related managers (`orders.add()`) use it.
+    """Model options whose automatic base manager checks fencing tokens, as related managers (`orders.add()`) use it.
 
     A manager on `FencedModel` would appear in every project's migrations; a metaclass would clash with other packages.
     """

@@ -54,7 +54,7 @@ def _encode(pid: int, thread: str, location: Location, ttl: float) -> str:
 
 
 def location_of_caller() -> Location:
-    """Returns the function, file and line of the code that is acquiring a lock, found on the call stack."""
+    """Returns the function, file and line of the code that is acquiring a lock, from the call stack, or `UNKNOWN`."""
     frame: FrameType | None = sys._getframe(2)
     while frame is not None:
         module = frame.f_globals.get("__name__") or ""

@@ -89,7 +89,7 @@ class KeptLocks:
     # --- turns ----------------------------------------------------------------------------------------------------
 
     def take_turn(self, scope: LockScope, key: Key, holders: int, deadline: float) -> Flow[None]:
-        """Waits until fewer than `holders` tasks of this transaction are ahead for the lock. Call `end_turn` after."""
+        """Waits until fewer than `holders` other tasks are ahead for the lock. Call `end_turn` after, also on error."""
         ticket, (using, lease) = _Ticket(scope, key), key
         keys = [(using, rival) for rival in rivals(lease)]
         self._queue.append(ticket)
@@ -123,7 +123,7 @@ class KeptLocks:
 
 
 def check_at_commit(scope: LockScope, error: BaseException | None, transactions: call_chain.Transactions) -> None:
-    """Makes the transactions around a finished `with` block fail at commit if its locks are lost by then."""
+    """Makes the transactions around a finished `with` block fail at commit on a lock loss that it does not raise."""
     if scope.loss() is not None and (error is None or isinstance(error, LockLost | CancelledError)):
         return  # the block raises `LockLost`, so its caller decides about the transactions
     check = partial(refuse_commit_if_lost, scope.handles)

@@ -91,7 +91,7 @@ def run_recipe(ref: BaseRef[Any], flow: Flow[T]) -> T:
 
 
 def shown_value(ref: BaseRef[T]) -> T:
-    """Returns the value that `str()` shows. It works in async code and during an outage."""
+    """Returns the value that `str()` shows, also in async code. During an outage it behaves like `peek()`."""
     return ref._peek_briefly()
 
 

@@ -11,7 +11,7 @@ from typing import Any
 
 
 class ClassAttribute:
-    """A base class of refs that warns when a class attribute that holds a ref is overwritten with a plain value."""
+    """A base class of refs that warns when a ref is freed because a plain value has replaced it in its class."""
 
     def __set_name__(self, owner: type[Any], attribute: str) -> None:
         # Python has no hook for assigning to a class attribute. But the replaced ref is freed, unless still in use.

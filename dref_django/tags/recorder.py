@@ -21,7 +21,7 @@ def allow(context: Context, attributes: dict[str, Any]) -> None:
 
 
 def script(context: Context) -> str:
-    """Returns the `<script>` for `block-recorder.js` in the first `dref_block` after `dref_script`, and else ""."""
+    """Returns the `<script>` for `block-recorder.js`, at most once after each `dref_script`, and otherwise ""."""
     pending = _pending(context)
     if not pending or is_in_cached_fragment():
         return ""

@@ -86,7 +86,7 @@ class Question:
     async def try_without_queries(self) -> list[Any] | None:
         """Returns the policy's answers, or None if it starts a query, whose result may depend on a tenant.
 
-        The query does not run, because the policy could cache its result.
+        The query does not run, because the policy could cache its result. A write rule known to query is not tried.
         """
         if self.write_rule in _querying_rules:
             return None
@@ -137,7 +137,7 @@ asker: Final[ContextVar[Asker]] = ContextVar("dref_django.asker", default=Questi
 
 
 def copy_of(user: Any) -> Any:
-    """Returns a shallow copy of the user, or the user itself if copying fails, as for simplejwt's `TokenUser`."""
+    """Returns a shallow copy of the user, or the user if copying fails, as in simplejwt's `TokenUser.__getattr__`."""
     try:
         return copy.copy(user)
     except Exception:

@@ -102,7 +102,7 @@ class FollowedLogs:
         return len(fresh) - len(refused)
 
     def drop(self, keys: Iterable[str]) -> list[str]:
-        """Stops following the logs with these keys, and returns the keys that were being followed."""
+        """Stops following the logs with these keys, and returns those it followed. Nothing more is sent for them."""
         dropped = [key for key in keys if key in self._followed]
         for key in dropped:
             self._followed.pop(key).task.cancel()

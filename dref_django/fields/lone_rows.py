@@ -8,6 +8,7 @@ from dref_django.backends.recipes import Flow
 from dref_django.core.clock import clock
 from dref_django.core.commands import Read
 from dref_django.exceptions import Unavailable
+from dref_django.locks.handle import last_grant
 from dref_django.streams.cache_entry import NearValue, Released
 from dref_django.streams.hub import Hub
 
@@ -21,7 +22,9 @@ QUIET_READS: Final = 3
 
 def read_for_page(hub: Hub, name: str, released: Released) -> NearValue:
     """Reads a value that is no longer watched, waiting only briefly. In an outage, returns the last one seen."""
-    if clock() - released.seen_at < MAX_AGE or hub.has_given_up(name):
+    grant = last_grant.get()
+    is_recent = released.grant is grant and clock() - released.seen_at < MAX_AGE
+    if is_recent or hub.has_given_up(name):
         return released.near
     version = released.near.version
     try:
@@ -31,7 +34,10 @@ def read_for_page(hub: Hub, name: str, released: Released) -> NearValue:
         hub.give_up(name, error)
         return released.near
     hub.note(name, reply.version, reply.data, reply.left)
-    if reply.version <= version:
+    released.grant = grant
+    if reply.version < version:  # the store has lost the copy's version, so no read would replace that copy
+        hub.watch_shown(name)
+    elif reply.version == version:
         released.quiet_reads += 1
         if released.quiet_reads >= QUIET_READS:
             hub.watch_shown(name)

@@ -43,6 +43,8 @@ class Released:
     """The `clock()` time of the last such read or write."""
     quiet_reads: int = 0
     """How often pages have read it since its last change."""
+    grant: object = None
+    """The `last_grant` of the page that has read it last. A page that has acquired a lock since must read again."""
 
 
 class Recheck(NamedTuple):
@@ -87,6 +89,8 @@ class CacheEntry:
     """The hub's `arrivals` at the last `peek`."""
     is_shown: bool = False
     """A page has shown it as the value of a row, so `shown.py` may release it, unless it `is_pinned`."""
+    noted: NearValue | None = None
+    """A released value that this process has read or written while the entry's first read was under way."""
     is_pinned: bool = False
     changes_unshown: int = 0
     heartbeats_unshown: int = 0

@@ -1,12 +1,14 @@
 """A process watches the value of a row that was loaded alone only while its pages keep showing it."""
 
 import asyncio
+import threading
 
 import pytest
+import redis
 from django.core.cache import cache
 from django.template import Context, Template
 
-from dref_django import transaction
+from dref_django import lock, transaction
 from dref_django.core.commands import Add, Write
 from dref_django.fields import lone_rows, peers
 from dref_django.rollouts.testing import override_flag
@@ -110,6 +112,50 @@ def test_row_from_a_cache_shows_its_own_increment_without_reading_or_watching(st
             assert show(row, "{{ row.views }} {{ row.views }}") == f"{count} {count}"
         assert batches == []
     assert not is_watched(store, row.views)
+
+
+def test_released_value_is_not_older_than_what_with_refs_has_loaded(store, row, monkeypatch):
+    monkeypatch.setattr(lone_rows, "MAX_AGE", FOR_EVER)
+    release(store, row)
+    show(row)
+    change_elsewhere(store, row.views, 1)
+    assert show(Article.objects.with_refs("views").get()) == "5"
+    assert show(row) == "5"
+
+
+def test_released_value_is_read_again_after_a_lock_was_acquired(store, row, monkeypatch):
+    monkeypatch.setattr(lone_rows, "MAX_AGE", FOR_EVER)
+    release(store, row)
+    show(row)
+    change_elsewhere(store, row.views, 1)
+    with lock("stock"):
+        assert show(row) == "5"
+        with sent(store) as batches:
+            assert show(row) == "5"
+        assert batches == []
+
+
+def test_own_write_is_shown_if_it_overtakes_the_read_that_watches_the_value_again(store, row, monkeypatch):
+    has_read = threading.Event()
+    has_written = threading.Event()
+    aexecute = store.aexecute
+
+    async def slow_reply(commands):
+        replies = await aexecute(commands)
+        has_read.set()
+        await asyncio.to_thread(has_written.wait, PATIENCE)
+        return replies
+
+    release(store, row)
+    monkeypatch.setattr(store, "aexecute", slow_reply)
+    monkeypatch.setattr(near_cache.NearCache, "notice", lambda self, notice: None)  # it is still on its way
+    for _ in range(lone_rows.QUIET_READS):
+        show(row)
+    assert has_read.wait(PATIENCE)
+    row.views.increment()
+    has_written.set()
+    wait_until(lambda: is_watched(store, row.views), "the subscription", PATIENCE)
+    assert (show(row), row.views.peek()) == ("5", 5)
 
 
 def test_async_view_reads_a_released_value(store, row):
@@ -234,3 +280,14 @@ def test_outage_shows_the_last_value_that_the_process_has_seen(request, monkeypa
             assert [row.views.peek() for row in rows] == [4, 5, 6, 7]
             assert show(page, "{{ row.last }}") == page.last.peek() == "no default"
         assert batches == []
+
+
+def test_outage_does_not_bring_back_a_value_that_the_store_has_lost(request, row):
+    with RedisServer() as server, installed(make("redis", request, options={"URL": server.url})) as backend:
+        release(backend, row)
+        with redis.Redis.from_url(server.url) as client:
+            client.delete(backend.keys.entry(row.views.name))
+        assert show(row) == "0"
+        wait_until(lambda: is_watched(backend, row.views), "the subscription", PATIENCE)
+        server.stop()
+        assert show(row) == "0"

@@ -52,7 +52,7 @@ class CodecCheck:
 
 
 def _has_unnamed_codec(log: str, name: str, data: bytes) -> bool:
-    """Whether a log page has events that do not name their codec. Those in msgpack or JSON do, so they always work."""
+    """Whether a log page is damaged or has events that do not name their codec, as those in msgpack or JSON do."""
     if name != open_name(log) and not name.startswith(entry_name(log, "page:")):
         return False
     try:

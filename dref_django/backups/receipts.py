@@ -51,7 +51,7 @@ class Receipts:
         return bool(self._move["overwrites"])
 
     def exist(self) -> bool:
-        """Whether the target has a record of an earlier copy from this source."""
+        """Whether the target has a record of an earlier copy from this source, with no restore of the source since."""
         return self._read_move().get("source") == self._source_state()
 
     def begin(self, *, overwrite: bool) -> None:

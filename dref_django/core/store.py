@@ -288,7 +288,7 @@ class Store:
             heapq.heappush(self._sweeps, (time, name))
 
     def sweep(self, now: int, limit: int = SWEEP) -> None:
-        """Removes up to `limit` entries and leases that were deleted, expired or unused for `RETENTION`."""
+        """Removes up to `limit` entries and leases that are deleted, expired or unused, and past their retention."""
         for _ in range(limit):
             if not self._sweeps or self._sweeps[0][0] > now:
                 return

@@ -50,7 +50,10 @@ class _OldComparison(Comparison):
 
 
 def find_ahead(destination: Destination, rows: models.QuerySet[Any]) -> list[Pair]:
-    """Returns the rows whose mirrored column is ahead of its ref, and records that so it outlasts `dref accept`."""
+    """Returns the rows whose mirrored column is ahead of its ref, and records that so it outlasts `dref accept`.
+
+    Returns none in a test run, or for a backend that lives only in this process.
+    """
     backend = backends.get_backend(destination.field.ref_using)
     if backend.is_process_local or conf.is_test_run():
         return []
@@ -64,7 +67,7 @@ def find_ahead(destination: Destination, rows: models.QuerySet[Any]) -> list[Pai
 
 
 def save_ahead(migration: migrations.Migration, field: DRefField[Any], alias: str, ahead: list[Pair]) -> None:
-    """Copies mirrored columns that are ahead into missing refs. Raises `CommandError` if a ref has another value."""
+    """Copies columns that are ahead into missing refs. Raises `CommandError` if one has a value or another owner."""
     backend = backends.get_backend(field.ref_using)
     stop = (
         f"{migration} was not started: it drops the mirrored column of {field}, which has the last copy of some values."

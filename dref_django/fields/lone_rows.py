@@ -21,7 +21,7 @@ QUIET_READS: Final = 3
 
 
 def read_for_page(hub: Hub, name: str, released: Released) -> NearValue:
-    """Reads a value that is no longer watched, waiting only briefly. In an outage, returns the last one seen."""
+    """Reads a value that is no longer watched, waiting briefly. Within `MAX_AGE` or an outage, returns the last one."""
     grant = last_grant.get()
     is_recent = released.grant is grant and clock() - released.seen_at < MAX_AGE
     if is_recent or hub.has_given_up(name):

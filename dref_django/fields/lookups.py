@@ -20,7 +20,7 @@ ALL: Final = "*"
 
 
 def check(model: type[models.Model], lookup: str) -> None:
-    """Raises FieldError if the lookup does not end at a ref field."""
+    """Raises FieldError if the models show that the lookup does not end at a ref field."""
     *steps, name = lookup.split(LOOKUP_SEP)
     for step in steps:
         fields: Iterable[Any] = model._meta.get_fields()

@@ -23,7 +23,7 @@ _COLUMNS: Final[dict[type[forms.Widget], type[models.Field[Any, Any]]]] = {
 
 
 def theme(field: RefFormField, column_input: Callable[[models.Field[Any, Any]], Any]) -> None:
-    """Replaces the field's widget. `column_input` makes the admin's form field for a model field."""
+    """Styles a default widget as the admin does. `column_input` makes the admin's form field for a model field."""
     own = field.widget
     column_class = _COLUMNS.get(type(own))
     if column_class is None or field.has_chosen_widget:

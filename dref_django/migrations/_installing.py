@@ -20,7 +20,7 @@ from ._repair import APP, make_early, make_for_lock
 
 
 def prepare_plan(plan: Plan, alias: str) -> None:
-    """Creates the backend's tables, or schedules that, for a `migrate` that will apply our first migration."""
+    """Creates a backend's tables if it uses this database, now or during a plan that applies our first migration."""
     if not _has_backend(alias):
         return
     connection = connections[alias]
@@ -45,7 +45,7 @@ def prepare_plan(plan: Plan, alias: str) -> None:
 
 
 def prepare_lock(using: str) -> None:
-    """Creates the tables of the backend `using`, if it is PostgreSQL, so that a lock can be held around `migrate`."""
+    """Creates the tables of a PostgreSQL backend, unless inside `atomic()`, so that a lock can surround `migrate`."""
     alias = _database_of(using)
     if alias is None or alias not in connections:  # the backend reports wrong settings
         return

@@ -45,7 +45,7 @@ def record_fields(plan: Plan, alias: str) -> None:
 
 
 def check_columns(plan: Plan, state: Apps, alias: str, warn: Callable[[str], object]) -> None:
-    """Warns of each former ref field that the plan adds as a column without filling it."""
+    """Warns of each former ref field that the plan adds as a column without filling it, unless there are no rows."""
     added = [(migration, each) for migration, each in _added_columns(plan) if not _is_filled(migration, each)]
     former = _recorded_fields(alias) - _current_fields() if added else set()
     for migration, operation in added:
@@ -139,7 +139,7 @@ def _is_empty(state: Apps, label: str, alias: str) -> bool:
 
 
 def _has_values(alias: str) -> bool:
-    """Whether the tables that the plan drops hold a value of the project."""
+    """Whether the tables that the plan drops hold a value of the project, judging by 1,000 entries at most."""
     connection = connections[alias]
     if connection.vendor != "postgresql" or not router.allow_migrate(alias, "dref_django"):
         return False

@@ -45,7 +45,7 @@ class Downtime:
 
     @contextmanager
     def reading(self, names: Collection[str]) -> Iterator[None]:
-        """Guards a `with` block that reads these names: raises `Unavailable` at once during a known outage."""
+        """Guards a read: in a known outage, raises `Unavailable` at once, except within `join_transaction()`."""
         self._raise_if_down(names)
         began = clock()
         try:
@@ -55,7 +55,7 @@ class Downtime:
             raise
 
     def record_failure(self, names: Collection[str], error: Exception, began: float) -> None:
-        """Starts to probe the servers of these names. `began` is the `clock()` time of the failed read."""
+        """Starts to probe these names' servers if the error shows an outage. `began`: the read's `clock()` time."""
         if isinstance(error, Unsupported) or lifecycle.is_exiting():
             return
         by_shard = {self._backend.shard(name): name for name in names}

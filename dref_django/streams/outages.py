@@ -22,7 +22,7 @@ R = TypeVar("R")
 def outlasting(attempt: Callable[[], Flow[R]], what: str, waker: Waker, deadline: float = math.inf) -> Flow[R]:
     """Repeats `attempt` until the backend answers. Raises `Unavailable` if it is still down at the deadline.
 
-    `waker` ends the pause between two attempts early.
+    `Unsupported`, and a failure while the process exits, are raised at once. `waker` ends a pause early.
     """
     is_logged = False
     while True:

@@ -60,8 +60,8 @@ class ShownValues:
     # --- on the loop ----------------------------------------------------------------------------------------------
 
     def count_changes(self, notices: Sequence[Notice]) -> None:
-        """Counts changes of values that pages have shown, and stops watching those that changed too often unshown. Call
-        it after the notifications were applied, so that the copy that is kept includes them all."""
+        """Counts changes of values that pages have shown, and may stop watching those that changed too often unshown.
+        Call it after the notifications were applied, so that the copy that is kept includes them all."""
         for notice in notices:
             entry = self._peeked.get(notice.name)
             if entry is not None and entry.is_shown:

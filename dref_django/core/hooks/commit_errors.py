@@ -15,7 +15,7 @@ from dref_django.exceptions import DRefError
 
 
 def raise_as_database_error(error: BaseException) -> None:
-    """Raises a copy of a `DRefError` that is also a `DatabaseError`. Does nothing for other errors."""
+    """Raises a copy of `error` that is also a `DatabaseError`, if `error` is a `DRefError` that is not one yet."""
     if isinstance(error, DRefError) and not isinstance(error, DatabaseError):
         kind: Any = type(error)
         both = _with_database_error(kind)

@@ -28,7 +28,7 @@ class _EveryAlias(frozenset[str]):
 
 
 def endpoint(view: V) -> V:
-    """Runs a view outside `ATOMIC_REQUESTS` on every database, and keeps its answers out of every cache.
+    """Runs a view outside `ATOMIC_REQUESTS` on every database, and makes `no-store` its default `Cache-Control`.
 
     Django refuses an async view in a transaction, and a probe must answer while a database is down.
     """

@@ -22,7 +22,7 @@ TIMEOUT: Final = 0.25
 
 
 def check_query(columns: Columns) -> None:
-    """Warns if no flusher runs. It checks only once: at the first query on a field that this process has changed."""
+    """Warns a job that queries a field which it has changed, if no flusher runs. It checks at most once per field."""
     if not columns.is_changed or columns.is_checked or conf.is_test_run():
         return
     from . import flusher, standby  # only now, because projects without a mirror load this module too

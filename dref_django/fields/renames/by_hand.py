@@ -44,7 +44,7 @@ def moves(old: str, new: str, group: str | None = None) -> list[tuple[str, Move]
     """Returns (backend alias, move) for each move that renaming `old` to `new` needs.
 
     `group` is the former group: "" for none, None if it has not changed. Raises `InvalidName` if no field or ref is
-    called `new`, or if `old` is still in use.
+    called `new`, or `old` does not match it or is still in use; `CommandError` if another database owns the values.
     """
     found = list(dict.fromkeys([*_of_fields(old, new, group), *_of_refs(old, new, group)]))
     if not found:

@@ -118,7 +118,7 @@ class MemoryFeed:
         self._prefixes.difference_update(prefixes)
 
     def publish(self, events: Sequence[Event]) -> None:
-        """Queues the subscribed events for delivery. Called under the store's mutex, in any thread; must not block."""
+        """Queues lock wake-ups and subscribed changes. Called under the store's mutex, in any thread; never blocks."""
         wanted = [event for event in events if isinstance(event, Wake) or self._watches(event.name)]
         if wanted and self._loop is not None and not self._loop.is_closed():
             self._loop.call_soon_threadsafe(hand_over, self._sink, wanted)

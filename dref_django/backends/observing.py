@@ -10,7 +10,7 @@ from .base import Backend, Observer
 
 
 def add(observer: Observer) -> None:
-    """Calls `observer` with every batch of every backend. Adding it again does nothing."""
+    """Calls `observer` with every backend's batches, except checks for data loss. Adding it again does nothing."""
     if observer not in Backend.observers:
         Backend.observers = (*Backend.observers, observer)
 

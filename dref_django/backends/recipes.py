@@ -112,7 +112,7 @@ class Executor(Protocol):
 def drive(backend: Executor, flow: Flow[R], *, in_loop: bool = False) -> R:
     """Runs the recipe in the calling thread. Raises `SynchronousOnlyOperation` inside a running event loop.
 
-    `in_loop` allows it there, for recipes that block for a moment at most.
+    `in_loop` allows it there, for recipes that block for a moment at most. So does DJANGO_ALLOW_ASYNC_UNSAFE.
     """
     if not in_loop and asyncio._get_running_loop() is not None:
         refuse_running_loop()

@@ -96,8 +96,8 @@ def _raft(url: SplitResult, query: Mapping[str, str]) -> dict[str, Any]:
 
 
 def _postgres(url: SplitResult, query: Mapping[str, str]) -> dict[str, Any]:
-    """Returns the OPTIONS for a postgres:// URL, which only selects the matching alias of DATABASES. An alias is needed
-    because `migrate` makes the tables, and transactions are Django's."""
+    """Returns the OPTIONS for a postgres:// URL, whose address only selects the matching alias of DATABASES. An alias
+    is needed because `migrate` makes the tables, and transactions are Django's."""
     server = _server(query.get("HOST") or unquote(url.hostname or ""), query.get("PORT") or url.port)
     name, user = unquote(url.path.removeprefix("/")), unquote(url.username or "")
     found = {

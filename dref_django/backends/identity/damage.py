@@ -73,7 +73,7 @@ def find(backend: Backend, seen: int, *, evictions: bool = True) -> Cause | None
 
 
 def has_lost(backend: Backend, change: AcknowledgedChange) -> bool:
-    """Whether the store has lost this acknowledged change, and no operator has accepted a loss since."""
+    """Whether the store has provably lost this acknowledged change, and no operator has accepted a loss since."""
     (reply,) = backend.execute([Read(change.name, known=change.version)])
     if reply.version >= change.version:
         return False
@@ -96,7 +96,8 @@ def noticed_at(backend: Backend) -> int:
 
 
 def accept(backend: Backend) -> None:
-    """Accepts a data loss: deletes its record, and lifts the tally above all earlier ones, to the server's time."""
+    """Accepts a data loss: deletes its record, and sets the tally to the server's time, which is above every earlier
+    tally and version."""
     _accept_evictions(backend)
     backend.repair_listing()
     backend.execute([Write(TALLY, max(backend.server_times()), op=_key()), Delete(DAMAGE, op=_key())])

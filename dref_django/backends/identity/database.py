@@ -62,7 +62,7 @@ def _is_set_up(using: str) -> bool:
 
 
 def _exists(connection: Any) -> bool:
-    """Whether the database exists. Only a SQLite file is checked, because connecting would create a missing one."""
+    """Whether the database exists and is not in memory. Checks only SQLite, where connecting creates the file."""
     if connection.vendor != "sqlite":
         return True
     name = str(connection.settings_dict["NAME"])
@@ -139,7 +139,8 @@ def briefly(using: str) -> Iterator[None]:
 def between_transactions(others: Sequence[BaseDatabaseWrapper]) -> Iterator[None]:
     """Runs the `with` block while none of `others` is in a SQLite transaction, and pauses their queries meanwhile.
 
-    On SQLite, a transaction that has read fails at its first write if another connection has written since.
+    On SQLite, a transaction that has read fails at its first write if another connection has written since. Raises
+    `Busy` if one of `others` is still in a transaction after `TRANSACTION_WAIT`.
     """
     on_sqlite = [each for each in others if each.vendor == "sqlite"]
     deadline = time.monotonic() + TRANSACTION_WAIT

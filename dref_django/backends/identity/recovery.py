@@ -38,7 +38,7 @@ class Recovery(NamedTuple):
 
 
 def from_replies(loss: Loss | None, record: Reply, damage: Reply) -> Recovery | None:
-    """Parses the stored record of a recovery from data loss. None if there is none, or it is for another loss."""
+    """Returns the recovery from data loss in the replies to `READS`; None if absent or not for the given `loss`."""
     if not isinstance(record.data, bytes):
         return None
     recovery = Recovery(**json.loads(record.data))
@@ -57,7 +57,7 @@ def find(backend: Backend, loss: Loss | None) -> Recovery | None:
 
 
 def begin(backend: Backend, recovery: Recovery) -> None:
-    """Records that a recovery from data loss has begun. It never expires: a restore may be retried much later."""
+    """Records that a recovery from data loss has begun, with no expiry until `finish`: a retry may come late."""
     data = json.dumps(recovery._asdict()).encode()
     if backend.execute([Read(RECORD)])[0].data != data:
         backend.execute([Write(RECORD, data, op=new_idempotency_key())])

@@ -20,7 +20,7 @@ ENGINE_VENDOR: Final = "postgresql"
 
 
 class Address:
-    """The database of one alias of DATABASES. Raises ImproperlyConfigured if it is missing or not PostgreSQL."""
+    """The database of one alias of DATABASES. Using it raises ImproperlyConfigured if missing or not PostgreSQL."""
 
     def __init__(self, alias: str, listen_dsn: str, where: str) -> None:
         self.alias = alias

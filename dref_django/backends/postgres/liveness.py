@@ -58,8 +58,8 @@ KNOWS_RUNS: Final = "SELECT to_regprocedure('dref_run()') IS NOT NULL"
 
 
 class Liveness:
-    """Holds the advisory lock that shows this process to be alive, and tells lease holders when it is lost. It runs on
-    the background loop; any thread may read `number`."""
+    """Holds the advisory lock that shows this process to be alive, and tells lease holders when it is lost (never with
+    LOCKS = "lease"). It runs on the background loop; any thread may read `number`."""
 
     def __init__(self, backend: PostgresBackend) -> None:
         self._backend = backend

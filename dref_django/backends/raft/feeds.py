@@ -139,7 +139,7 @@ class RaftFeed:
         self._deliver(lambda: hand_over(self._sink, events))
 
     def _deliver(self, call: Callable[[], None]) -> None:
-        """Queues `call` for the background loop, which runs all queued calls in one wake-up."""
+        """Queues `call` for the background loop, which runs all in one wake-up. A full queue drops it and resyncs."""
         if len(self._queue) >= MAX_QUEUED:
             self._is_overrun = True
             return

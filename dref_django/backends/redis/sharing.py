@@ -52,7 +52,7 @@ class Claim:
 
 
 def _stores_its_key(command: Command) -> bool:
-    """Whether `command` always stores its idempotency key. A conditional change stores none if its condition fails."""
+    """Whether `command` has an idempotency key and no condition. A change whose condition fails stores no key."""
     if isinstance(command, Write):
         return command.expect is None and bool(command.op)
     return isinstance(command, (Add, Append)) and bool(command.op)

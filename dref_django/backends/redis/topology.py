@@ -54,7 +54,7 @@ class Topology:
         return self._server.address
 
     def load(self) -> None:
-        """Loads the slot map if it is stale. Raises `NotSent` if no node returns it."""
+        """Loads the slot map if it is stale. Raises `NotSent` or `DRefError` if no node returns it."""
         with self._lock:
             if self.is_stale:
                 self._load()

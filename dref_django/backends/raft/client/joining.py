@@ -13,8 +13,8 @@ logger = logging.getLogger("dref_django")
 
 
 def join(alias: str) -> None:
-    """Starts the Raft node of `alias` in the background, if it has other hosts to vote with. Errors are only logged, so
-    that the server still starts."""
+    """Starts the Raft node of `alias` in the background, if it has other hosts to vote with. Not in tests, nor with the
+    role `client`. Errors are only logged, so that the server still starts."""
     if conf.is_test_run():
         return
     try:

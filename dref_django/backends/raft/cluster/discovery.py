@@ -39,7 +39,7 @@ async def look_up_places(options: RaftOptions) -> tuple[frozenset[str], dict[str
 def own_address(options: RaftOptions, port: int, places: Iterable[str] = ()) -> str:
     """Returns the "host:port" at which others reach this node: ADVERTISE, BIND, or its own address towards `places`.
 
-    `port` is the listening port. Only IP addresses in `places` are used; host names are skipped.
+    `port` is the listening port. Only IP addresses in `places` are used; the last resort is this host's name.
     """
     if options.advertise:
         return options.advertise

@@ -86,7 +86,7 @@ def known_addresses(statuses: dict[str, NodeStatus]) -> dict[str, str]:
 def statuses_at(
     backend: RaftBackend, addresses: Collection[str], timeout: float, *, with_settings: bool = False
 ) -> dict[str, NodeStatus]:
-    """Returns the status of the nodes at `addresses`, by node id. Omits those that take more than `timeout` seconds."""
+    """Returns by id the status of each node that answers in time, at `addresses` and optionally in the settings."""
     if not addresses and not with_settings:
         return {}
 

@@ -85,7 +85,7 @@ class Situation:
         return self._demotion() or self._admission() or self._promotion() or self._hand_over() or self._removal()
 
     def should_wait(self, node: str) -> bool:
-        """Whether a node that is about to stop should wait, since its vote can be dropped or go to another node."""
+        """Whether a stopping node should wait: a change is pending, or its vote can be dropped or moved."""
         has_successor = bool(self._eligible(self._reachable - self._voters - self._leaving))
         can_be_spared = len(self._voters) > self._rules.floor or has_successor or bool(self._hand_over())
         return self._status.pending_change or (node in self._voters and can_be_spared)

@@ -173,7 +173,7 @@ def _is_unknown(error: Exception | None) -> bool:
 
 
 async def answer_probe(channel: Channel, addresses: Mapping[str, str]) -> None:
-    """Answers a probe with the nodes' `addresses`, by node id, and waits until the other end closes the connection."""
+    """Answers a probe with the nodes' `addresses` by id (not to 0.1.0), and waits until the connection is closed."""
     channel.deliver_to(lambda frame: None)
     if Peer.of(channel.peer).life:
         channel.send(msgpack.packb(addresses))

@@ -232,7 +232,7 @@ class LeaderRole:
         return self._replica.log.persisted if voter == self._replica.node_id else self.progress[voter].match
 
     def _resign(self) -> None:
-        """Steps down once this node's removal is committed: sends the commit index, and chooses a successor."""
+        """Steps down once the loss of this node's vote is committed: sends the commit index, and picks a successor."""
         replica = self._replica
         self.flush()
         successor = max(sorted(replica.members.voters), key=self._match)

@@ -139,7 +139,7 @@ class AppendEntries(Message):
 
 @dataclass(frozen=True, slots=True)
 class AppendEntriesReply(Message):
-    """The reply to `AppendEntries`, and to the last chunk of a snapshot.
+    """The reply to `AppendEntries`, to a snapshot chunk after which no more are needed, and to an outdated leader.
 
     With `success`, all entries up to `index` are on the sender's disk and match the log of the leader of `term`.
 

@@ -115,7 +115,7 @@ class Progress:
         replica.early.append(Heartbeat(replica.node_id, self._peer, replica.term, self._sent_commit, number))
 
     def _send_chunk(self, now: int) -> None:
-        """Sends the follower the next snapshot chunk once it has answered the last one; resends after a timeout."""
+        """Sends the next snapshot chunk once the last is answered, or resends after a timeout; not to a silent peer."""
         replica, snapshot, offset = self._replica, self._snapshot, self._offset
         is_silent = now - self.replied_at >= replica.config.election_ticks
         if snapshot is None or is_silent or now < self._resend_at:

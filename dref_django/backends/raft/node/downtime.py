@@ -105,7 +105,7 @@ class Downtime:
         return packed
 
     def mark_inherited(self, space: str, reply: Reply, now: int) -> Reply:
-        """Marks the leases in a reply that were not renewed since the node started: their holders may be dead."""
+        """Marks a reply's leases that were not renewed since the node started, if it can: their holders may be dead."""
         if not self._record.deadlines:
             return reply
         if reply.lease is not None:

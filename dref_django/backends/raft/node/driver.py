@@ -130,7 +130,7 @@ class Driver:
         self._schedule()
 
     def change(self, change: Change, answered: Answered) -> None:
-        """Proposes a membership change, and answers when it is committed."""
+        """Proposes a membership change, and answers when it is committed, rejected or lost."""
         try:
             term, index = self.raft.propose_members(change)
         except NotLeader:
@@ -162,8 +162,8 @@ class Driver:
         self._schedule()
 
     def collect(self) -> None:
-        """Proposes a Raft log entry that only advances the time, if garbage is due for collection, or a lease from an
-        earlier leader is still not renewed.
+        """Makes a leader propose a Raft log entry that only advances the time, if garbage is due for collection, or a
+        lease from an earlier leader is still not renewed.
 
         The next leader counts only the time up to the last entry against such a lease.
         """
@@ -253,7 +253,7 @@ class Driver:
             self._reads.submit(self.raft)
 
     def _is_ready(self) -> bool:
-        """Whether requests may be proposed now. A new leader must first propose its initial entries; this does so."""
+        """Whether requests may go to the core: not until a new leader has proposed its first entries, as this tries."""
         status = self.raft.status()
         if status.role is not Role.LEADER:
             return True
@@ -438,7 +438,7 @@ class Driver:
         self._fail_on_error(task)
 
     async def finish_snapshot(self, timeout: float) -> None:
-        """Waits until a sole node has finished its snapshot. If only short commands ran it, it would never get one."""
+        """Waits up to `timeout` for a sole node's snapshot. If only short commands ran it, it would never get one."""
         if self._snapshotting is not None and self._is_alone():
             await asyncio.wait([self._snapshotting], timeout=timeout)
 

@@ -278,7 +278,7 @@ class Node:
             self._down = asyncio.get_running_loop().call_later(DOWN_AFTER, notifier.down, "there is no leader")
 
     async def hand_over(self) -> None:
-        """Transfers leadership, if this node leads and another voter is alive."""
+        """Gives up this node's vote if it can be spared, then transfers any leadership if another voter is alive."""
         await self._roster.leave()
         others = self.driver.raft.status().members.voters - {self.node_id}
         if self.driver.role is not Role.LEADER or not others:

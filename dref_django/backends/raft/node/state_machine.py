@@ -248,7 +248,7 @@ class StateMachine:
     def checked(self, encoded: bytes) -> tuple[list[Command], int]:
         """Decodes a batch into its commands and the protocol version they need. Don't propose them above `version`.
 
-        Raises ValueError if `encoded` is not a valid batch in any version.
+        Raises ValueError if `encoded` is not a valid batch in any version. A later release's batch gives no commands.
         """
         try:
             commands = decode_commands(encoded)
@@ -262,7 +262,7 @@ class StateMachine:
         return (self._spaces.get(space) or Store(self.version)).query(commands, now)
 
     def expires_between(self, space: str, commands: Sequence[Command], now: int) -> bool:
-        """Whether something that these commands read expires between the machine's time and `now`.
+        """Whether something that these commands read by name (no scan) expires between the machine's time and `now`.
 
         If so, a TIME entry must be committed first: a value that one client saw as expired must stay expired under the
         next leader, whose clock may be behind.

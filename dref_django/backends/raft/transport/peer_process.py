@@ -39,7 +39,7 @@ class PeerProcess:
             return cls(None)
 
     async def has_ended(self) -> bool:
-        """Whether the process ends within `DYING` seconds. Call this after its connection has closed."""
+        """Whether the process is seen to end within `DYING` seconds. Call this after its connection has closed."""
         if self._pidfd is None:
             return False
         loop = asyncio.get_running_loop()

@@ -36,7 +36,7 @@ def install() -> None:
         is_dump = "object_count" in options and isinstance(queryset, Iterator)  # only `dumpdata` passes both
         if not is_dump:
             return original(format, queryset, **options)
-        registered = serializers.get_serializer(format)
+        registered: Any = serializers.get_serializer(format)
         bases = getattr(registered, "__mro__", ())  # it can be any callable
         if WithRefs in bases:
             return original(format, queryset, **options)

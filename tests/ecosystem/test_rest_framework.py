@@ -1,11 +1,15 @@
 """Django REST framework and the empty values of ref fields. `test_beside_columns.py` has the common cases."""
 
 import json
+from typing import Any
 
 import pytest
 from asgiref.sync import async_to_sync
+from django.db import models
+from django.test.utils import isolate_apps
 from rest_framework import serializers
 
+from dref_django.fields import DRefField
 from dref_django.testing import isolate
 from tests.ecosystem.twins.models import CASES
 from tests.support.kinds import installed, make
@@ -61,6 +65,24 @@ def test_null_is_accepted_if_the_field_is_optional(case, options, is_accepted):
 
     with isolate():
         assert Serializer(with_ref.objects.create(value=value), {"value": None}).is_valid() is is_accepted
+
+
+@pytest.mark.parametrize(
+    ("options", "is_accepted"),
+    [({}, False), ({"type": Any, "default": 1}, False), ({"default": None}, True), ({"blank": True}, True)],
+)
+@isolate_apps("tests.ecosystem.twins")
+def test_untyped_field_accepts_null_only_if_it_is_declared_optional(options, is_accepted):
+    attributes = {"__module__": Text.__module__, "value": DRefField(**options)}
+    untyped = type("Untyped", (models.Model,), attributes)
+
+    class Serializer(serializers.ModelSerializer):
+        class Meta:
+            model = untyped
+            fields = ["value"]
+
+    with isolate():
+        assert Serializer(data={"value": None}).is_valid() is is_accepted
 
 
 @pytest.mark.parametrize(

@@ -102,7 +102,7 @@ def _line(condition: Condition) -> str:
 def edited_rules(sent: Mapping[str, Any], rollout: Rollout | None) -> Rules:
     """Parses the posted form, and returns only the edited rules. Reparsing others could split a name with a comma.
 
-    A field that was not sent counts as unedited, because the form of an earlier release lacks some fields.
+    A text field that was not sent counts as unedited, because the form of an earlier release lacks some fields.
     """
     before = rollout or Rollout()
     shown = _texts(before)

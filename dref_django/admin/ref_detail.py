@@ -38,7 +38,7 @@ LEAST_ROWS: Final = 4
 def one(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
     """Shows one ref. Users with the change permission get the form of its type, or a text area of JSON.
 
-    A declared ref that was never set shows its default, and can be set here.
+    A declared ref that was never set shows its default, and can be set here. A flag gets the page of a flag.
     """
     name = _permitted_name(layout, request, object_id)
     ref = _find(layout, name)

@@ -83,7 +83,7 @@ class RefAdmin(EntryAdmin):
         ]
 
     def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        """Whether the user may see at least one page. Each page also checks its own permission."""
+        """Whether the user may see at least one page under "Refs". Each page also checks its own permission."""
         return rights.may_see_locks(request)
 
     def _with_layout(self, dotted: str, entry: type[Ref]) -> View:

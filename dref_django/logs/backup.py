@@ -64,7 +64,7 @@ def whole(execute: Execute, log: str, rows: Iterable[Row]) -> list[Row]:
 
 
 def _filed_pages(execute: Execute, log: str, entries: Entries) -> list[LogPage]:
-    """Returns the log's filed pages, after re-reading `entries` until no page before the open page is missing."""
+    """Returns the log's filed pages, after re-reading `entries` up to `ROUNDS` times to find missing ones."""
     checkpoints = [name for name in entries if name != open_name(log) and not is_filed(log, name)]
     for _ in range(ROUNDS):
         for names in (checkpoints, [open_name(log)]):  # in this order, no checkpoint is ahead of the events

@@ -1,5 +1,6 @@
 """Imports the `logs.py` of those apps that declare logs or consumers.
 
+Many projects have a `logs.py` for something else, which may configure logging, or fail when it is imported this early.
 So a module is imported only if its source looks like a declaration.
 """
 

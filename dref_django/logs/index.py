@@ -93,7 +93,7 @@ class Index:
         return (each for part in parts for each in unpacked(self.items(part, start)) if each.newest >= since)
 
     def _first_living(self, low: int, since: int) -> Flow[int]:
-        """Returns the number of the first index entry from `low` with unexpired events. They expire in order."""
+        """Returns the number of the first index part from `low` with unexpired events. They expire in order."""
         high = self._top + 1
         while low < high:
             middle = (low + high) // 2

@@ -35,7 +35,7 @@ def _name_of(rule: str, group: Any) -> Any:
 
 
 def may_be_user_key(text: str) -> bool:
-    """Whether `text` is a well-formed primary key of a user, unlike a name, an email or a UUID without hyphens."""
+    """Whether `text` could be a user's primary key, judged by its form alone. A UUID key needs its hyphens."""
     if not apps.is_installed("django.contrib.auth"):
         return True
     try:

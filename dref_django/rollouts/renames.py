@@ -34,7 +34,10 @@ def _note_name(sender: Any, instance: Any, using: str, raw: bool, update_fields:
 
 
 def _follow(sender: Any, instance: Any, using: str, **_: Any) -> None:
-    """Updates rollouts after a group's rename. Until the commit they have both names, so that no result changes."""
+    """Updates rollouts after a group's rename, or only warns if another database or tenant may have the old name.
+
+    Until the commit they have both names, so that no result changes.
+    """
     old, new = vars(instance).pop("_dref_stored_name", None), instance.name
     if old is None or old == new:
         return

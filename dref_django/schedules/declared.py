@@ -125,7 +125,8 @@ def schedule(
 
     - `expression`: a cron expression, a shortcut such as "@daily", or a Celery `crontab()`. This requires
       `dref-django[schedules]`.
-    - `timezone`: the expression's time zone, as an IANA name or a ZoneInfo. The default is `TIME_ZONE`.
+    - `timezone`: the expression's time zone, as an IANA name or a ZoneInfo. The default is `TIME_ZONE`, or Celery's
+      time zone for a `crontab()`.
     - `every`: an interval of at least a second, such as "5m", to use instead of an expression. Intervals are counted
       from the Unix epoch, not from when the process starts.
     - `name`: the name under which the schedule's state is stored, by default the function's dotted path. To keep the
@@ -135,7 +136,7 @@ def schedule(
     - `overlap`: what to do if the previous run hasn't finished: "skip" the new run, "wait" for the previous one, or
       "allow" both. A task is enqueued even if the previous task hasn't finished, unless you pass "skip" or "wait"
       explicitly. That requires Celery or django.tasks, with stored task results.
-    - `retry`: if True, a run is restarted when its host dies, so it may happen twice. By default that run is lost.
+    - `retry`: if True, a run is restarted when its host dies, so it may start up to three times. By default it is lost.
     - `grace`: the seconds after which a run that hasn't started counts as late. If a task can't be enqueued, it is
       retried for this long.
     - `time_limit`: the seconds after which a run is reported as stuck, though not stopped. By default, a run is stuck

@@ -147,7 +147,7 @@ def _declared_key(schedule: Schedule) -> str:
 def leave_times(schedule: Schedule, state: ScheduleState, now: datetime) -> ScheduleState:
     """Returns the schedule's state to store when an operator replaces its timetable.
 
-    Occurrences that are already due by the old timetable become run requests, so that they still start.
+    Due occurrences that the old timetable would have started become run requests, so that they still start.
     """
     due: list[RunRequest] = []
     first = first_due(schedule, state) if state.timetable and not state.paused_by else None
@@ -206,7 +206,7 @@ def wake_at(schedule: Schedule, state: ScheduleState) -> datetime | None:
 def _must_wait(schedule: Schedule, state: ScheduleState, planned: datetime) -> bool:
     """Whether an occurrence must wait for the schedule's current run to end.
 
-    With `overlap="skip"`, it waits only if it was requested, or was due before that run began.
+    With `overlap="skip"`, a job that is not a task waits only if it was requested, or was due before that run began.
     """
     if schedule.overlap == "allow" or not state.running:
         return False
@@ -345,7 +345,7 @@ def is_late(schedule: Schedule, state: ScheduleState, now: datetime) -> bool:
 
 
 def stuck_at(schedule: Schedule, run: Run) -> datetime | None:
-    """Returns when the run counts as stuck: after `time_limit`, or else after delaying an occurrence for `grace`."""
+    """Returns when, if ever, the run is stuck: after `time_limit`, or else after delaying the next for `grace`."""
     if schedule.time_limit is not None:
         return run.started + timedelta(seconds=schedule.time_limit)
     following = None if schedule.overlap == "allow" else schedule.timetable.next(run.started)

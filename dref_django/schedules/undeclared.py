@@ -58,7 +58,7 @@ def _describe(name: str, using: str) -> UndeclaredSchedule:
 
 
 def report(using: str) -> None:
-    """Logs a warning for each stored, undeclared schedule. Errors are only logged, so the scheduler still starts."""
+    """Logs a warning for each stored, undeclared schedule. A backend error is only logged: schedulers must start."""
     try:
         found = find(using)
     except DRefError as error:

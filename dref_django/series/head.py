@@ -75,7 +75,7 @@ class Head:
 
     @property
     def ttl(self) -> int:
-        """The ttl in seconds of the series' main entry, long enough to outlast all buckets that are written now."""
+        """The ttl in seconds of the series' head entry, long enough to outlast all buckets that are written now."""
         return max(each.keep + SIZE * each.step for each in self.kept) + GRACE
 
     def steps(self) -> dict[int, int]:

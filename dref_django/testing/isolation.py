@@ -45,8 +45,8 @@ class isolate(ContextDecorator):  # noqa: N801 -- reads as a verb wherever it is
 
     Settings such as `TIMEOUT` and `CODEC` still apply. Registered callbacks keep working, but open streams end.
 
-    Isolation applies to the whole process, so parallel tests need separate processes, not threads. On a class, it wraps
-    each test with its `setUp` and `tearDown`, but not `setUpClass` or `setUpTestData`.
+    Isolation applies to the whole process, so parallel tests need separate processes, not threads. On a `TestCase`, it
+    wraps each test with its `setUp` and `tearDown`, but not `setUpClass` or `setUpTestData`.
     """
 
     def __init__(self, backend: BackendSetting = "memory", *, clock: Clock | None = None) -> None:

@@ -34,7 +34,7 @@ def pytest_collection_finish() -> None:
 
 @pytest.fixture(autouse=True)
 def _dref_rolled_back(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Undoes each test's changes to refs and locks when it ends."""
+    """Undoes each test's changes to refs and locks when it ends, as far as `rolled_back` does."""
     if not _may_use_refs():
         yield
         return

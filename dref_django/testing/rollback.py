@@ -40,7 +40,7 @@ def is_wanted() -> bool:
 
 @contextmanager
 def rolled_back() -> Iterator[None]:
-    """Undoes all changes to refs and locks that are made inside the `with` block, when it ends."""
+    """Undoes the `with` block's changes to refs and locks, if tests are isolated. `_servers` names an exception."""
     if not is_wanted():
         yield
         return

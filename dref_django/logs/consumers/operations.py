@@ -127,11 +127,12 @@ def discard(log: Log[Any], name: str, positions: Iterable[Position | str] | None
 
 
 def forget(log: Log[Any], name: str, *, actor: str = "") -> bool:
-    """Deletes the stored state of a consumer that you have removed from your code. Returns whether there was any.
+    """Deletes the stored state of a consumer that you have removed from your code. Returns whether it did.
 
     `actor` is the person whom the logged warning names as responsible.
 
-    Raises ValueError if the consumer is still declared, is still running, or has dead-lettered events.
+    Raises ValueError if the consumer is still declared, is still running, or has dead-lettered events that no renamed
+    consumer has taken over. Returns False if the state was changed in the meantime.
     """
     if any(name in each.names for each in consumers_of(log).values()):
         raise ValueError(f"the consumer {name!r} of {log.name!r} is still declared")

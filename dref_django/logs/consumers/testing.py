@@ -24,8 +24,8 @@ def consume(what: Log[Any] | Callable[..., Any], *, raise_errors: bool = True) -
     oldest event, regardless of its `start` option.
 
     If a handler raises an exception, the failure is recorded as in production and the exception is re-raised. The next
-    call retries that event. Missing events (a gap) raise AssertionError. With `raise_errors=False`, neither is raised,
-    and a failed event is retried only after its `backoff` has passed.
+    call retries that event if it has `tries` left. Missing events (a gap) raise AssertionError. With
+    `raise_errors=False`, neither is raised, and a failed event is retried only after its `backoff` has passed.
     """
     if isinstance(what, Log):
         found = list(consumers_of(what).values())

@@ -38,7 +38,7 @@ TTL: Final = 10_000_000
 
 
 def examine(alias: str) -> Iterator[CheckMessage]:
-    """Takes a lease, then writes a value and waits for its notification. Reports only problems."""
+    """Tests a lease, a write and its notification, and yields the problems. Of memory, it only notes the limits."""
     backend = backends.get_backend(alias)
     where = backend.params.setting
     if backend.is_process_local:

@@ -27,7 +27,7 @@ def handling(numbers: Iterable[int], handler: Callable[[int, Any], object]) -> I
 
 
 def run_until_ended(services: Sequence[BackgroundService]) -> None:
-    """Runs each service on its own thread, until SIGTERM or Ctrl-C."""
+    """Runs each service on its own thread, until all have ended. SIGTERM and Ctrl-C stop them."""
 
     def stop(*_: object) -> None:
         for service in services:

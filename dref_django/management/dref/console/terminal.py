@@ -117,7 +117,10 @@ def reporting_silence(stdout: Output, stderr: Output) -> Iterator[None]:
 
 
 def show_log(verbosity: int) -> None:
-    """Prints our log lines from INFO up. Without a handler of the project's, Python would print only warnings."""
+    """Prints our log lines from INFO up, unless `verbosity` is 0 or the project has a log handler for them.
+
+    Without a handler, Python would print only warnings.
+    """
     logger = logging.getLogger("dref_django")
     if verbosity and not logger.hasHandlers():
         handler = logging.StreamHandler()

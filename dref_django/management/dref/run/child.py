@@ -28,7 +28,7 @@ END_TIMEOUT: Final = 5.0
 
 
 class Ended(NamedTuple):
-    """How the child command ended. `lost` means that it was stopped because its lock's lease could not be confirmed."""
+    """How the child command ended. `lost` means that it was stopped because its lease was lost or about to end."""
 
     code: int
     lost: bool

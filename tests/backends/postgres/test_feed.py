@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import threading
 
@@ -267,6 +268,23 @@ async def test_first_attempt_to_listen_again_succeeds(make_backend: MakeBackend,
             through.cut()
             await listening.ups(1 + cuts)
             assert through.accepted == 1 + cuts
+
+
+async def test_first_feed_is_not_up_while_the_connection_is_down(make_backend: MakeBackend, through: TcpProxy) -> None:
+    """Its LISTEN waits behind a heartbeat that gets no reply."""
+    backend = make_backend(heartbeat=0.01)
+    backend.execute([Acquire("a", f"{backend.node_id()}/1", 10**9)])
+    through.blackhole()
+    await until(backend.listener._query_lock.locked)
+    listening = Listening(backend)
+    running = asyncio.ensure_future(listening.feed.run())
+    try:
+        await until(lambda: bool(backend.listener._feeds))
+        through.heal()
+        await until(lambda: any(listening.heard.epochs))
+        assert None not in listening.heard.epochs
+    finally:
+        running.cancel()
 
 
 def test_payloads_carry_every_kind_of_item_and_never_more_than_fits() -> None:

@@ -1,6 +1,7 @@
 """A restart of the server gives no lock away."""
 
 from contextlib import ExitStack
+from pathlib import Path
 
 import psycopg
 import pytest
@@ -60,6 +61,26 @@ def test_lock_outlasts_a_restart(server, sides):
         assert [lease.owner for lease in other.execute([ScanLeases("lock:")])[0].page] == [held.owner]
         held.check()
     assert take(other, "lock:a").status is Status.APPLIED
+
+
+def test_lock_outlasts_a_restart_during_which_a_standby_answers(server, sides):
+    """As with several hosts in the alias. The holder has not renewed yet, so it sends no LISTEN, which would fail."""
+    holder, _ = sides
+    standby_signal = Path(server.dir, "data", "standby.signal")
+    with lock("a", ttl=FOR_EVER) as held:
+        server.stop()
+        wait_until(lambda: holder.listener._not_before > 0, "the holder to have looked at the server", PATIENCE)
+        standby_signal.touch()
+        try:
+            server.start()
+            wait_until(lambda: held.lost or "standby" in holder.listener._reason, "the holder's attempt", PATIENCE)
+        finally:
+            server.stop()
+            standby_signal.unlink()
+            server.start()
+        held.check()
+        wait_until(lambda: holder.listener.number != 0, "the holder to be back", PATIENCE)
+        held.check()
 
 
 def test_lock_ends_with_its_process_again_after_a_renewal(server, sides):

@@ -166,9 +166,8 @@ class TestServer:
         with TcpProxy("127.0.0.1", server.port) as proxy:
             connections.settings["own"] |= {"USER": "web", "PORT": proxy.port, "OPTIONS": {"assume_role": "owner"}}
             take(own, "a", 1)
-            proxy.blackhole(replies=False)
+            assert proxy.isolate(b"pg_advisory_lock(") == 1
             own.close()
-            proxy.blackhole(requests=False, replies=False)
             assert take(own, "b").status is Status.APPLIED
             assert take(own, "a", 2).status is (Status.APPLIED if is_ended else Status.HELD)
 

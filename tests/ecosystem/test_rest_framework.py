@@ -1,15 +1,11 @@
 """Django REST framework and the empty values of ref fields. `test_beside_columns.py` has the common cases."""
 
 import json
-from typing import Any
 
 import pytest
 from asgiref.sync import async_to_sync
-from django.db import models
-from django.test.utils import isolate_apps
 from rest_framework import serializers
 
-from dref_django.fields import DRefField
 from dref_django.testing import isolate
 from tests.ecosystem.twins.models import CASES
 from tests.support.kinds import installed, make
@@ -44,45 +40,39 @@ def test_empty_choice_is_rendered_during_an_outage(request):
         assert rendered(model.objects.all()) == '[{"value": ""}, {"value": ""}]'
 
 
-@pytest.mark.parametrize(
-    ("case", "options", "is_accepted"),
-    [
-        ('optional text "a"', {}, True),
-        ('optional text "a"', {"allow_null": False}, False),
-        ('text "a"', {}, False),
-        ("flag true", {}, False),
-        ("list []", {}, False),
-    ],
-)
-def test_null_is_accepted_if_the_field_is_optional(case, options, is_accepted):
-    _, with_ref, value = CASES[case]
-
+def serializer_of(with_ref, **options):
     class Serializer(serializers.ModelSerializer):
         class Meta:
             model = with_ref
             fields = ["value"]
             extra_kwargs = {"value": options}
 
-    with isolate():
-        assert Serializer(with_ref.objects.create(value=value), {"value": None}).is_valid() is is_accepted
+    return Serializer
 
 
 @pytest.mark.parametrize(
-    ("options", "is_accepted"),
-    [({}, False), ({"type": Any, "default": 1}, False), ({"default": None}, True), ({"blank": True}, True)],
+    ("stored", "options", "is_accepted"), [(None, {}, True), ("a", {}, False), ("a", {"allow_null": True}, True)]
 )
-@isolate_apps("tests.ecosystem.twins")
-def test_untyped_field_accepts_null_only_if_it_is_declared_optional(options, is_accepted):
-    attributes = {"__module__": Text.__module__, "value": DRefField(**options)}
-    untyped = type("Untyped", (models.Model,), attributes)
+def test_null_needs_allow_null_unless_it_changes_nothing(stored, options, is_accepted):
+    with_ref = CASES['optional text "a"'][1]
+    with isolate():
+        row = with_ref.objects.create(value=stored)
+        serializer = serializer_of(with_ref, **options)(row, {"value": None})
+        assert serializer.is_valid() is is_accepted
+        if is_accepted:
+            assert serializer.save().value.get() is None
 
-    class Serializer(serializers.ModelSerializer):
-        class Meta:
-            model = untyped
-            fields = ["value"]
+
+def test_unchanged_null_does_not_reach_the_projects_validator():
+    with_ref = CASES['optional text "a"'][1]
+
+    class Serializer(serializer_of(with_ref)):
+        def validate_value(self, value):
+            return value.strip()
 
     with isolate():
-        assert Serializer(data={"value": None}).is_valid() is is_accepted
+        assert Serializer(with_ref.objects.create(value=None), {"value": None}).is_valid()
+        assert not Serializer(data={"value": None}).is_valid()
 
 
 @pytest.mark.parametrize(
@@ -90,14 +80,7 @@ def test_untyped_field_accepts_null_only_if_it_is_declared_optional(options, is_
 )
 def test_empty_choice_is_accepted_with_the_option_that_the_reference_names(case, option):
     _, with_ref, value = CASES[case]
-
-    class Serializer(serializers.ModelSerializer):
-        class Meta:
-            model = with_ref
-            fields = ["value"]
-            extra_kwargs = {"value": {option: True}}
-
     with isolate():
-        serializer = Serializer(with_ref.objects.create(value="a"), {"value": value})
+        serializer = serializer_of(with_ref, **{option: True})(with_ref.objects.create(value="a"), {"value": value})
         assert serializer.is_valid()
         assert serializer.save().value.get() == value

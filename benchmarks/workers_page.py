@@ -5,16 +5,18 @@ from __future__ import annotations
 import os
 from typing import Any, Final
 
-from django.conf import settings
 from django.db import models
 from django.http import HttpRequest, HttpResponse
 from django.template import engines
 from django.urls import path
 
+from benchmarks.workers_site import site_kind
+
+KIND: Final = site_kind()
 FLAGS: Final = ("sale", "banner")
 PAGE: Final = engines["django"].from_string("{{ article.title }} {{ article.views }} {{ flags|join:' ' }}")
 
-if settings.KIND == "column":
+if KIND == "column":
     from waffle import switch_is_active
 
     views_field: Any = models.BigIntegerField(default=0)
@@ -23,7 +25,7 @@ else:
     from dref_django import Flag
     from dref_django.fields import DRefCounterField, DRefManager
 
-    views_field = DRefCounterField(using="counts" if settings.KIND == "second" else "default")
+    views_field = DRefCounterField(using="counts" if KIND == "second" else "default")
     manager = DRefManager()
     flags = [Flag(name) for name in FLAGS]
 
@@ -49,7 +51,7 @@ def with_column(request: HttpRequest) -> HttpResponse:
 
 def with_refs(request: HttpRequest) -> HttpResponse:
     articles = Article.objects
-    if settings.KIND == "second":
+    if KIND == "second":
         articles = articles.with_refs("views")
     article = articles.get(pk=1)
     article.views.increment()
@@ -60,4 +62,4 @@ def respond(article: Article, flags: list[bool]) -> HttpResponse:
     return HttpResponse(PAGE.render({"article": article, "flags": flags}), headers={"Worker": str(os.getpid())})
 
 
-urlpatterns = [path("", with_column if settings.KIND == "column" else with_refs)]
+urlpatterns = [path("", with_column if KIND == "column" else with_refs)]

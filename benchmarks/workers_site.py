@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import os
 from importlib import import_module
-from typing import Final
+from typing import Any, Final
 from urllib.parse import urlparse
 
 VARIABLE: Final = "DREF_BENCHMARK_SITE"
 """The kind of site, the URL of Redis and that of PostgreSQL, with commas between them."""
+
+
+def site_kind() -> str:
+    return os.environ[VARIABLE].partition(",")[0]
 
 
 def configure() -> None:
@@ -25,24 +29,24 @@ def configure() -> None:
         "USER": url.username,
         "CONN_MAX_AGE": None,
     }
-    settings.configure(
-        KIND=kind,
-        SECRET_KEY="benchmarks",
-        ALLOWED_HOSTS=["127.0.0.1"],
-        INSTALLED_APPS=["django.contrib.contenttypes", "django.contrib.auth"],
-        ROOT_URLCONF="benchmarks.workers_page",
-        TEMPLATES=[{"BACKEND": "django.template.backends.django.DjangoTemplates"}],
-        DATABASES={"default": database},
-    )
+    options: dict[str, Any] = {
+        "SECRET_KEY": "benchmarks",
+        "ALLOWED_HOSTS": ["127.0.0.1"],
+        "INSTALLED_APPS": ["django.contrib.contenttypes", "django.contrib.auth"],
+        "ROOT_URLCONF": "benchmarks.workers_page",
+        "TEMPLATES": [{"BACKEND": "django.template.backends.django.DjangoTemplates"}],
+        "DATABASES": {"default": database},
+    }
     if kind == "column":
-        settings.INSTALLED_APPS.append("waffle")
-        settings.CACHES = {"default": {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": redis}}
+        options["INSTALLED_APPS"].append("waffle")
+        options["CACHES"] = {"default": {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": redis}}
     else:
-        settings.INSTALLED_APPS.append("dref_django")
-        settings.DREF_BACKENDS = {"default": redis if kind == "redis" else "postgres"}
+        options["INSTALLED_APPS"].append("dref_django")
+        options["DREF_BACKENDS"] = {"default": redis if kind == "redis" else "postgres"}
     if kind == "second":
-        settings.DATABASES["counts"] = {**database, "NAME": "counts"}
-        settings.DREF_BACKENDS["counts"] = {"BACKEND": "postgres", "OPTIONS": {"DATABASE_ALIAS": "counts"}}
+        options["DATABASES"]["counts"] = {**database, "NAME": "counts"}
+        options["DREF_BACKENDS"]["counts"] = {"BACKEND": "postgres", "OPTIONS": {"DATABASE_ALIAS": "counts"}}
+    settings.configure(**options)
     django.setup()
 
 
@@ -53,20 +57,19 @@ def application() -> object:
 
     configure()
     clients = {"column": "django_redis.client", "redis": "dref_django.backends.redis"}
-    import_module(clients.get(settings.KIND, "dref_django.backends.postgres"))
+    import_module(clients.get(site_kind(), "dref_django.backends.postgres"))
     import_module(settings.ROOT_URLCONF)
     return get_wsgi_application()
 
 
 def fill() -> None:
-    from django.conf import settings
     from django.core.management import call_command
     from django.db import connection
 
     configure()
     from benchmarks.workers_page import FLAGS, Article
 
-    if settings.KIND == "second":
+    if site_kind() == "second":
         with connection.cursor() as cursor:
             cursor.execute("CREATE DATABASE counts")
         call_command("migrate", "dref_django", database="counts", verbosity=0)
@@ -74,7 +77,7 @@ def fill() -> None:
     with connection.schema_editor() as editor:
         editor.create_model(Article)
     Article._default_manager.create(pk=1, title="News")
-    if settings.KIND == "column":
+    if site_kind() == "column":
         from waffle.models import Switch
 
         Switch.objects.bulk_create(Switch(name=name, active=True) for name in FLAGS)

@@ -29,7 +29,7 @@ def is_url(text: str) -> bool:
 
 
 def entry_of(where: str, text: str, keys: Collection[str]) -> dict[str, Any]:
-    """Parses a backend URL into BACKEND, OPTIONS, and those `keys` that its query sets. Raises ImproperlyConfigured."""
+    """Parses a backend URL into BACKEND, OPTIONS and any of the settings `keys`. Raises ImproperlyConfigured."""
     scheme, _, rest = text.partition("://")
     scheme = scheme.lower()
     if scheme not in _KINDS:

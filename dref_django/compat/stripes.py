@@ -42,7 +42,7 @@ def counter_of(name: str) -> str | None:
 
 
 def add_up(backend: Backend, name: str, count: int, default: int) -> Flow[Reply]:
-    """Moves the values of a counter's `count` stripes into the counter. Returns a read of the complete counter."""
+    """Moves the values of a counter's `count` stripes into its own entry, and returns the reply to reading that."""
     for _ in range(TRIES):
         stripes = yield from stored(stripes_of(name, count))
         if not stripes:
@@ -70,9 +70,9 @@ def _move_at_once(name: str, default: int, stripes: Mapping[str, Reply]) -> Flow
 
 
 def _move_between_slots(name: str, default: int, stripe: str, read: Reply) -> Flow[None]:
-    """Moves a stripe's value into a counter in another Redis Cluster slot, in the module's three steps.
+    """Moves a stripe's value into its counter in another Redis Cluster slot, in steps that are safe to repeat.
 
-    It gives up if another process is first. `add_up` then reads the stripe again.
+    Gives up if another process changes the same entries first; the caller then reads the stripe again.
     """
     sent_name, received_name = _record(stripe, "sent"), _record(name, "received" + stripe.removeprefix(name))
     version = read.version
@@ -115,7 +115,7 @@ def _overflow(name: str) -> CounterOverflow:
 
 
 def _record(name: str, what: str) -> str:
-    """Returns the name of a bookkeeping entry in the hash slot of `name`. Its suffix hides it, even in old releases."""
+    """Returns the name of an entry in `name`'s hash slot that tracks a stripe's move. Even old releases hide it."""
     return name + GROUP_SEPARATOR + what + COPIED_SUFFIX
 
 

@@ -82,7 +82,7 @@ def cells(text: str) -> list[str]:
 
 
 def item_of(kind: Any) -> Scalar | None:
-    """Returns the `Scalar` that parses the items of a list, set or `tuple[X, ...]`; None unless they are simple."""
+    """Returns the item parser for a list, set or `tuple[X, ...]` of non-optional scalars, such as int; else None."""
     origin, args = get_origin(kind), get_args(kind)
     if (origin in (list, set, frozenset) and args) or (origin is tuple and args[1:] == (...,)):
         item = scalar_for(args[0])

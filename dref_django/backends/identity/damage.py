@@ -90,7 +90,7 @@ def note(backend: Backend, cause: Cause) -> Cause:
 
 
 def noticed_at(backend: Backend) -> int:
-    """Returns a version that is newer than all lost changes: that of the store's id or of its record of data loss."""
+    """Returns a version newer than all changes that the store has lost, from the entries for its id and its damage."""
     replies = backend.execute([Read(ID), Read(DAMAGE)])
     return max((reply.version for reply in replies if reply.data is not None), default=0)
 

@@ -32,7 +32,7 @@ class Busy(Exception):
 
 @cache
 def _model() -> Any:
-    """Returns the table's model. Its own registry hides it from `dumpdata`, `loaddata`, `flush` and content types."""
+    """Returns the model for the table of store ids, hidden from `dumpdata`, `loaddata`, `flush` and content types."""
 
     class Store(models.Model):  # noqa: DJ008 -- never shown
         id = models.BigAutoField(primary_key=True)
@@ -49,7 +49,7 @@ def _model() -> Any:
 
 
 def find() -> str | None:
-    """Returns the alias of the database that routers choose for the table, or None. Does not connect."""
+    """Returns the alias of the database that routers choose for the table of store ids, or None. Does not connect."""
     if not apps.is_installed("dref_django"):
         return None
     candidates = (router.db_for_write(_model()), *connections)
@@ -70,7 +70,7 @@ def _exists(connection: Any) -> bool:
 
 
 def remembered(using: str, alias: str) -> dict[str, int] | None:
-    """Returns the recorded store ids of `alias` by key prefix, or None if `migrate` has not made the table yet."""
+    """Returns the store ids that database `using` has for backend `alias`, by key prefix; None before `migrate`."""
     if TABLE not in connections[using].introspection.table_names():
         return None
     return dict(_model().objects.using(using).filter(alias=alias).values_list("key_prefix", "store_id"))

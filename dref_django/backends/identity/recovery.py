@@ -38,7 +38,7 @@ class Recovery(NamedTuple):
 
 
 def from_replies(loss: Loss | None, record: Reply, damage: Reply) -> Recovery | None:
-    """Returns the recovery from data loss in the replies to `READS`; None if absent or not for the given `loss`."""
+    """Parses the stored description of a recovery in progress; None if absent, or if it is not for a given `loss`."""
     if not isinstance(record.data, bytes):
         return None
     recovery = Recovery(**json.loads(record.data))

@@ -97,7 +97,7 @@ def _read_parts(backend: Backend) -> dict[str, Reply]:
 
 
 def _create(backend: Backend, name: str) -> Reply:
-    """Creates one part of the store's id as a random number. If another process was first, the reply has its number."""
+    """Stores a random part of the store's id under `name` unless one exists; the reply has whichever is stored."""
     number = secrets.randbits(63)
     (reply,) = backend.execute([Write(name, number, ABSENT, op=secrets.token_bytes(OP_ID_SIZE))])
     return reply._replace(data=number) if reply.status is Status.APPLIED else reply

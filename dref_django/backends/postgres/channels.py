@@ -33,7 +33,7 @@ Message: TypeAlias = tuple[str, str]
 
 
 class Channels:
-    """The channels of one key prefix."""
+    """Names the LISTEN/NOTIFY channels of one key prefix, and encodes the notifications that are sent on them."""
 
     def __init__(self, space: str) -> None:
         self._stem = "dref_" + hashlib.sha256(space.encode()).hexdigest()[:12]
@@ -48,7 +48,7 @@ class Channels:
         return f"{self.nodes}{hashlib.sha256(node.encode()).hexdigest()[:24]}"
 
     def messages(self, items: Iterable[Item], schema: str | None = None) -> list[Message]:
-        """Packs the items into as few payloads as possible, keeping their order within each channel."""
+        """Packs notifications into as few (channel, NOTIFY payload) pairs as possible, in order within a channel."""
         packed: dict[str, list[bytes]] = {}
         pack: Callable[[object], bytes] = msgpack.Packer().pack
         for item in items:
@@ -65,10 +65,10 @@ class Channels:
         ]
 
     def outline(self, name: str, data: Data | None, schema: str) -> tuple[str, bytes, bytes] | None:
-        """Prepares the NOTIFY that a write sends in its own statement: returns the channel and the two payload parts
-        that announce.sql completes, or None if the value is too large.
+        """Prepares the NOTIFY that a write sends in its own SQL statement. Returns the channel and two payload
+        fragments, to which the server adds the rest, or None if the value is too large.
 
-        `data` is None for an Add, whose sum only the server knows.
+        `data` is None for an increment, whose sum only the server knows.
         """
         if isinstance(data, bytes) and len(data) > OUTLINE_LIMIT:
             return None

@@ -41,7 +41,7 @@ class ConnectBackoff:
 
     @contextmanager
     def connecting(self) -> Iterator[None]:
-        """Wraps an attempt to connect. During a pause, raises the latest error again instead."""
+        """Wraps an attempt to connect. For a while after repeated failures, raises the last error without trying."""
         if time.monotonic() < self._until:
             kind, message = self._latest
             raise kind(message)

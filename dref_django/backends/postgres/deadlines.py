@@ -28,7 +28,7 @@ class Late(psycopg.OperationalError):
 
 
 def _limited(steps: PQGen[R], deadline: float) -> Generator[Any, Any, R]:
-    """Runs psycopg's `steps`; raises Late at the deadline. psycopg resumes them every 0.1 s, even without input."""
+    """Wraps a psycopg I/O generator so that it raises `Late` at `deadline`. psycopg resumes it at least every 0.1 s."""
     try:
         wanted = next(steps)
         while True:

@@ -29,7 +29,7 @@ _thread = threading.local()
 
 
 def is_connecting() -> bool:
-    """Whether the caller is an engine or a `connection_created` receiver that runs for one of our connections."""
+    """Whether this thread is inside Django's code or signal receivers that open a connection for dref_django."""
     return getattr(_thread, "is_connecting", False)
 
 
@@ -46,7 +46,7 @@ class _ForDjango(Connection):
 
 
 class _Driver:
-    """Stands in for the module psycopg as `DatabaseWrapper.Database`."""
+    """Replaces psycopg as `DatabaseWrapper.Database`, so that Django connects with our parameters and deadline."""
 
     def __init__(self, overrides: Sequence[Mapping[str, Any]], timeout: float, deadline: float) -> None:
         self.overrides = overrides
@@ -148,7 +148,8 @@ def _existing(alias: str) -> Any:
 def _new_connection(
     wrapper: Any, get_new_connection: Callable[[dict[str, Any]], Any], params: dict[str, Any], driver: _Driver
 ) -> Connection:
-    """Gets a connection from Django's engine, passing LISTEN_DSN's host and user, for which it may make a token."""
+    """Opens a connection through Django's database engine. The engine gets LISTEN_DSN's host and user, because it may
+    generate an authentication token for them."""
     given = params | {name: value for name, value in driver.overrides[0].items() if value is not None}
     try:
         connection = get_new_connection(given)

@@ -118,8 +118,8 @@ class Liveness:
             self.lose(reason)
 
     async def confirm_shutdown(self) -> None:
-        """Checks after a disconnect whether the server is shutting down or down, and else gives up the leases. A server
-        that still accepts connections has ended only ours, and gives our leases away."""
+        """Pings PostgreSQL after a disconnect, and reports this process's leases as lost unless it is down or stopping.
+        A server that still accepts connections has ended only our session, and lets others take our leases."""
         reason, self._doubt = self._doubt, ""
         if not reason:
             return
@@ -132,8 +132,7 @@ class Liveness:
             self.lose(reason)
 
     def lose(self, reason: str) -> None:
-        """Tells this process's lease holders that their leases are lost, if those were still trusted after a
-        disconnect."""
+        """Reports this process's leases as lost, if a disconnect had left open whether they would survive."""
         were_kept, self.awaits_restart, self._doubt = self.awaits_restart, False, ""
         if were_kept and self._backend.has_sessions and self._backend.on_loss is not None:
             self._backend.on_loss(f"the connection to PostgreSQL has ended: {reason}")

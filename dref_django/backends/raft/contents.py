@@ -42,7 +42,8 @@ TRIES: Final = 5
 
 
 class Changes:
-    """Collects the changes during a scan, until a write marks the snapshot's moment. Callbacks use the raft loop."""
+    """Collects the changes made while a backup scans the store, up to a special write that sets the backup's point in
+    time. Its callbacks run on the Raft thread."""
 
     def __init__(self) -> None:
         self.marker = grouped(secrets.token_hex(8), MARKERS)

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 @dataclass(eq=False)
 class Subscriber:
-    """The subscriptions and callbacks of one feed. `up`, `down` and `events` are called on the raft loop."""
+    """The names and prefixes that one listener subscribes to, and its callbacks, which run on the Raft thread."""
 
     space: str
     owner: str
@@ -103,7 +103,7 @@ class RaftFeed:
 
     @cached_property
     def _attachment(self) -> Attachment:
-        """The process's `Attachment`. Cached, so that the feed keeps it even after the backend is closed."""
+        # Cached, so that the feed keeps the attachment even after the backend is closed.
         return self._attach()
 
     async def run(self) -> None:

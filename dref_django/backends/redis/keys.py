@@ -71,8 +71,8 @@ class Keys:
         return self._beacons + b"name:" + name.encode()
 
     def prefix_beacon(self, prefix: str) -> bytes:
-        """Returns the channel whose subscribers show that `prefix` is watched (see `shard_listener.py`). The prefix is
-        cut at its last separator, so that a script has few such channels to check."""
+        """Returns the channel to which watchers of `prefix` subscribe, so that Lua scripts can tell that it is watched.
+        The prefix is cut at its last separator, so that a script has few such channels to check."""
         return self._beacons + b"prefix:" + LAST_SEGMENT.sub(b"", prefix.encode())
 
     def _key(self, name: str, mark: str) -> bytes:
@@ -89,7 +89,7 @@ class Keys:
         return f"{self.opening}{escape(group)}}}?".encode()
 
     def group_index(self, group: str) -> bytes:
-        """Returns the key of the index of all keys in the Redis Cluster slot of `group`. Must match entries.lua."""
+        """Returns the Redis key that lists the keys in the cluster slot of `group`. Must match entries.lua."""
         return self.entry(group) + b"#"
 
     def unused_in(self, slot: int) -> bytes:

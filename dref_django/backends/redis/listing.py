@@ -55,7 +55,7 @@ class Share(NamedTuple):
 class Lister:
     """Lists, once, the names that begin with any of `prefixes`: those of entries, or of leases if `mark` is "!".
 
-    A prefix inside a group must be the only one.
+    If a prefix selects names within one group, `prefixes` must contain no other.
     """
 
     def __init__(self, nodes: Nodes, keys: Keys, prefixes: Sequence[str], mark: str) -> None:
@@ -125,8 +125,8 @@ class Lister:
             yield from self._list_slot(self._keys.unused(group), self._start)
 
     def _fill_index(self, group: str, keys: list[bytes]) -> Operation[None]:
-        """Fills the index of a large group's cluster slot with `keys`. The group's own keys go last, because writers
-        add most of them anyway."""
+        """Adds `keys` to the Redis key that lists the keys of `group`'s cluster slot, if the group is large. The
+        group's own keys go last, because writers add most of them anyway."""
         tag = self._keys.entry(group + GROUP_SEPARATOR)
         own, others = [key for key in keys if key.startswith(tag)], [key for key in keys if not key.startswith(tag)]
         if len(own) < FEW_KEYS or len(own) < len(others):  # each listing checks all the others
@@ -144,10 +144,10 @@ class Lister:
         return (yield from self._step(address, pack(b"EVAL", INDEX_SCRIPT, b"2", index, unused, *arguments), 1))[0]
 
     def _list_slot(self, unused: bytes, start: bytes) -> Operation[list[bytes]]:
-        """Lists the names in the slot of the key `unused`, which does not exist. If the slot is moving, a request for
-        that key is redirected, and the listing follows.
+        """Collects the names in the Redis Cluster slot of the nonexistent key `unused`, even while the slot migrates.
 
-        Returns the keys that begin with `start` on the slot's last node; none if it had to be scanned.
+        Requests for that key are redirected, which shows where the slot went. Returns the keys that begin with `start`
+        on the slot's final node, or [] if that node had to be read with SCAN.
         """
         slot = key_slot(unused)
         fetch = pack(b"EVAL", SLOT_SCRIPT, b"0", b"%d" % slot, start, b"%d" % SLOT_KEYS)

@@ -27,7 +27,7 @@ LARGEST_WRITE: Final = 16 * 1024
 
 
 class Claim:
-    """Decides whether a batch may be pipelined with others, and counts its changes as in progress in `changing`."""
+    """Decides whether a batch may be pipelined with others. `changing` counts the writes in progress for each name."""
 
     __slots__ = ("_changing", "_is_fit", "_names")
 
@@ -84,7 +84,7 @@ class SharedWrite:
         return self._is_open and self._size + len(payload) <= LARGEST_WRITE
 
     async def exchange(self, payload: bytes, count: int, deadline: float, claim: Claim) -> list[Any] | None:
-        """Adds a call to the pipeline, and returns its replies; None if it was not sent, as it must now go alone."""
+        """Adds a call to the pipeline and returns its replies, or None if the caller must send it separately."""
         call = _SharedCall(payload, count, deadline, claim, self._loop.create_future())
         self._calls.append(call)
         self._size += len(payload)

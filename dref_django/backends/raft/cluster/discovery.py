@@ -24,7 +24,7 @@ async def find_places(options: RaftOptions) -> frozenset[str]:
 
 
 async def look_up_places(options: RaftOptions) -> tuple[frozenset[str], dict[str, OSError]]:
-    """Returns the addresses as `find_places` does, and the error of each service that could not be looked up."""
+    """Returns the addresses in NODES and those that the DNS names in SERVICES resolve to, and each lookup's error."""
     found, errors = set(options.nodes), dict[str, OSError]()
     for service in options.services:
         host, port = split_address(service)

@@ -78,10 +78,10 @@ def decide(
     others: Mapping[str, News],
     unanswered: Mapping[str, str] | None = None,
 ) -> FoundingDecision:
-    """Returns the next step for a node with an empty disk: wait, promise, found the cluster, or join one.
+    """Returns a new Raft node's next step: wait, promise to found a cluster with certain nodes, found it, or join one.
 
-    `others` has the latest announcement of each reachable node. `promised` is this node's promised set of founders, if
-    any. `unanswered` has the addresses that have sent no announcement, each with the reason.
+    `others` has the latest state that each reachable node has announced. `promised` has the nodes of this node's
+    earlier promise, if any. `unanswered` has the addresses that have announced nothing, each with the reason.
     """
     if any(news.has_state for news in others.values()):
         return FoundingDecision(FoundingStep.JOIN)

@@ -43,10 +43,10 @@ class MembershipRules(NamedTuple):
 def is_extra(*, is_host: bool, listed: int, needed: int) -> bool:
     """Whether a process that is not a management command is treated as a one-off script, which normally gets no vote.
 
-    A script looks like a task queue's worker, which must keep its vote. So the settings decide: if they list all hosts
-    that the site needs, any other node is extra. `is_host`: this node is listed, or is known to be long-running.
-    `listed`: the addresses that the settings lead to. `needed`: the founders that they ask for, or the voters that run,
-    if more.
+    A script looks like a task queue's worker, which must keep its vote. So a node counts as a script only if the
+    settings list enough other hosts. `is_host`: this node is listed, or is known to be long-running. `listed`: how many
+    addresses the settings resolve to. `needed`: how many nodes it takes to found the cluster, or how many voters run,
+    if that is more.
     """
     return not is_host and listed >= needed
 
@@ -85,7 +85,7 @@ class Situation:
         return self._demotion() or self._admission() or self._promotion() or self._hand_over() or self._removal()
 
     def should_wait(self, node: str) -> bool:
-        """Whether a stopping node should wait: a change is pending, or its vote can be dropped or moved."""
+        """Whether `node` should delay stopping: a membership change is pending, or it can give up its vote first."""
         has_successor = bool(self._eligible(self._reachable - self._voters - self._leaving))
         can_be_spared = len(self._voters) > self._rules.floor or has_successor or bool(self._hand_over())
         return self._status.pending_change or (node in self._voters and can_be_spared)
@@ -112,7 +112,8 @@ class Situation:
         return self._demote_one_of(spare)
 
     def _hand_over(self) -> Change | None:
-        """Returns a voter's demotion, even below `FLOOR` voters, if a one-off command's exit would end the majority."""
+        """Returns a change that demotes a voter, if the exit of a short-lived process would otherwise end the majority.
+        This may leave fewer voters than the usual minimum."""
         living, ending = self._voters & self._staying, self._voters & self._leaving & self._one_off
         if ending and living - self._one_off and len(living) < quorum(self._voters):
             return self._demote_one_of([*sorted(self._voters - self._present), *self._leader_last(ending)])
@@ -122,7 +123,7 @@ class Situation:
         return next((Demote(node) for node in nodes if self._has_majority(self._voters - {node})), None)
 
     def _displaced(self) -> list[str]:
-        """Returns the voters that may be demoted because promoting a preferred node has left too many voters."""
+        """Returns the voters that may be demoted if there are too many, to make way for those whose ROLE is "voter"."""
         living = self._voters & self._staying
         if len(living) > self._rules.voters and living & self._preferred:
             return self._leader_last(living - self._preferred)

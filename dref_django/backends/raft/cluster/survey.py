@@ -68,7 +68,7 @@ class Survey:
 
     def unanswered(self, heard: Collection[str]) -> dict[str, str]:
         """Returns the addresses that prevent founding a new cluster, because one may exist there, each with the reason.
-        `heard` are the nodes that have sent their announcement."""
+        `heard` has the ids of the nodes that have told this node their state."""
         found = self._identity.found
         is_site = self._options.is_lasting() and not self._options.is_one_off
         may_be_empty = bool(self._listed) or is_site  # else the site is stopped, and has the values
@@ -95,10 +95,9 @@ class Survey:
         return {at for at, peer in self._identity.found.items() if self._identity.kinship(peer) is Kinship.SELF}
 
     def _is_vacant(self, address: str) -> bool:
-        """Whether the settings explain why no node answers at `address`: it is a spare host, or of the other IP
-        version.
+        """Whether no Raft node need answer at `address`, as the settings allow for spare hosts or another IP version.
 
-        A stopped host refuses connections as a spare one does. If it returns, `identity.py` decides who serves.
+        A stopped host refuses connections just like a spare one. If it comes back, the nodes compare cluster ids.
         """
         options, error = self._options, self._errors.get(address)
         if address in options.nodes + options.services:  # written there, while DNS lists only hosts that exist
@@ -136,7 +135,6 @@ class Survey:
             await asyncio.sleep(backoff.next())
 
     async def _probe_all(self, addresses: Collection[str], places: set[str]) -> None:
-        """Probes `addresses`, and new ones named in the answers. `places` has all addresses known in this round."""
         await asyncio.gather(*(self._probe(address, places) for address in addresses))
 
     async def _probe(self, address: str, places: set[str]) -> None:
@@ -168,7 +166,7 @@ class Survey:
 
 
 def _is_unknown(error: Exception | None) -> bool:
-    """Whether the name server has answered that the name has no address."""
+    """Whether `error` is a DNS answer that the host name has no address."""
     return isinstance(error, socket.gaierror) and error.errno in NO_ADDRESS
 
 

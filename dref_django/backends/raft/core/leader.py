@@ -131,7 +131,7 @@ class LeaderRole:
             raise NotLeader(None)
 
     def _hand_over(self) -> None:
-        """Asks the target of the transfer to campaign at once, if it has the whole log."""
+        """Asks the node that is to take over leadership, if any, to start an election once it has the whole log."""
         replica, to = self._replica, self.transfer_to
         if to is not None and self.progress[to].match == replica.log.last_index:
             replica.early.append(TimeoutNow(replica.node_id, to, replica.term))
@@ -162,7 +162,8 @@ class LeaderRole:
         return progress is not None and self.now - progress.replied_at < self._replica.config.election_ticks
 
     def _has_caught_up(self, progress: Progress) -> bool:
-        """Whether a peer has all that was committed at the last heartbeat. Under load, none has the very last entry."""
+        """Whether a follower has all log entries that were committed at the last heartbeat. Under load, no follower has
+        the very last entry."""
         return progress.state is ReplicationState.REPLICATE and progress.match >= self._commit_at_heartbeat
 
     def has_active_leader(self) -> bool:
@@ -273,7 +274,7 @@ class LeaderRole:
     # Messages
 
     def flush(self) -> None:
-        """Turns the proposals and reads since the last flush into messages."""
+        """Queues the messages that replicate new log entries, and the heartbeats that confirm pending reads."""
         self.dirty = False
         if self._asked and self._knows_commit():
             self._round += 1

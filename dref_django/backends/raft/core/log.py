@@ -85,8 +85,8 @@ class RaftLog:
     def last_agreement(self, index: int, term: int) -> tuple[int, int]:
         """Returns the last (index, term) at which this log could match another log that has `term` at `index`.
 
-        That is the last entry up to `index` whose term is at most `term`. If there is none, returns the base, or
-        (index, 0) for an index before the base.
+        That is the last entry up to `index` whose term is at most `term`. If there is none, returns the last compacted
+        entry's index and term, or (index, 0) for an index before that.
         """
         index = min(index, self.last_index)
         while index > self.base and self.entries[index - self.base - 1].term > term:

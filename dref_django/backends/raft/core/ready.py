@@ -11,7 +11,7 @@ from .messages import HardState, LogEntry, Members, Message, Snapshot
 
 
 class Dice(Protocol):
-    """The part of `random.Random` that the core uses."""
+    """The part of `random.Random` that the Raft consensus logic uses."""
 
     def randrange(self, stop: int, /) -> int: ...
 

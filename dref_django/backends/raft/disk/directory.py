@@ -27,9 +27,9 @@ def make_directory(path: Path) -> None:
 
 
 def give_to_owner(directory: Path, *more: Path) -> None:
-    """Changes the owner of the node's files, and of `more`, from root to the node's user. Only acts when run as root.
+    """Gives the Raft node's files, and the paths in `more`, to the node's regular user. Only acts when run as root.
 
-    That is the directory's owner or, in a directory of root that others may write to, the owner of its files.
+    That user is the owner of `directory` or, if that is root, the first other user who owns one of the node's files.
     """
     if os.geteuid() != ROOT:
         return

@@ -86,8 +86,8 @@ class WallClocks:
         self._readings = {node: reading for node, reading in self._readings.items() if node in members}
 
     def verdict(self, voters: frozenset[str], since: int) -> ClockEstimate | None:
-        """Returns the current time according to the voters' clocks, or None if the leader should wait for more
-        readings. `since` is the monotonic time at which it began to wait."""
+        """Estimates the current time from the Raft voters' wall clocks; None if the leader should wait for more of them
+        to report. `since` is the monotonic time at which it began to wait."""
         readings = self._of(voters | {self._node_id})
         own = readings[self._node_id]
         majority, is_agreed = _majority(readings, voters)

@@ -40,7 +40,7 @@ Key: TypeAlias = tuple[str, str]
 
 
 class Record(NamedTuple):
-    """A leader's clock and inherited leases (in microseconds), stored so the next process can measure downtime."""
+    """A sole Raft voter's clock offset and lease deadlines (in µs), saved to measure its downtime after a restart."""
 
     term: int
     clock_id: str
@@ -70,7 +70,7 @@ class Downtime:
                 self._record = record
 
     def measure(self, machine: StateMachine, wall: int) -> int | None:
-        """Returns a time that the previous leader's clock has certainly reached, or None if it cannot be read."""
+        """Returns a cluster time that was certainly reached while this sole voter was down, or None if unknown."""
         reached = None
         step = 0  # how far the wall clock is known to have jumped forward
         if self._clock_id and self._clock_id == self._record.clock_id:
@@ -92,7 +92,8 @@ class Downtime:
         return max(machine.now, min(reached, last_deadline))
 
     def finish(self, machine: StateMachine, term: int, now: int) -> bytes:
-        """Warns of overdue leases, and returns the encoded `Record` for the next process. `now`: the leader's time."""
+        """Warns of leases that should have expired while the node was down, and returns the encoded state that the next
+        start needs to measure its downtime. `now` is the leader's time."""
         held = {(space, lease.name): lease for space, lease in machine.held_leases()}
         deadlines = {key: lease.deadline for key, lease in held.items()}
         expected = {key: self._expected[key] for key in held}
@@ -105,7 +106,8 @@ class Downtime:
         return packed
 
     def mark_inherited(self, space: str, reply: Reply, now: int) -> Reply:
-        """Marks a reply's leases that were not renewed since the node started, if it can: their holders may be dead."""
+        """Returns `reply` with `inherited` set, where possible, in the metadata of leases that were not renewed since
+        the node started: their holders may be dead."""
         if not self._record.deadlines:
             return reply
         if reply.lease is not None:

@@ -165,7 +165,7 @@ class Driver:
         """Makes a leader propose a Raft log entry that only advances the time, if garbage is due for collection, or a
         lease from an earlier leader is still not renewed.
 
-        The next leader counts only the time up to the last entry against such a lease.
+        After another leader change, such a lease has aged only by the time that log entries have recorded.
         """
         if self._leads:
             self._has_inherited = self._has_inherited and bool(self.machine.unrenewed())
@@ -253,7 +253,7 @@ class Driver:
             self._reads.submit(self.raft)
 
     def _is_ready(self) -> bool:
-        """Whether requests may go to the core: not until a new leader has proposed its first entries, as this tries."""
+        """Whether requests may be handled. A new leader must first propose its initial log entries; this tries to."""
         status = self.raft.status()
         if status.role is not Role.LEADER:
             return True
@@ -438,7 +438,7 @@ class Driver:
         self._fail_on_error(task)
 
     async def finish_snapshot(self, timeout: float) -> None:
-        """Waits up to `timeout` for a sole node's snapshot. If only short commands ran it, it would never get one."""
+        """Waits up to `timeout` for a sole node to finish its snapshot, as short commands otherwise never would."""
         if self._snapshotting is not None and self._is_alone():
             await asyncio.wait([self._snapshotting], timeout=timeout)
 

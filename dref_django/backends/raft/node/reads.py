@@ -48,7 +48,8 @@ class Reads:
             raft.read(query, query.witness)
 
     def serve(self, query: PendingRead, machine: StateMachine, now: Callable[[], int]) -> None:
-        """Answers a confirmed read; if its data has just expired, after a log entry. `now` is the leader's clock."""
+        """Answers a read once leadership is confirmed. If its data has just expired, first commits a Raft log entry
+        that advances the time. `now` is the leader's clock."""
         if query not in self._open:
             return
         at = now() if query.now is None else query.now

@@ -83,7 +83,7 @@ class Roster:
                 self._is_joining = False
 
     def let_leave(self, node: str, answered: Answered) -> None:
-        """Records on the leader that `node` is about to stop. Answers LATER for as long as that node should wait."""
+        """Records on the leader that `node` is about to stop, and tells it whether to wait for a membership change."""
         self._leaving[node] = self._loop.time() + LEAVE_TIMEOUT
         answered(Answer.LATER if self._situation().should_wait(node) else Answer.DONE, b"")
 

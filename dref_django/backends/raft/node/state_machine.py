@@ -95,8 +95,8 @@ def batch_entry(now: int, requests: Iterable[BatchRequest]) -> bytes:
 
 
 def plain_entry(kind: Kind, now: int, argument: int | str = 0) -> bytes:
-    """Encodes a Raft log entry that has no client commands. `argument` is the session for CLOSE, a cluster id for LEAD
-    (used if there is none yet), the new cluster id for RENAME, and the version for VERSION."""
+    """Encodes a Raft log entry without client commands, such as one that only advances the time. `argument` is a
+    session id (CLOSE), a cluster id (RENAME; for LEAD, used if there is none yet) or a protocol version (VERSION)."""
     packed: bytes = msgpack.packb((kind, now, argument))
     return packed
 
@@ -246,7 +246,7 @@ class StateMachine:
     # --- called by the leader -----------------------------------------------------------------------------------
 
     def checked(self, encoded: bytes) -> tuple[list[Command], int]:
-        """Decodes a batch into its commands and the protocol version they need. Don't propose them above `version`.
+        """Decodes a batch into its commands and the protocol version that the cluster must use before they can run.
 
         Raises ValueError if `encoded` is not a valid batch in any version. A later release's batch gives no commands.
         """
@@ -262,7 +262,7 @@ class StateMachine:
         return (self._spaces.get(space) or Store(self.version)).query(commands, now)
 
     def expires_between(self, space: str, commands: Sequence[Command], now: int) -> bool:
-        """Whether something that these commands read by name (no scan) expires between the machine's time and `now`.
+        """Whether an entry or lease that `commands` read by name expires between the last applied time and `now`.
 
         If so, a TIME entry must be committed first: a value that one client saw as expired must stay expired under the
         next leader, whose clock may be behind.

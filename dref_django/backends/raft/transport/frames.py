@@ -79,7 +79,6 @@ class Opener:
     """Splits a connection's incoming bytes into frames, and verifies each frame's authentication code."""
 
     def __init__(self, key: bytes, rest: bytearray) -> None:
-        """Starts with `rest`, the bytes already received after the handshake."""
         self._keyed = blake2b(key=key, digest_size=CODE_SIZE)
         self._received = 0
         self._buffer = rest

@@ -174,7 +174,7 @@ def _code(key: bytes, label: bytes, transcript: bytes) -> bytes:
 
 
 def _session_keys(key: bytes, transcript: bytes) -> tuple[bytes, bytes]:
-    """Returns the key from the dialer to the acceptor, and the key for the other direction."""
+    """Derives a connection's two keys: for frames from the connecting side, and for frames to it."""
     return _code(key, b"to the acceptor", transcript), _code(key, b"to the dialer", transcript)
 
 

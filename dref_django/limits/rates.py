@@ -39,7 +39,7 @@ _EXAMPLES: Final = 'Write a whole number without separators, and a period: "1000
 
 
 def windows_of(rates: Iterable[Rate]) -> tuple[Window, ...]:
-    """Parses rates into windows, shortest first. Of two rates with one period, the lower applies. Raises ValueError."""
+    """Parses rates like "5/m" into (period, limit) pairs, the lowest per period, sorted. Raises ValueError."""
     limits: dict[int, int] = {}
     for rate in rates:
         for period, limit in _of_text(rate) if isinstance(rate, str) else [_of_pair(rate)]:

@@ -35,7 +35,7 @@ class RefusalCache:
         return len(self._by_name)
 
     def recall(self, take: Take) -> tuple[int, int] | None:
-        """Returns the cached (calls left, microseconds to wait) if an equal command was just rejected, or else None."""
+        """Returns (calls left, microseconds to wait) if a rate limit just rejected the same command, else None."""
         refusal = self._by_name.get(take.name)
         if refusal is None or refusal.take != take:
             return None

@@ -38,9 +38,9 @@ _mutex = new_mutex()
 
 
 def default_name(view: Callable[..., Any], by: str | Callable[..., Any], options: Hashable, caller: FrameType) -> str:
-    """Returns the name for a view's unnamed limit, such as "shop.views.login:ip".
+    """Returns the name for a view's `@limit` that has no `name=`, such as "shop.views.login:ip".
 
-    `options` tells apart the limits of one method, which `method_decorator` applies anew for each request.
+    `method_decorator` applies `@limit` anew for each request, so a method's limits are told apart by their `options`.
     """
     name = f"{_path(view)}:{by if isinstance(by, str) else _path(by).rpartition('.')[2]}"
     if (owner := _class_of_method(view)) is not None:
@@ -57,7 +57,7 @@ def default_name(view: Callable[..., Any], by: str | Callable[..., Any], options
 
 
 def innermost(view: Any) -> Any:
-    """Returns the view without its decorators. It stops at a partial, since `method_decorator`'s has the instance."""
+    """Strips a view's decorators, but stops at a bound method or `partial`, which knows the view's instance."""
     return inspect.unwrap(view, stop=lambda each: isinstance(each, partial) or inspect.ismethod(each))
 
 
@@ -70,7 +70,7 @@ def _class_of_method(view: Any) -> type | None:
 
 
 def _number_in_module(name: str, module: dict[str, Any]) -> int:
-    """Numbers the uses of `@limit` that would get the same `name`, and returns this one's number. Reloads keep it."""
+    """Returns 1 for the first `@limit` with the default name `name`, 2 for the next, etc. Reloads keep the numbers."""
     called, spec = module.get("__name__"), module.get("__spec__")
     with _mutex:
         if called not in _imports or _imports[called][0] is not spec:

@@ -106,7 +106,7 @@ class EndlessWait:
 
 
 def _handles_of_caller() -> list[tuple[Key, LockHandle]]:
-    """Returns the caller's own lock handles, with their keys, that nobody can release while the caller waits."""
+    """Returns (key, handle) for each lock that the caller holds and that no other thread or task can release."""
     found: list[tuple[Key, LockHandle]] = []
     for scope in surrounding_scopes():
         if scope.ends_in_place:

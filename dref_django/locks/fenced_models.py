@@ -88,7 +88,7 @@ FencedManager = models.Manager.from_queryset(FencedQuerySet)
 
 
 class _Options(Options):  # type: ignore[type-arg]  # generic only in the stubs
-    """Model options whose automatic base manager checks fencing tokens, as related managers (`orders.add()`) use it.
+    """A model's `_meta` whose default base manager checks fencing tokens, so that `orders.add()` does so too.
 
     A manager on `FencedModel` would appear in every project's migrations; a metaclass would clash with other packages.
     """

@@ -41,7 +41,7 @@ def this_holder() -> dict[str, Any]:
 
 
 def holder_json(location: Location, ttl: float) -> str:
-    """Returns `this_holder` as JSON, with the code that takes the lease and the lease's length."""
+    """Returns JSON that describes a lease's holder: this host, process and thread, `location` in the code, `ttl`."""
     return _encode(current_pid(), threading.current_thread().name, location, ttl)
 
 

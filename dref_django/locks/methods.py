@@ -18,7 +18,7 @@ _FRAMEWORKS: Final = ("django.", "rest_framework.")
 
 
 def is_dummy(function: object) -> bool:
-    """Whether `function` is the dummy that `method_decorator` decorates to find the attributes that this sets."""
+    """Whether `function` is the empty `dummy` on which Django's `method_decorator` first tries a decorator."""
     is_from_django = getattr(function, "__module__", "") == "django.utils.decorators"
     return is_from_django and getattr(function, "__name__", "") == "dummy"
 
@@ -37,7 +37,7 @@ def instance_of(function: Callable[..., Any]) -> Any:
 
 
 def missing_arguments(function: Callable[..., Any], signature: inspect.Signature) -> tuple[Any, ...]:
-    """Returns `(instance,)` if the signature lists a `self` that calls under `method_decorator` omit, else `()`."""
+    """Returns `(instance,)` if `method_decorator` has bound a `self` that `signature` still lists, else `()`."""
     instance = instance_of(function)
     if instance is None:
         return ()

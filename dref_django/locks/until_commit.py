@@ -55,7 +55,7 @@ class KeptLocks:
         self._queue: list[_Ticket] = []
 
     def find(self, key: Key, *, unused: bool) -> LockHandle | None:
-        """Returns the kept handle that can be reused soonest, or None. `unused` skips any that other tasks use."""
+        """Returns a handle of the lock `key` that the transaction holds, or None. `unused` skips those in use."""
         used = [held for scope in self._others(list(self._queue)) for held in scope.handles] if unused else []
         handles = [held for held in self.handles.get(key, ()) if held.remaining() > 0 and held not in used]
         return min(handles, key=LockHandle.kept_for, default=None)
@@ -89,7 +89,7 @@ class KeptLocks:
     # --- turns ----------------------------------------------------------------------------------------------------
 
     def take_turn(self, scope: LockScope, key: Key, holders: int, deadline: float) -> Flow[None]:
-        """Waits until fewer than `holders` other tasks are ahead for the lock. Call `end_turn` after, also on error."""
+        """Waits until under `holders` of the transaction's tasks are ahead for a lock. Always call `end_turn` after."""
         ticket, (using, lease) = _Ticket(scope, key), key
         keys = [(using, rival) for rival in rivals(lease)]
         self._queue.append(ticket)
@@ -112,18 +112,17 @@ class KeptLocks:
         self._wake()
 
     def _wake(self) -> None:
-        """Wakes the first task that waits for each lock. That task wakes the next one when its own turn begins."""
+        """Wakes, for each lock, the first of the transaction's tasks that waits for it. That task wakes the next."""
         for waker in {ticket.key: waker for ticket in self._queue[::-1] if (waker := ticket.waker)}.values():
             waker.set()
 
     def _others(self, tickets: list[_Ticket]) -> list[LockScope]:
-        """Returns the `with` blocks that these tickets belong to, except those that the caller runs inside."""
         chain = call_chain.call_chain()
         return [scope for ticket in tickets if (scope := ticket.scope()) is not None and not scope.covers(chain)]
 
 
 def check_at_commit(scope: LockScope, error: BaseException | None, transactions: call_chain.Transactions) -> None:
-    """Makes the transactions around a finished `with` block fail at commit on a lock loss that it does not raise."""
+    """Makes a commit fail if a finished `with` block's lock is lost, unless the block itself raises `LockLost`."""
     if scope.loss() is not None and (error is None or isinstance(error, LockLost | CancelledError)):
         return  # the block raises `LockLost`, so its caller decides about the transactions
     check = partial(refuse_commit_if_lost, scope.handles)
@@ -138,7 +137,7 @@ def kept_locks_of(thread: threading.Thread) -> KeptLocks:
 
 
 def current_kept_locks() -> KeptLocks | None:
-    """Returns the locks held until the caller's transaction ends, or None if acquiring need not consider them."""
+    """Returns the tracker of the locks that the caller's database transaction holds. May be None if it holds none."""
     if (lent := call_chain.lent_transactions()) is not None:
         return kept_locks_of(lent.thread)
     kept_locks = _kept_locks.get(threading.current_thread())

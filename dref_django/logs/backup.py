@@ -27,7 +27,7 @@ AT_ONCE: Final = 250
 
 
 def by_log(rows: Iterable[Row]) -> Iterator[tuple[str | None, Iterator[Row]]]:
-    """Groups sorted rows by the name of their log. Rows that belong to no log are grouped under None."""
+    """Groups sorted backend entries by the name of the log that they belong to, or under None if there is none."""
     return groupby(rows, lambda row: log_of(row.name))
 
 
@@ -53,7 +53,7 @@ def scanned(execute: Execute, prefix: str, *, values: bool) -> Entries:
 
 
 def whole(execute: Execute, log: str, rows: Iterable[Row]) -> list[Row]:
-    """Returns a consistent copy of a log, completing the `rows` from a scan. A damaged log is returned as stored."""
+    """Returns a log's entries for a backup: the scanned `rows`, re-read to be consistent unless the log is damaged."""
     entries = {row.name: row for row in rows}
     try:
         pages = _filed_pages(execute, log, entries)
@@ -64,7 +64,7 @@ def whole(execute: Execute, log: str, rows: Iterable[Row]) -> list[Row]:
 
 
 def _filed_pages(execute: Execute, log: str, entries: Entries) -> list[LogPage]:
-    """Returns the log's filed pages, after re-reading `entries` up to `ROUNDS` times to find missing ones."""
+    """Returns a log's filed pages. Updates the dict `entries` from the backend, repeatedly if pages are missing."""
     checkpoints = [name for name in entries if name != open_name(log) and not is_filed(log, name)]
     for _ in range(ROUNDS):
         for names in (checkpoints, [open_name(log)]):  # in this order, no checkpoint is ahead of the events
@@ -98,7 +98,7 @@ def _chain(log: str, entries: Entries) -> tuple[list[LogPage], bool]:
 
 
 def _read_new_pages(execute: Execute, log: str, entries: Entries) -> Entries:
-    """Reads new and changed filed pages into `entries`, and returns the rows of all stored pages, without values.
+    """Reads a log's new and changed filed pages into `entries`. Returns a listing, without data, of all stored ones.
 
     A page that was removed after it was read stays in `entries`.
     """
@@ -120,7 +120,7 @@ def _read_again(execute: Execute, names: list[str], entries: Entries) -> None:
 
 
 def _index(log: str, pages: list[LogPage], entries: Entries) -> Iterator[Row]:
-    """Yields the rows of an index that lists exactly `pages`. Each row expires with the last of its pages."""
+    """Yields index entries by which readers find a log's filed `pages`. Each expires with the last page it lists."""
     for part, together in groupby(pages, lambda page: page.last // index.SPAN):
         lives = [(page, entries[page_name(log, page.first)].left) for page in together]
         data = b"".join(index.Filed.of(page, left is not None).stored() for page, left in lives)

@@ -17,7 +17,7 @@ FEWEST_INLINE: Final = 3
 
 
 class Binding:
-    """A log's backend, codec and size limits. It is valid until `backends.generation` changes."""
+    """A log's backend, codec and size limits. It must be rebuilt when the backends are replaced, as in tests."""
 
     def __init__(self, name: str, using: str, bounds: Bounds | None, type_: Any, codec: str | None) -> None:
         self.generation = backends.generation
@@ -43,7 +43,10 @@ class Binding:
         return self.backend.clock.timestamp()
 
     def page_size_for(self, record: bytes) -> int:
-        """Returns the size in bytes up to which the open page may grow by `record`. Pages of any size are valid."""
+        """Returns the size in bytes at which a log's open page counts as full when the event `record` is appended.
+
+        This only affects speed: pages of any size are valid.
+        """
         inline = self.backend.inline_size
         if EMPTY_SIZE + FEWEST_INLINE * len(record) <= inline:
             return min(inline, self.page_size)

@@ -28,7 +28,7 @@ def import_declaring() -> None:
 
 
 def not_imported() -> Iterator[ModuleSpec]:
-    """Yields the spec of each app's unimported `logs` module. Skips folders without `__init__.py`: they hold logs."""
+    """Yields the spec of each app's unimported `logs` module. Skips folders without `__init__.py`, as for log files."""
     for app in apps.get_app_configs():
         name = f"{app.name}.logs"
         if name not in sys.modules and module_has_submodule(app.module, "logs"):

@@ -24,7 +24,7 @@ ITEM: Final = struct.Struct(">QQQIq?")
 
 
 class Filed(NamedTuple):
-    """The index's record of one filed page of a log."""
+    """A summary of one filed page of a log (event numbers, size, latest time), by which readers find that page."""
 
     first: int
     last: int
@@ -50,7 +50,7 @@ def unpacked(items: bytes) -> Iterator[Filed]:
 
 
 class Index:
-    """Looks up the filed pages that precede a log's open page. Each part of the index is read only once."""
+    """Finds a log's filed pages by event number, through stored lists of page summaries. Reads each list only once."""
 
     def __init__(self, open_page: LogPage) -> None:
         self._log, self._end = open_page.log, open_page.first
@@ -63,9 +63,9 @@ class Index:
             self.parts.update(zip(missing, replies, strict=True))
 
     def items(self, part: int, start: int = 0) -> bytes:
-        """Returns the packed records of the log pages in an index part that end at event `start` or later.
+        """Returns, as bytes, the summaries of a log's filed pages that end at event number `start` or later.
 
-        A part may list `SPAN` pages, so they are not unpacked.
+        They come from the index entry numbered `part`. It may list hundreds of pages, so they are not unpacked.
         """
         data = self.parts[part].data or b""
         if isinstance(data, int) or len(data) % ITEM.size:
@@ -75,13 +75,13 @@ class Index:
         return data[low * ITEM.size : high * ITEM.size]
 
     def parts_for(self, start: int, count: int) -> range:
-        """Returns the index parts that list the pages of `count` events from `start`, at most `AT_ONCE` parts."""
+        """Returns the numbers of the next index entries to read to find a log's `count` events from number `start`."""
         if start >= self._end:
             return range(0)
         return range(start // SPAN, min((start + count - 1) // SPAN + 1, start // SPAN + AT_ONCE - 1, self._top) + 1)
 
     def following(self, start: int, count: int = 1, since: int = 0) -> Flow[list[Filed]]:
-        """Returns up to `count` filed pages that have events from the number `start` and the time `since` onwards."""
+        """Returns summaries of up to `count` filed pages with events from number `start` and time `since` onwards."""
         while parts := self.parts_for(start, count):
             yield from self.load(parts)
             if found := list(islice(self._young(parts, start, since), count)):
@@ -93,7 +93,7 @@ class Index:
         return (each for part in parts for each in unpacked(self.items(part, start)) if each.newest >= since)
 
     def _first_living(self, low: int, since: int) -> Flow[int]:
-        """Returns the number of the first index part from `low` with unexpired events. They expire in order."""
+        """Bisects a log's index entries from number `low` for the first that lists events from time `since` onwards."""
         high = self._top + 1
         while low < high:
             middle = (low + high) // 2

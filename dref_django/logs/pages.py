@@ -81,14 +81,14 @@ def packed(key: bytes, time: int, codec: int, value: bytes) -> bytes:
 
 
 def key_of_start(time: int) -> bytes:
-    """Returns the idempotency key for position 0 of a log with a `ttl`: the minute it was begun or found absent."""
+    """Encodes the minute of `time` as the idempotency key of the position before an expiring log's first event."""
     return NUMBER.pack(time // MARGIN)
 
 
 def may_have_expired(ttl: int, earlier: bytes, later: bytes) -> bool:
-    """Whether a whole log can have been created and have expired between two reads of its start position.
+    """Whether a log can have been created and have expired completely, unnoticed, between two reads.
 
-    `earlier` and `later` are that position's keys, which hold a time; see `key_of_start`.
+    `earlier` and `later` are the minutes of those reads, encoded as idempotency keys of the log's start position.
     """
     minutes = int.from_bytes(later) - int.from_bytes(earlier)
     return earlier != NO_KEY and 0 < 2 * ttl < minutes * MARGIN - MARGIN

@@ -98,7 +98,7 @@ class Cursor(Generic[T]):
 
 
 class _Walk:
-    """Collects events in one pass over a log's pages, up to the end of the given copy of its open page."""
+    """Collects a log's events for one read, from its filed pages and then from the given copy of its open page."""
 
     def __init__(self, binding: Binding, open_page: LogPage, after: Position | None, first: int = 1) -> None:
         self.events: list[Event[Any]] = []
@@ -143,7 +143,7 @@ class _Walk:
                 self.finish()
 
     def finish(self) -> None:
-        """Collects the events of the log's open page and sets `end`, which stays None if reading must start over."""
+        """Collects the events of the log's open page, and notes the log's end position unless reading must restart."""
         page = self._open
         if self._add(page):
             self.end = Position(page.last, page.last_key, self._binding.checksum)
@@ -151,7 +151,7 @@ class _Walk:
                 self._add_gap(page.last, self.end.key)
 
     def _add(self, page: LogPage) -> bool:
-        """Collects the events of a log page. Returns False if the pass must begin again at the oldest event."""
+        """Collects a log page's events. Returns False if reading must restart: the reader's position is invalid."""
         start = max(self._next, page.first)
         if start > page.last + 1:
             return True

@@ -23,7 +23,7 @@ listed: Final[set[tuple[str, str]]] = set()
 
 
 def lacks_prefix(name: str, using: str) -> bool:
-    """Whether `name` looks like a live column's without `PREFIX`. It may still be a ref's, so check for a value."""
+    """Whether `name` would be a live column's with "dref.column:" in front. It may still be an undeclared ref's."""
     found = NAME.fullmatch(name)
     if found is None or (found["label"], found["column"]) not in listed:
         return False

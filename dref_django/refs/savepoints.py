@@ -76,7 +76,7 @@ class UndoJournal:
         return any(step.scope.is_unfinished and not isinstance(step.effect, Read) for step in self._steps)
 
     def replay(self) -> tuple[TrackedValue, list[Savepoint]]:
-        """Returns the ref's value with failed inner transactions undone, and the `Savepoint`s that relied on them."""
+        """Returns a ref's state without failed inner transactions, and the transactions that read undone changes."""
         tracked, misled = self._start.copy(), []
         steps, self._steps = self._steps, []
         for step in steps:

@@ -18,7 +18,7 @@ SETTING: Final = "DREF_VISITOR_ATTRIBUTES"
 
 
 class _Unknown:
-    """A placeholder for a missing part of a request. Reading from it gives itself; testing it raises `MissingFact`."""
+    """A placeholder for request data when there is no request. Comparing or converting it raises `MissingFact`."""
 
     def __getattr__(self, name: str) -> Self:
         if name.startswith("__"):
@@ -40,9 +40,9 @@ UNKNOWN: Final = _Unknown()
 
 
 class UserOnly:
-    """A stand-in for the request where there is only a user, as in a task, for the project's attributes function.
+    """A stand-in request that has only a user, as in a task, for the function in `DREF_VISITOR_ATTRIBUTES`.
 
-    With an empty `HttpRequest`, a missing header would read as "no". Here it reads as `UNKNOWN`, which is reported.
+    With an empty `HttpRequest`, a missing header would silently read as false. Here, testing one raises an error.
     """
 
     def __init__(self, user: Any) -> None:
@@ -62,7 +62,7 @@ def is_configured() -> bool:
 
 
 def attributes_of(request: Any) -> dict[str, Any]:
-    """Returns the visitor's attributes from the project's sync or async function. Do not call it on an event loop."""
+    """Calls the `DREF_VISITOR_ATTRIBUTES` function and returns the visitor's attributes. Not for an event loop."""
     function = imported(SETTING, getattr(settings, SETTING))
     with ExitStack() as stack:
         for connection in connections.all(initialized_only=True):

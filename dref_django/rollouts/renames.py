@@ -34,9 +34,9 @@ def _note_name(sender: Any, instance: Any, using: str, raw: bool, update_fields:
 
 
 def _follow(sender: Any, instance: Any, using: str, **_: Any) -> None:
-    """Updates rollouts after a group's rename, or only warns if another database or tenant may have the old name.
+    """Updates rollouts when a Django group is renamed, or only warns if another database or tenant may use the name.
 
-    Until the commit they have both names, so that no result changes.
+    Until the rename commits, the rollouts list both names, so that the group's members keep their flags.
     """
     old, new = vars(instance).pop("_dref_stored_name", None), instance.name
     if old is None or old == new:

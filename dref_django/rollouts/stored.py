@@ -29,9 +29,9 @@ _CLOSED: Final = {"start": NEVER, "until": LONG_AGO}
 
 @dataclass(frozen=True, slots=True)
 class StoredRollout:
-    """The stored form of a rollout: the fields that 0.1.0 knows, and `added`, which encodes the newer rules.
+    """The stored form of a rollout, which release 0.1.0 can still read.
 
-    `added` has each of those rules, and the true `start` and `until`, as a condition.
+    The field `added` encodes, as attribute conditions, the rules that 0.1.0 lacks and the real `start` and `until`.
     """
 
     percent: float | None = None

@@ -75,7 +75,7 @@ class Schedule:
 
     @property
     def follows_tasks(self) -> bool:
-        """Whether `overlap` also applies to tasks still in the queue. It must be explicit: few queues keep results."""
+        """Whether the schedule's last task blocks the next until it ends. Opt-in by `overlap`: few queues can tell."""
         return self.overlap is not _SKIP and self.overlap != "allow" and self.is_task
 
 

@@ -160,9 +160,9 @@ def leave_times(schedule: Schedule, state: ScheduleState, now: datetime) -> Sche
 
 
 def first_due(schedule: Schedule, state: ScheduleState) -> datetime | None:
-    """Returns the time of the first occurrence that is neither claimed nor skipped, or None.
+    """Returns the time of a schedule's first occurrence that no scheduler has claimed or skipped yet, or None.
 
-    An occurrence at an operator's times is left out if an earlier release has already run it at its declared time.
+    If an operator has changed the timetable, it skips an occurrence that an older release ran at the original time.
     """
     after, timetable = state.after, schedule.timetable
     if schedule.declared is not None and any(run.planned == after for run in state.runs):
@@ -171,9 +171,10 @@ def first_due(schedule: Schedule, state: ScheduleState) -> datetime | None:
 
 
 def replaced_at(schedule: Schedule, state: ScheduleState) -> datetime | None:
-    """Returns the future due time, by the declared timetable, that a run at an operator's times has replaced, or None.
+    """Returns the future time at which the timetable in code would repeat a job that has already run, or None.
 
-    The state's `after` has to pass that time. Otherwise an earlier release would run the job again, as missed.
+    That happens if an operator has moved the run to an earlier time. The schedule's state must then be advanced past
+    the result, or an older release, which ignores operators' timetables, would run the job again.
     """
     if schedule.declared is None or (last := schedule.timetable.last(state.after)) is None:
         return None
@@ -204,7 +205,7 @@ def wake_at(schedule: Schedule, state: ScheduleState) -> datetime | None:
 
 
 def _must_wait(schedule: Schedule, state: ScheduleState, planned: datetime) -> bool:
-    """Whether an occurrence must wait for the schedule's current run to end.
+    """Whether the occurrence due at `planned` must wait for the schedule's current run to end.
 
     With `overlap="skip"`, a job that is not a task waits only if it was requested, or was due before that run began.
     """
@@ -216,7 +217,7 @@ def _must_wait(schedule: Schedule, state: ScheduleState, planned: datetime) -> b
 def _skips(schedule: Schedule) -> bool:
     """Whether an occurrence is skipped while the schedule's previous run is in progress.
 
-    Not for a task, whose run only enqueues it. If that takes long, the queue is down, and later occurrences must not be
+    Never if the job only enqueues a task. If that takes long, the task queue is down, and later occurrences must not be
     lost.
     """
     return schedule.overlap == "skip" and not schedule.is_task
@@ -280,7 +281,7 @@ def _ran_at(run: Run, moment: datetime) -> bool:
 
 
 def _decided(schedule: Schedule, first: datetime, now: datetime) -> datetime:
-    """Chooses the next occurrence to handle, between `first` and `now`. Earlier ones are skipped."""
+    """Returns which of the occurrences due from `first` to `now` to handle next, by the schedule's `missed` option."""
     following = schedule.timetable.next(first)
     if following is None or following > now:
         return first
@@ -301,7 +302,7 @@ def _started(state: ScheduleState, what: RunRequest, now: datetime, claimant: Cl
 
 
 def _left_out(state: ScheduleState, planned: datetime, now: datetime, outcome: Outcome) -> ScheduleState:
-    """Records a skipped occurrence. It replaces the last record if that has the same outcome."""
+    """Returns the schedule's state with a skipped occurrence listed, replacing the last run if of the same outcome."""
     runs = state.runs[:-1] if state.runs and state.runs[-1].outcome is outcome else state.runs
     return replace(state, runs=_kept((*runs, Run(planned, 0, now, outcome, now))))
 
@@ -328,7 +329,7 @@ def finish(
 
 
 def give_back(state: ScheduleState, run: Run) -> ScheduleState | None:
-    """Makes a claimed run that never started due again. Returns None if it was not claimed, or is already retried."""
+    """Returns the schedule's state with the claimed but unstarted `run` due again; None if it is no longer claimed."""
     if not any(each.key == run.key and each.outcome in (Outcome.RUNNING, Outcome.LOST) for each in state.runs):
         return None
     runs = tuple(each for each in state.runs if each.key != run.key)
@@ -336,16 +337,16 @@ def give_back(state: ScheduleState, run: Run) -> ScheduleState | None:
 
 
 def is_late(schedule: Schedule, state: ScheduleState, now: datetime) -> bool:
-    """Whether an occurrence is overdue by more than `grace`, or future ones will be delayed.
+    """Whether a schedule is overdue by more than its `grace` period, or its coming occurrences will be delayed.
 
-    They are delayed if the server's clock was ahead when the last one started.
+    They are delayed if the server's clock was set too far ahead when the last run started.
     """
     at = wake_at(schedule, state)
     return at is not None and (now - at > timedelta(seconds=schedule.grace) or state.after - now > CLOCK_ERROR)
 
 
 def stuck_at(schedule: Schedule, run: Run) -> datetime | None:
-    """Returns when, if ever, the run is stuck: after `time_limit`, or else after delaying the next for `grace`."""
+    """Returns when a run counts as stuck, if ever: at its `time_limit`, else `grace` after the next run is due."""
     if schedule.time_limit is not None:
         return run.started + timedelta(seconds=schedule.time_limit)
     following = None if schedule.overlap == "allow" else schedule.timetable.next(run.started)
@@ -358,14 +359,17 @@ def stuck_run(schedule: Schedule, state: ScheduleState, now: datetime) -> Run | 
 
 
 def pause(state: ScheduleState, actor: str) -> ScheduleState | None:
-    """Returns the state paused by `actor`, or None if already paused. Its token is at least 1, for `keep_pause`."""
+    """Returns the schedule's state paused by `actor`, or None if it is already paused.
+
+    Its fencing token is raised to at least 1, so that a later token of 0 shows that the backend has lost the pause.
+    """
     return None if state.paused_by else replace(state, paused_by=actor, token=max(state.token, 1))
 
 
 def keep_pause(before: ScheduleState, state: ScheduleState) -> ScheduleState | None:
-    """Returns `state` paused again if the backend has lost the paused state `before`, or else None.
+    """Returns a schedule's `state` paused again if data loss has erased the pause seen in `before`, or else None.
 
-    Another scheduler may have begun a new state already. Its token shows that, since a token otherwise never falls.
+    Another scheduler may have stored a fresh state since. Its fencing token of 0 shows the loss: tokens never fall.
     """
     is_lost = state.token == 0 and (before.token > 0 or not state.timetable)
     if is_lost and before.paused_by and not state.paused_by:

@@ -62,7 +62,7 @@ class Wakeups:
         """The counter's value and version."""
 
     def take(self) -> set[str] | None:
-        """Returns the names whose states were changed since the last call. None: any state may have changed."""
+        """Returns the names of the schedules that operators have changed since the last call, or None if unknown."""
         count = self.counter.peek()  # also the first time: it waits until the counter is watched, `on_change` does not
         if self._seen is not None and count == self._seen[0]:
             return set()

@@ -81,7 +81,7 @@ def all_merged(buckets: Iterable[Bucket | None]) -> Bucket | None:
 
 
 def growth(before: Bucket | None, after: Bucket) -> Bucket | None:
-    """Returns a bucket of what `after` has gained over `before`, or None. Its minimum and maximum are `after`'s."""
+    """Returns `after` minus `before` in count and sum, or None if it has no more values. Min and max are `after`'s."""
     if before is None:
         return after
     if after[0] <= before[0]:

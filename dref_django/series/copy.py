@@ -26,9 +26,9 @@ def is_copied_page(name: str) -> bool:
 
 
 def merge(series: str, row: Row, *, overwrite: bool) -> Flow[None]:
-    """Merges `row`, an entry of a series from the source backend, into the target backend.
+    """Merges `row`, one entry of a time series, into the backend that `dref copy` writes to.
 
-    With `overwrite`, an entry of buckets that was not copied before replaces the one in the target.
+    With `overwrite`, buckets that are copied for the first time replace the target's instead of being added to them.
     """
     if (page := page_named(row.name)) is not None:
         yield from _merge_page(page, row, overwrite)

@@ -83,12 +83,12 @@ class Head:
         return {each.step: each.keep for each in sorted(self.kept)}
 
     def is_ready_for(self, resolutions: Iterable[Resolution], now: int) -> bool:
-        """Whether the series has all `resolutions`, backfilled with earlier values, and will not drop them soon."""
+        """Whether the series stores all these (bucket length, retention) pairs, backfilled and not about to expire."""
         ready = {(each.step, each.keep) for each in self.kept if each.is_filled and each.declared + GRACE // 2 > now}
         return ready.issuperset(resolutions)
 
     def sources_of(self, step: int) -> list[ListedResolution]:
-        """Returns the backfilled resolutions whose buckets can be merged into buckets of `step` seconds."""
+        """Returns the series' fully backfilled bucket lengths that divide `step`, so can be merged into that length."""
         return [each for each in self.kept if each.is_filled and step % each.step == 0]
 
     def declare(self, resolutions: Iterable[Resolution], now: int) -> None:
@@ -120,6 +120,6 @@ class Head:
 
 
 def _has_more(old: ListedResolution, wanted: list[ListedResolution], now: int) -> bool:
-    """Whether the resolution `old` must stay, because it has older values that no `wanted` resolution has yet."""
+    """Whether a series must keep its bucket length `old`, as no `wanted` length has its data as far back yet."""
     needed = max(old.complete_from(now), now - max((each.keep for each in wanted), default=old.keep))
     return not any(each.is_filled and each.complete_from(now) <= needed for each in wanted)

@@ -62,7 +62,7 @@ def page_named(name: str) -> SeriesPage | None:
 
 
 def pages_between(series: str, step: int, start: int, end: int) -> list[SeriesPage]:
-    """Returns the series pages that cover the times from `start` up to, but not including, `end`."""
+    """Returns the entries that hold a series' buckets of `step` seconds for the time from `start` to before `end`."""
     length = SIZE * step
     return [SeriesPage(series, step, number) for number in range(max(start, 0) // length, (end - 1) // length + 1)]
 

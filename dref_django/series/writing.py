@@ -107,7 +107,7 @@ def _has_arrived(delta: Delta, head: Head) -> bool:
 
 
 def adopt(series: str, declared: Collection[Resolution], now: int) -> Flow[Head]:
-    """Stores and backfills a series' newly declared resolutions. Any process may do it, or continue another's work."""
+    """Adds new bucket lengths to a series, filled from existing buckets. Any process may continue another's work."""
     head = yield from change_head(series, lambda head: head.declare(declared, now))
     unfilled = [each for each in head.kept if not each.is_filled and (each.step, each.keep) in declared]
     for kept in unfilled:
@@ -122,7 +122,7 @@ def adopt(series: str, declared: Collection[Resolution], now: int) -> Flow[Head]
 
 
 def fill(page: SeriesPage, kept: ListedResolution, sources: Sequence[ListedResolution], now: int) -> Flow[None]:
-    """Backfills one entry of a new resolution's buckets from the resolutions `sources`, and extends its ttl.
+    """Computes the buckets of the entry `page` from a series' shorter buckets, `sources`, and extends its ttl.
 
     Writers already add to this entry, too. It is read before its sources, so if it is unchanged at the end, they had no
     value that was written later. Of two versions of one bucket, the one with the higher count is complete.

@@ -55,10 +55,10 @@ def dead_letter_log_name(log: Log[Any], consumer: str) -> str:
 
 
 def put(stored: Stored, before: Checkpoint, event: Event[Any], failure: Failure) -> bool:
-    """Moves `event`, which follows the checkpoint `before`, to the dead-letter log.
+    """Appends the failed `event` to the dead-letter log, and moves the consumer's checkpoint from `before` past it.
 
-    Returns False if the consumer has moved meanwhile. Raises `Full`, and `ValueTooLarge` for an event that leaves no
-    room for its error within MAX_VALUE_SIZE.
+    Returns False if the checkpoint has moved meanwhile. Raises `Full` if an unresolved dead letter would be pushed out,
+    and `ValueTooLarge` if the event and its error together exceed MAX_VALUE_SIZE.
     """
     second = _second(stored.log, before)
     if before.aside and drive(second.backend, reading.info(second)).last.number + 1 >= min(before.aside).number + KEEP:
@@ -78,7 +78,7 @@ def put(stored: Stored, before: Checkpoint, event: Event[Any], failure: Failure)
 
 
 def read(log: Log[Any], checkpoint: Checkpoint, places: Sequence[Position]) -> list[DeadLetter]:
-    """Returns the dead-lettered events at `places`, except those that the dead-letter log no longer has."""
+    """Returns a consumer's events at the positions `places` of its dead-letter log, omitting those that are gone."""
     if not places:
         return []
     second, first, wanted = _second(log, checkpoint), min(places).number, set(places)

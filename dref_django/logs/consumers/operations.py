@@ -184,7 +184,7 @@ def _position_of(log: Log[Any], to: Position | str) -> Position:
 
 
 def _places(stored: Stored, positions: Iterable[Position | str] | None) -> set[Position]:
-    """Returns the positions in the dead-letter log of the unresolved events at `positions`, or of all for None."""
+    """Maps unresolved events' `positions` in their own log to positions in the dead-letter log. None means all."""
     if (checkpoint := stored.read()) is None:
         return set()
     if positions is None:

@@ -21,7 +21,7 @@ logger = logging.getLogger("dref_django")
 
 
 class NothingDone(Exception):
-    """Raised within `recorded` when there was nothing to do after all."""
+    """Raised in a `with recorded(...)` block that has changed nothing, to roll back the admin's `LogEntry`."""
 
 
 @contextmanager

@@ -100,9 +100,10 @@ def _line(condition: Condition) -> str:
 
 
 def edited_rules(sent: Mapping[str, Any], rollout: Rollout | None) -> Rules:
-    """Parses the posted form, and returns only the edited rules. Reparsing others could split a name with a comma.
+    """Returns the rollout rules that were edited in a flag's posted form, as arguments for `roll_out`.
 
-    A text field that was not sent counts as unedited, because the form of an earlier release lacks some fields.
+    Unedited fields are not parsed, since that could split a name that contains a comma. A text field that was not sent
+    counts as unedited, because the form of an earlier release lacks some fields.
     """
     before = rollout or Rollout()
     shown = _texts(before)
@@ -133,7 +134,7 @@ def _percent(text: str) -> float:
 
 
 def _conditions(text: str, before: tuple[Condition, ...]) -> dict[str, list[str]]:
-    """Parses one condition per line into values by attribute. A line that was not edited keeps its exact values."""
+    """Parses lines like "country = at, de" into {attribute: values}. Lines as in `before` keep their exact values."""
     known = {_line(each): {each.attribute: each.values} for each in before}
     conditions: dict[str, list[str]] = {}
     for line in _join_columns(text):
@@ -149,7 +150,7 @@ def _conditions(text: str, before: tuple[Condition, ...]) -> dict[str, list[str]
 
 
 def _join_columns(text: str) -> list[str]:
-    """Returns one line per condition. The cells of a pasted column are values of the condition above them."""
+    """Splits text into rollout conditions like "country = at", joining values pasted below one to it with tabs."""
     conditions: list[list[str]] = []
     for line in filter(str.strip, text.splitlines()):
         if conditions and _is_value(line, conditions[-1][0]):
@@ -160,7 +161,7 @@ def _join_columns(text: str) -> list[str]:
 
 
 def _is_value(line: str, first_line: str) -> bool:
-    """Whether `line` is another value of the condition that begins with `first_line`, and not a new condition.
+    """Whether `line` is one more value for the rollout condition in `first_line`, such as "de" below "country = at".
 
     A line such as "country de" may be a mistyped condition, so it is a value only below a line that ends in "=".
     """

@@ -37,9 +37,9 @@ def listing(layout: Layout, request: HttpRequest) -> HttpResponse:
 
 
 def _one(layout: Layout, request: HttpRequest, alike: list[Limit]) -> HttpResponse:
-    """Shows the page of one limit, and a key's usage. `alike` are the limits with that name, which share their counts.
+    """Shows a rate limit's admin page, and on POST shows or resets the usage of one key, such as a user's id.
 
-    Keys are sent by POST, to keep them out of access logs.
+    `alike` are all limits with this name, which share their counts. POST keeps keys out of access logs.
     """
     if not alike:
         raise Http404("this process declares no such limit")

@@ -101,7 +101,7 @@ def _clear(layout: Layout, request: HttpRequest, log: Log[Any]) -> HttpResponse:
 
 
 def log_in(layout: Layout, request: HttpRequest) -> Log[Any]:
-    """Returns the log that the URL names, or raises Http404. A deleted log is found while its consumers are stored."""
+    """Returns the log in `?name=`. Raises Http404 unless it is declared or stored, or still has stored consumers."""
     try:
         log = catalog.log_for(request.GET.get("name", ""), layout.using)
     except InvalidName as error:

@@ -40,8 +40,7 @@ def presence(layout: Layout, request: HttpRequest) -> HttpResponse:
 
 
 def _rooms(prefix: str, after: str, using: str) -> tuple[list[str], bool]:
-    """Returns the next `Presence` names in sorted order, and whether there are more. Each scan skips to the next name,
-    because a `Presence` has one entry per process."""
+    """Returns one page of sorted room names that begin with `prefix` and follow `after`, and whether more follow."""
     backend = backends.get_backend(using)
     rooms: list[str] = []
     cursor = _cursor_after(after) if after else ""
@@ -52,6 +51,7 @@ def _rooms(prefix: str, after: str, using: str) -> tuple[list[str], bool]:
             rooms.append(names[0].split(GROUP_SEPARATOR)[1])
         if not reply.cursor:
             return rooms, False
+        # A room has one entry per process, so skip the rest of them.
         cursor = skip_to(reply.cursor, _cursor_after(rooms[-1])) if names else reply.cursor
     return rooms, True
 

@@ -62,9 +62,9 @@ def one(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
 
 
 def _permitted_name(layout: Layout, request: HttpRequest, object_id: str) -> str:
-    """Checks permissions and returns the ref's name from the URL. Only the refs inspector allows every ref.
+    """Returns the ref's name from the URL, after checking that the user may view it on this admin page.
 
-    Other admin pages allow only settings that are not flags.
+    The pages under "Refs" allow every ref. The others allow only refs that are on a settings form and are not flags.
     """
     rights.demand(rights.may_see(request, layout.entry))
     name = unquote(object_id)
@@ -81,7 +81,10 @@ def _find(layout: Layout, name: str) -> catalog.StoredRef | None:
 
 
 def _sheet(layout: Layout, name: str) -> Sheet | None:
-    """Returns the ref's typed form. None if it is undeclared or internal, or is just JSON in the refs inspector."""
+    """Returns a form with inputs for the ref's declared type, or None if the ref is undeclared or internal.
+
+    On the pages under "Refs", also returns None if the whole form would be one JSON input for a non-record value.
+    """
     declared = known_ref(name, layout.using)
     sheet = None if declared is None or is_reserved(name) else Sheet([(declared, _title(layout, name))], layout)
     if sheet is not None and sheet.broken:
@@ -194,7 +197,7 @@ def _unchanged(layout: Layout, request: HttpRequest, name: str) -> HttpResponse:
 
 
 def remove(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
-    """Asks for confirmation, then deletes the stored value. With a declared default, this is a change (a reset)."""
+    """Confirms, then deletes a ref's value. If that resets it to a default, the change permission is what counts."""
     name = _permitted_name(layout, request, object_id)
     ref = _find(layout, name)
     resets = _has_default(layout, name)

@@ -36,7 +36,7 @@ ALWAYS: Final = frozenset({"changelist", "locks", "health"})
 
 
 def in_use(using: str) -> frozenset[str]:
-    """Returns the tabs to show: `ALWAYS`, and those of declared or stored features. After a backend error, all."""
+    """Returns the admin tabs to show: the standard ones, and those of features in use. After a backend error, all."""
     try:
         found = {
             "elections": any(inspection.locks(kind="election", using=using)),

@@ -26,7 +26,7 @@ class EntryAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         return []
 
     def has_module_permission(self, request: HttpRequest) -> bool:
-        """Whether the entry appears in the index. It never does if `Ref`, which serves the pages, is unregistered."""
+        """Whether this model is listed in the admin's index. Never if `Ref`, whose admin serves it, is unregistered."""
         return self.admin_site.is_registered(Ref) and super().has_module_permission(request)
 
     def has_add_permission(self, request: HttpRequest, obj: Any = None) -> bool:

@@ -20,7 +20,7 @@ KEY_MARK: Final = "#"
 
 
 def names_of(keys: Iterable[str]) -> dict[str, str]:
-    """Returns the text to show for each primary key: the username, or the key if no name can be typed in a list."""
+    """Maps users' primary keys to usernames, or to the key as text if the name is unknown or would not parse back."""
     found = {key: key if may_be_user_key(key) else KEY_MARK + key for key in keys}
     users = get_user_model()._default_manager.in_bulk([key for key in found if _fits_the_column(key)])
     names = {str(key): str(user.get_username()) for key, user in users.items()}
@@ -47,7 +47,7 @@ def with_names(rollout: Rollout) -> Rollout:
 
 
 def keys_of(text: str, before: Iterable[str]) -> list[str]:
-    """Parses a list of usernames and keys into primary keys. Text shown for a key in `before` still means that key."""
+    """Parses typed usernames or ids into primary keys. The name shown for a key in `before` maps back to that key."""
     shown = {name: key for key, name in names_of(before).items()}
     return [shown.get(entry) or _key_of(entry) for entry in _entries(text)]
 

@@ -109,7 +109,7 @@ async def evaluate_all(request: HttpRequest, using: str = conf.DEFAULT_ALIAS) ->
 
 
 async def _is_known_to_stream(request: HttpRequest, caller: Any) -> bool:
-    """Whether the event stream will recognise this caller. A browser's `EventSource` sends cookies, but no token.
+    """Whether this caller would also be identified on the flag change stream, to which browsers send only cookies.
 
     An unrecognised caller would stop polling, and yet miss the changes of their flags.
     """
@@ -134,10 +134,10 @@ async def _allowed(caller: Any, refs: list[DRef[Any]]) -> list[DRef[Any]]:
 
 
 async def _visitor(request: HttpRequest, caller: Any) -> Visitor:
-    """Returns the visitor to evaluate flags for: the one that a service describes, or else the request's own.
+    """Returns the visitor to evaluate flags for: as the body describes if `caller` is a `Service`, else the request's.
 
-    What any other client claims is not believed. The targeting key of a client that is not signed in only places it in
-    a percentage. It overrides the cookie, since a program that keeps cookies asks for many visitors.
+    Attributes that other callers send are ignored. An anonymous caller's `targetingKey` only decides its place in a
+    percentage rollout. It overrides the cookie, since a program that keeps cookies may ask for many visitors.
     """
     context = _context(request)
     key = context.pop("targetingKey", "")

@@ -17,7 +17,7 @@ MAX_SCANS: Final = 20
 
 
 def page(prefix: str, after: str, limit: int, *, using: str) -> tuple[list[catalog.StoredRef], str]:
-    """Returns up to `limit` undeclared refs, without ref field values, and a cursor. More may follow an empty list."""
+    """Returns up to `limit` stored refs that no code declares, and the next `after`. More may follow an empty list."""
     fields = fields_of(using)
 
     def is_declared(name: str) -> bool:
@@ -37,7 +37,7 @@ def page(prefix: str, after: str, limit: int, *, using: str) -> tuple[list[catal
 
 
 def rolled_out_flags(prefix: str, *, using: str) -> list[catalog.StoredRef]:
-    """Returns the undeclared flags that have rules but no stored value. `page` does not find those."""
+    """Returns the flags that no code declares and that have a rollout but no stored value, so a scan misses them."""
     names = [flag.name for flag in flags_of(using) if flag.name.startswith(prefix)]
     names = [name for name in names if declared_ref(name, using) is None]
     if not names:

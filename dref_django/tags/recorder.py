@@ -16,12 +16,12 @@ from .render_cache import is_in_cached_fragment, once_per_render
 
 
 def allow(context: Context, attributes: dict[str, Any]) -> None:
-    """Lets the next `dref_block` output the script `block-recorder.js`, with `attributes` such as a CSP nonce."""
+    """Makes the next `dref_block` load the script that records DOM changes, with `attributes` such as a CSP nonce."""
     _pending(context)[:] = [attributes]
 
 
 def script(context: Context) -> str:
-    """Returns the `<script>` for `block-recorder.js`, at most once after each `dref_script`, and otherwise ""."""
+    """Returns the `<script>` that records DOM changes during page load, at most once per `dref_script`; else ""."""
     pending = _pending(context)
     if not pending or is_in_cached_fragment():
         return ""

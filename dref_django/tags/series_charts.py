@@ -105,13 +105,13 @@ def series_chart(series: Sequence[Series], window: Any, label: str, options: Map
 
 
 def _carried(chart: Chart, steps: str = "") -> dict[str, str]:
-    """Returns the attributes with which an element watches a chart's points, as a ref on the series' backend."""
+    """Returns the HTML attributes, such as name and watch token, with which an element watches a chart's data."""
     name = check_name(chart.name).removeprefix(PREFIX)
     return carried(undeclared(DRef[Any](using=chart.series.using), name), prefix=PREFIX, steps=steps)
 
 
 def _in_one_step(charts: list[Chart]) -> tuple[list[Chart], list[dict[str, Any] | None]]:
-    """Gives all charts one fixed interval per point, as their series may differ. Returns them and their data."""
+    """Gives charts that are drawn together one common interval per point. Returns the new charts and their data."""
     values = [_value(chart) for chart in charts]
     steps = {value["step"] if value else _declared_step(chart) for chart, value in zip(charts, values, strict=True)}
     charts = [chart._replace(query=chart.query._replace(step=math.lcm(*steps) or None)) for chart in charts]
@@ -119,7 +119,7 @@ def _in_one_step(charts: list[Chart]) -> tuple[list[Chart], list[dict[str, Any] 
 
 
 def _declared_step(chart: Chart) -> int:
-    """Returns the step in seconds that the chart gets by its series' declaration, or 0 if that is not declared."""
+    """Returns the seconds per point that the chart gets from its series' declared resolutions, or 0 without any."""
     name, declared = chart.series.name, chart.series.resolutions
     return plan_for(name, as_declared(declared), declared, chart.query, int(time.time())).step if declared else 0
 

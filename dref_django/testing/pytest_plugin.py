@@ -20,7 +20,7 @@ pytest_plugins = ["dref_django.rollouts.pytest_plugin"]
 
 
 def _may_use_refs() -> bool:
-    """Whether the app is installed or a backend is imported. The first ref may be imported only during a test."""
+    """Whether our app or backends are imported. The app is enough, since a test may import the first ref later."""
     return "dref_django.apps" in sys.modules or "dref_django.backends" in sys.modules
 
 
@@ -34,7 +34,7 @@ def pytest_collection_finish() -> None:
 
 @pytest.fixture(autouse=True)
 def _dref_rolled_back(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Undoes each test's changes to refs and locks when it ends, as far as `rolled_back` does."""
+    """Undoes each test's changes to refs and locks when it ends, if test isolation is on."""
     if not _may_use_refs():
         yield
         return

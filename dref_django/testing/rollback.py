@@ -40,7 +40,7 @@ def is_wanted() -> bool:
 
 @contextmanager
 def rolled_back() -> Iterator[None]:
-    """Undoes the `with` block's changes to refs and locks, if tests are isolated. `_servers` names an exception."""
+    """Undoes the `with` block's changes to refs and locks if tests are isolated, except in a non-test SQL database."""
     if not is_wanted():
         yield
         return
@@ -65,9 +65,9 @@ def _memory_copied() -> Iterator[None]:
 
 
 def _servers() -> list[tuple[str, Backend]]:
-    """Returns the backends that are not in memory, with their aliases. Leaves out postgres on the site's database.
+    """Returns (alias, backend) for each backend that is not in memory, except postgres on a non-test database.
 
-    Django keeps using the site's own database if no test needs a database.
+    Django keeps using the site's real database if no test needs a database, and that must not be rolled back.
     """
     found = []
     with suppress(ImproperlyConfigured):  # a test that uses the backend says so

@@ -49,7 +49,7 @@ class PolicyWrites:
             yield
 
     def answers_to(self, calls: Sequence[Callable[[], Any]]) -> list[Any]:
-        """Runs the policy `calls` in the handshake's view, noting which write. Returns their results or exceptions."""
+        """Runs policy `calls` during a websocket handshake, noting which write SQL. Returns results or exceptions."""
         if not connection.in_atomic_block or connection.needs_rollback:
             return [call() for call in calls]
         answers: list[Any] = []
@@ -72,14 +72,14 @@ class PolicyWrites:
             transaction.set_rollback(True)
 
     def confirm_in_test_case(self) -> None:
-        """Counts the policy's writes as committed in a `TestCase`, which never commits, unless they are rolled back."""
+        """Runs the commit hooks that mark a policy's SQL writes as saved, for a `TestCase`, which never commits."""
         if connection.in_atomic_block and not connection.needs_rollback:
             for _, hook, _ in connection.run_on_commit:
                 if hook in self._commit_hooks:
                     hook()
 
     def _call_until_write(self, calls: Sequence[Callable[[], Any]], answers: list[Any]) -> None:
-        """Runs the remaining policy calls until one writes or fails. A savepoint confines errors that one catches."""
+        """Runs the policy `calls` that lack `answers` until one writes or a query fails, which a savepoint confines."""
         self._has_call_written = self._has_call_failed = False
         answered = len(answers)
         try:

@@ -59,7 +59,7 @@ class Question:
 
     @property
     def needs_middleware(self) -> bool | None:
-        """The policy's `needs_middleware`, or None if it does not set it."""
+        """Whether the policy declares that it must run inside `MIDDLEWARE`, or None if it does not say."""
         declared = getattr(self.policy, "needs_middleware", None)
         return None if declared is None else bool(declared)
 
@@ -76,7 +76,7 @@ class Question:
         return await replace(self, user=copy_of(self.user)).ask()
 
     def ask_in_view(self, arguments: tuple[str, ...]) -> Any:
-        """Makes one call of the policy from the handshake's sync view, and returns the result or exception."""
+        """Calls the policy once, from the sync view that ends a handshake's middleware. Returns result or exception."""
         one = replace(self, calls=[arguments])
         if not self.is_async:
             return one._call_each()[0]
@@ -84,9 +84,10 @@ class Question:
             return async_to_sync(one._await_each)()[0]
 
     async def try_without_queries(self) -> list[Any] | None:
-        """Returns the policy's answers, or None if it starts a query, whose result may depend on a tenant.
+        """Calls the policy and returns its answers, or None if it starts a query, whose result may depend on a tenant.
 
-        The query does not run, because the policy could cache its result. A write rule known to query is not tried.
+        The query is blocked, because the policy could cache its result. If a permission check for a write has queried
+        before, returns None without calling the policy.
         """
         if self.write_rule in _querying_rules:
             return None

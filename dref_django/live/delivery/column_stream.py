@@ -77,7 +77,7 @@ class ColumnStream:
             self._has_news.set()
 
     def tell_staleness(self) -> None:
-        """Does nothing, since a `Change` cannot be marked as late. The log and the health check report the delay."""
+        """Does nothing: unlike a page, a stream cannot mark values as outdated. Logging and health checks report it."""
 
     def end(self) -> None:
         self.close()

@@ -187,7 +187,7 @@ _feeds: Final[dict[tuple[Fanout, str, str], LogFeed]] = {}
 
 @contextmanager
 def _feed_of(log: Log[Any], fanout: Fanout, most_characters: int) -> Iterator[LogFeed]:
-    """Provides the log's `LogFeed`, shared by pages with the same backend, event loop, and log type and codec."""
+    """Yields the reader of a log's events that pages with the same backend, event loop, log type and codec share."""
     key = fanout, log.name, repr(declaration_of(log))
     if key not in _feeds or _feeds[key].is_ended:
         _feeds[key] = LogFeed(log, most_characters)

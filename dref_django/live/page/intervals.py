@@ -10,9 +10,9 @@ _RANDOM: Final = random.Random()  # noqa: S311
 
 
 def spread(period: float, source: random.Random = _RANDOM) -> Iterator[float]:
-    """Yields pauses of `period` seconds forever, except that the first two are shortened to give a random offset.
+    """Yields pauses of `period` seconds forever, the first two randomly shortened, so that pages do not act in step.
 
-    One random pause would do that too, but it could fall while the other pages are still connecting.
+    A single random pause could end while the other pages are still connecting after a deploy.
     """
     yield source.uniform(period / 2, period)
     yield source.choice([period / 2, period])

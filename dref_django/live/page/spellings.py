@@ -36,7 +36,7 @@ REASON: Final = (
 
 
 class _Target(NamedTuple):
-    """The value or part that a watched key shows, however the key is spelled."""
+    """A value, or a field of one, that a page can watch under several equivalent names, at most `limit` of them."""
 
     name: str
     path: str = ""
@@ -53,7 +53,7 @@ class Spellings:
         self._path_size = 0
 
     def admit(self, keys: Iterable[str], held: HeldRights, user: Any) -> list[str]:
-        """Counts newly allowed names against the page's limits. Returns those over a limit without a watch token."""
+        """Counts `keys` against a page's limits on fields and equivalent names. Returns excess keys with no token."""
         excess = []
         room = MAX_PATHS - self._path_size
         for key in sorted(keys, key=lambda key: (_path_size(key), key)):

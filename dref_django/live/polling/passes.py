@@ -43,7 +43,7 @@ def _signer(request: HttpRequest) -> signing.TimestampSigner:
 
 
 def _user_digest(request: HttpRequest) -> str:
-    """Returns a digest of the request's user, prefixed by whether the session or a middleware has set that user."""
+    """Returns "session:" or "middleware:", whichever has set `request.user`, followed by a hash of that user."""
     user = getattr(request, "user", None)
     source = "session" if is_from_session(user) else "middleware"
     identity = f"{user.__class__.__name__} {getattr(user, 'pk', user)}"

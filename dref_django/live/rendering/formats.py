@@ -37,8 +37,8 @@ def formats_for(
 ) -> dict[str, Any]:
     """Returns the number, date and duration formats that the browser needs to show values of `classes`.
 
-    JSON has strings for most such values, so the result also says what the strings mean. If the ref declares no class,
-    `value` is a sample of later values. Without a value, the browser guesses from the form of each string.
+    JSON carries most such values as strings, so the result also says which type a string stands for. If `classes` has
+    `object` (type not declared), `value` is a sample. If that is empty, the browser guesses from each string.
     """
     is_open = object in classes
     is_unknown = is_open and (value is None or (isinstance(value, str) and not value))

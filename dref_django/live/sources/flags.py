@@ -34,7 +34,7 @@ def flag_of(name: str) -> str | None:
 
 
 def visitor_of_scope(scope: Mapping[str, Any], user: Any) -> Visitor:
-    """Returns the visitor of a connection. The connection's cookies make it the same visitor as on the page."""
+    """Returns the visitor to evaluate flags for, from `user` and the ASGI scope's cookies, as in an HTTP request."""
     return visitor_of({"type": "websocket", "headers": [], **scope, "user": user})
 
 

@@ -136,7 +136,7 @@ class GetCommand(BaseCommand):
 
 
 def erase_history(name: str, using: str, stderr: OutputWrapper) -> bool:
-    """Erases the old history of a ref with `history=0`, says so, and returns whether it did. Call after a change."""
+    """Erases a ref's stored history if it is now declared with `history=0`, prints that, and returns whether it did."""
     was_erased = catalog.erase_unwanted_history(name, using=using)
     if was_erased:
         stderr.write(

@@ -38,7 +38,7 @@ TTL: Final = 10_000_000
 
 
 def examine(alias: str) -> Iterator[CheckMessage]:
-    """Tests a lease, a write and its notification, and yields the problems. Of memory, it only notes the limits."""
+    """Tries a lease, a write and a notification on a backend, and yields problems. A memory backend is not tested."""
     backend = backends.get_backend(alias)
     where = backend.params.setting
     if backend.is_process_local:
@@ -101,7 +101,7 @@ def _clock(backend: Backend, where: str) -> Iterator[CheckMessage]:
 
 
 def _listener(alias: str, backend: Backend, where: str) -> Iterator[CheckMessage]:
-    """Tests notifications. `_clock` has already tested writing, so a failure here means that listening fails."""
+    """Writes a test entry, and yields an error if no notification arrives. Writing itself was tested before."""
     name, mark = grouped(secrets.token_hex(8), GROUP), secrets.randbits(50)
     trouble = ""
     try:

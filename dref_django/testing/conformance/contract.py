@@ -43,7 +43,7 @@ class Client:
         return reply
 
     def owner(self, number: int) -> str:
-        """Returns a lease owner id whose wake-ups are delivered to this process."""
+        """Returns an id for acquiring leases, with which this process is notified when an awaited lease is free."""
         return f"{self.backend.node_id()}/{number}"
 
     def data(self, name: str, *, now: int | None = NOW) -> Data | None:

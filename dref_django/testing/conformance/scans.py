@@ -43,7 +43,7 @@ ODD: Final = {
 
 
 def odd_endings(name: str) -> list[tuple[str, str]]:
-    """Returns a (unique name prefix, ending) pair for each unusual ending in `ODD`. The prefix names the test case."""
+    """Returns (`name` plus a label, suffix) for each unusual suffix in `ODD`, to test names that end in it."""
     return [(f"{name}.{label.replace(' ', '-')}", ending) for label, ending in ODD.items()]
 
 

@@ -44,7 +44,7 @@ def is_prefix(text: str) -> bool:
 
 
 def refuse_prefix(options: dict[str, Any], advice: str) -> None:
-    """Raises CommandError if a prefix was given. For actions such as `--pause NAME`, which take their own name."""
+    """Raises CommandError with `advice` if the positional `prefix` was given, as options like `--pause` take none."""
     if options["prefix"]:
         raise CommandError(f"Unexpected argument {options['prefix']!r}. {advice}", returncode=exits.USAGE)
 

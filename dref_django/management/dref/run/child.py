@@ -137,7 +137,7 @@ class ChildProcess:
                 os.killpg(self._child, signal.SIGKILL)
 
     def _reap(self) -> None:
-        """Waits for the watchdog. If the watchdog was killed before it ended the command, kills the command."""
+        """Kills the command unless its end was reported, then waits for the watchdog process that started it."""
         if self._pipe is None:
             return
         if self._ended is None:

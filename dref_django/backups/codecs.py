@@ -52,7 +52,8 @@ class CodecCheck:
 
 
 def _has_unnamed_codec(log: str, name: str, data: bytes) -> bool:
-    """Whether a log page is damaged or has events that do not name their codec, as those in msgpack or JSON do."""
+    """Whether the entry is a page of `log` that is damaged, or has an event whose codec is not stored with it. Events
+    in msgpack or JSON are stored with their codec's number."""
     if name != open_name(log) and not name.startswith(entry_name(log, "page:")):
         return False
     try:

@@ -58,7 +58,7 @@ def is_of_move(name: str) -> bool:
 
 
 def declaration(name: str, *aliases: str) -> BaseRef[Any] | None:
-    """Returns the ref that this process has declared under `name`, on the first backend in `aliases` with one."""
+    """Returns this process's ref object called `name`, or None. Tries the backends in `aliases` in order."""
     return next((ref for alias in aliases if (ref := known_ref(name, alias)) is not None), None)
 
 

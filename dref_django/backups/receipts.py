@@ -47,7 +47,7 @@ class Receipts:
 
     @property
     def overwrites(self) -> bool:
-        """Whether this is the first pass of a copy with `--overwrite`."""
+        """Whether `dref copy --overwrite` is in its first round, which replaces even the target's counters."""
         return bool(self._move["overwrites"])
 
     def exist(self) -> bool:
@@ -84,7 +84,8 @@ class Receipts:
             apply(self._target, [Write(MOVE, data, op=new_idempotency_key())])
 
     def send(self, changes: list[Add | Write | Delete], after: dict[str, Copied | None]) -> list[Status]:
-        """Writes changes of one slot to the target, with the receipts in `after` (None deletes). Returns statuses."""
+        """Writes changes of one Redis Cluster slot to the target store, and returns the commands' statuses. `after`
+        maps ref names to their new receipts, which it also writes; None deletes a receipt."""
         receipts = [self._change(name, copied) for name, copied in after.items()]
         if changes and self._target.slot(changes[0].name) != self._target.slot(receipts[0].name):
             apply(self._target, changes)  # internal records are never added to, so they may be copied twice
@@ -102,9 +103,10 @@ class Receipts:
         return statuses
 
     def _change(self, name: str, copied: Copied | None) -> Write | Delete:
-        """Returns the compare-and-set that records a ref's last copied state (its receipt); None deletes that record.
+        """Returns the compare-and-set that stores `copied` as the receipt of the ref `name`, or deletes it for None.
 
-        On a sharded store a receipt is in its ref's slot, but never among internal records, which are scanned.
+        On Redis Cluster a receipt is in its ref's slot, but never in the reserved group of an internal entry, because
+        such groups are scanned.
         """
         is_apart = self._target.slot(name) is None or (name.startswith(RESERVED) and is_reserved(name))
         receipt = grouped(name, MARKERS if is_apart else None) + RECEIPT_SUFFIX
@@ -120,10 +122,8 @@ class Receipts:
         return json.loads(reply.data) if isinstance(reply.data, bytes) else {}
 
     def _source_state(self) -> list[int]:
-        """Returns the source's store id and that id's version, which change with a restore or a copy into the source.
-
-        After that, the differences from the receipts are not counts, and must not be added.
-        """
+        # A restore or a copy into the source changes its store id or that id's version. A counter's difference from its
+        # receipt is then no longer what was counted, and must not be added to the target.
         return [*store_id.lineage(self._source)[:1], self._source.execute([Read(store_id.ID)])[0].version]
 
 

@@ -405,7 +405,8 @@ class Notice(NamedTuple):
 
 
 def notice_of(command: Write | Add | Delete | Expire | Append, reply: Reply, base: int, number: int | None) -> Notice:
-    """Returns the notification for a change from the version `base`. `number`: the new integer or record number."""
+    """Builds the notification for an applied command. `base` is the entry's version before it, and `number` the entry's
+    new integer value, or the sequence number of what an `Append` has added."""
     name, version, left = command.name, reply.version, reply.left
     match command:
         case Delete():
@@ -436,7 +437,7 @@ def named(commands: Iterable[Command]) -> str:
 
 
 def check_batch(commands: Sequence[Command]) -> None:
-    """Raises ValueError if these commands may not be in one batch (see the rules above)."""
+    """Raises ValueError if the commands may not share a batch, as when two of them change the same name."""
     if len(commands) == 1:
         return
     mutated: set[str] = set()

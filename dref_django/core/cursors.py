@@ -7,7 +7,7 @@ from typing import NamedTuple, Self
 
 
 class Listing(NamedTuple):
-    """All names that a scan found when it began, as sorted UTF-8. `of` identifies the backend, kind and prefix."""
+    """The names that a scan found when it began, as sorted UTF-8. `of` says which backend and prefix were scanned."""
 
     of: object
     names: Sequence[bytes]
@@ -28,7 +28,7 @@ class ListedCursor(str):
         return cursor
 
     def __reduce__(self) -> tuple[type[str], tuple[str]]:
-        """Pickles the cursor as a plain string, without the listing, as for a cache or a task's arguments."""
+        """Pickles the cursor as a plain string, without the list of names that it carries to speed up a scan."""
         return str, (str(self),)
 
 

@@ -33,7 +33,7 @@ class Lease(NamedTuple):
     queue: tuple[Waiter, ...] = ()
 
     def extended(self, before: int, now: int) -> Lease:
-        """Returns the lease with later deadlines for its holder and waiters, after an outage that began at `before`."""
+        """Returns a copy of the lease with later deadlines, to make up for an outage from `before` to `now`."""
         deadline = max(self.deadline, now + self.ttl) if self.deadline > before else self.deadline
         queue = [
             Waiter(owner, expires + now - before) if expires > before else Waiter(owner, expires)
@@ -75,10 +75,8 @@ class Lease(NamedTuple):
         return [self.owner, *(waiter.owner for waiter in self.queue)]
 
     def last_use(self) -> int:
-        """Returns the latest time at which the lease is held, acquired or waited for, for garbage collection.
-
-        The token stands for the time of acquisition, since it is never lower than that time.
-        """
+        """Returns the time until which the lease is in use, by a holder or a waiter, for garbage collection. The
+        fencing token stands for the time of acquisition, since it is never lower than that time."""
         return max(self.deadline, self.token, *(waiter.expires for waiter in self.queue))
 
     def is_forgotten(self, now: int) -> bool:

@@ -55,7 +55,7 @@ GROUPS: Final = {
 
 
 def group_of(name: str) -> Group:
-    """Returns the properties of a stored name's group. An unknown group counts as refs, so that no backup drops it."""
+    """Returns how backups treat the group that `name` is in. An unknown group counts as user data, so it is saved."""
     if not name.startswith(RESERVED) or GROUP_SEPARATOR not in name:
         return REFS
     group = name.partition(GROUP_SEPARATOR)[0].partition(":")[0]

@@ -102,6 +102,6 @@ def _counted(tallies: Sequence[WindowTally], period: int, cost: int, now: int) -
 
 
 def _slice_end(tally: WindowTally) -> int:
-    """Returns `tally.end`, rounded up to a sixteenth of the limit's period, to spare PostgreSQL index updates."""
+    """Returns when a rate limit's count expires, rounded up to 1/16 of its period to spare PostgreSQL index updates."""
     following = tally.end * SLICES // tally.period + 1
     return (following * tally.period + SLICES - 1) // SLICES

@@ -132,7 +132,7 @@ class Failed(Exception):
 
 
 def needed_version(commands: Iterable[Command]) -> int:
-    """Returns the lowest version of the command set (see `VERSION`) that has all of these commands."""
+    """Returns the lowest protocol version (`VERSION`) that a Raft node must support to apply these commands."""
     return max((SINCE.get(type(command), 1) for command in commands), default=1)
 
 
@@ -205,7 +205,7 @@ class Store:
         return [lease for lease in self._leases.values() if lease.is_unrenewed(since, now)]
 
     def release_owned_by(self, owners: str, now: int) -> list[Event]:
-        """Removes all lease holders and waiters whose owner id begins with `owners`. Returns the wake-ups to send."""
+        """Releases the leases and queue places of all clients whose id begins with `owners`. Returns whom to wake."""
         events: list[Event] = []
         for name, lease in list(self._leases.items()):
             for owner in lease.owners():

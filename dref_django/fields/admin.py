@@ -51,8 +51,8 @@ class _RefColumns(_Admin):
         return [_column(fields[item]) if item in fields else item for item in super().get_list_display(request)]
 
     def _keeps_its_name(self, request: HttpRequest, field: DRefField[Any]) -> bool:
-        """Whether `list_display` must keep the field's name, not a display function, so that `list_editable` finds its
-        input. Not for a choice that the user may not change, which would show as "-"."""
+        """Whether to leave a ref field in `list_display` by name, as `list_editable` needs, instead of replacing it by
+        a display function. False for a field with choices if the user may not edit: it would show as "-"."""
         if field.name not in self.list_editable:
             return False
         return field.choices is None or not hasattr(request, "user") or self.has_change_permission(request)
@@ -133,7 +133,7 @@ def _overrides_field_hooks(base: type) -> bool:
 
 @cache
 def _column(field: DRefField[Any]) -> Callable[[models.Model], Any]:
-    """Returns a `list_display` function for the field's value. Given the field, the admin would compare its ref."""
+    """Returns a `list_display` function that shows a ref field's value. The admin alone would get the ref object."""
 
     has_icon = field.value_type is bool and field.choices is None
 

@@ -67,7 +67,8 @@ def find_ahead(destination: Destination, rows: models.QuerySet[Any]) -> list[Pai
 
 
 def save_ahead(migration: migrations.Migration, field: DRefField[Any], alias: str, ahead: list[Pair]) -> None:
-    """Copies columns that are ahead into missing refs. Raises `CommandError` if one has a value or another owner."""
+    """Copies mirrored columns that have the last copy of a value into their missing refs, before a migration drops
+    them. Raises `CommandError` if such a ref has a value already, or another database is the owner."""
     backend = backends.get_backend(field.ref_using)
     stop = (
         f"{migration} was not started: it drops the mirrored column of {field}, which has the last copy of some values."

@@ -21,7 +21,8 @@ QUIET_READS: Final = 3
 
 
 def read_for_page(hub: Hub, name: str, released: Released) -> NearValue:
-    """Reads a value that is no longer watched, waiting briefly. Within `MAX_AGE` or an outage, returns the last one."""
+    """Reads a ref that this process no longer watches, with a short timeout, for a template. Returns the cached copy
+    `released` instead during an outage, or if that copy was just read."""
     grant = last_grant.get()
     is_recent = released.grant is grant and clock() - released.seen_at < MAX_AGE
     if is_recent or hub.has_given_up(name):
@@ -45,7 +46,7 @@ def read_for_page(hub: Hub, name: str, released: Released) -> NearValue:
 
 
 def watch_for_peek(hub: Hub, name: str, released: Released, watching: Flow[NearValue]) -> Flow[NearValue]:
-    """Watches a value again by running `watching`, and returns it. In an outage, returns the last one seen."""
+    """Resumes watching a ref by running the recipe `watching`, and returns its value; in an outage, the last seen."""
     if not hub.has_given_up(name) or hub.copy_of(name):
         try:
             return (yield from watching)

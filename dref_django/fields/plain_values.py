@@ -30,7 +30,7 @@ class PlainValues:
         return Schema(self._name, self._type, get_codec(codec), sys.maxsize)  # the limit is on the stored form
 
     def to_plain(self, value: Any) -> Any:
-        """Returns the value as JSON data. A value that JSON cannot hold (date, tuple, number key) is wrapped."""
+        """Returns the value as JSON data. What JSON cannot hold, such as a tuple, becomes base64 msgpack in a dict."""
         try:
             data = self._schema("json").encode(value)
         except InvalidValue:
@@ -64,7 +64,7 @@ class PlainValues:
         return read_json(self._name, self._type, text, like)
 
     def quoted(self, plain: Any) -> Any:
-        """Returns JSON data unchanged, but quotes a string that `read` might mistake for JSON text."""
+        """Returns JSON data unchanged, but JSON-encodes a string like "5" that might be parsed as another type."""
         if isinstance(plain, str) and self._type is not str:
             with suppress(ValueError):
                 json.loads(plain)

@@ -14,7 +14,8 @@ DEFAULT_BUFFER: Final = 1000
 
 
 class Buffer:
-    """Buffers changes for one reader. It keeps the newest per name, and with `every` also the last `limit` changes."""
+    """Queues changes for one reader. With `every`, it keeps the last `limit` changes, and of older ones the newest per
+    ref. Without it, it keeps only the newest per ref."""
 
     def __init__(self, every: bool, limit: int, notify: Callable[[], None]) -> None:
         if limit < 1:

@@ -67,11 +67,11 @@ class Recheck(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class CacheEntry:
-    """What this process knows of one watched name.
+    """The near cache's state for one watched name: its value, its version, and who watches it.
 
     Only the background loop uses the fields, except `near`, `read_at` and those of `shown.py`, which `peek` and pages
-    use from any thread. `near` may be ahead of `version` (after a write by this process whose notification has not
-    arrived yet), but never behind it.
+    use from any thread. `near`, the copy that `peek` returns, may be newer than `version` (after a write by this
+    process whose notification has not arrived yet), but never older.
     """
 
     name: str

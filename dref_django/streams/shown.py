@@ -42,7 +42,7 @@ class ShownValues:
             entry.heartbeats_unshown = 0
 
     def pin(self, name: str) -> None:
-        """Keeps the value watched, because something other than a page relies on its copy."""
+        """Keeps a ref watched even when no page shows it any more, because other code relies on its cached copy."""
         entry = self._cache.entries.get(name)
         if entry is not None:
             entry.is_pinned = True
@@ -60,8 +60,8 @@ class ShownValues:
     # --- on the loop ----------------------------------------------------------------------------------------------
 
     def count_changes(self, notices: Sequence[Notice]) -> None:
-        """Counts changes of values that pages have shown, and may stop watching those that changed too often unshown.
-        Call it after the notifications were applied, so that the copy that is kept includes them all."""
+        """Counts each ref's changes since a page last showed it, and may stop watching it after `MAX_CHANGES`. Call it
+        after the notifications were applied, so that the last cached copy includes them all."""
         for notice in notices:
             entry = self._peeked.get(notice.name)
             if entry is not None and entry.is_shown:

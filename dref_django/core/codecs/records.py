@@ -96,7 +96,7 @@ class RecordType:
 
 
 def keep_fields(fields: Mapping[str, Converter], new: dict[str, Any], stored: dict[str, Any]) -> dict[str, Any]:
-    """Returns `new` plus the fields of `stored` that `fields` lacks, in the stored order, so that few bytes change."""
+    """Returns the record `new` plus the undeclared fields of `stored`, in the stored order so that few bytes change."""
     kept = {}
     for name, old in stored.items():
         if name not in fields:

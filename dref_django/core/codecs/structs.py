@@ -59,7 +59,7 @@ def stored_fields(kind: Any) -> dict[str, Any]:
 
 
 def keep_struct_fields(kind: Any, fields: Mapping[str, Converter], new: dict[str, Any], stored: dict[str, Any]) -> Any:
-    """Returns `new` plus the unknown fields of `stored`, or only `new` if either has the tag of another Struct."""
+    """Returns a Struct's data `new` plus the undeclared fields of `stored`, unless either has another Struct's tag."""
     tag_field, tag = kind.__struct_config__.tag_field, kind.__struct_config__.tag
     if tag_field is not None and not new.get(tag_field) == stored.get(tag_field) == tag:
         return new

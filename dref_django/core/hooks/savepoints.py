@@ -26,18 +26,18 @@ class SavepointOrder:
         self._count = 0
 
     def add(self, kind: type[Savepoints] = Savepoints) -> Savepoints:
-        """Registers a new commit hook, and returns the set of open savepoints to store with it."""
+        """Returns the ids of the open savepoints to store with a new commit hook, and tracks them for rollbacks."""
         savepoints = kind(self._connection.savepoint_ids)
         savepoints.number = self._read_count()
         self.hooks.append(savepoints)
         return savepoints
 
     def is_current(self, savepoints: Savepoints) -> bool:
-        """Whether a commit hook added now would be cancelled by the same rollbacks as the one with `savepoints`."""
+        """Whether no savepoint was created or closed since the commit hook that stores `savepoints` was added."""
         return self._read_count() == savepoints.number and savepoints == set(self._connection.savepoint_ids)
 
     def release(self, sid: str) -> None:
-        """Moves a released savepoint's commit hooks to the outer savepoints: `clean_savepoints()` may reuse its id."""
+        # Treat the hooks as older than this savepoint, because `clean_savepoints()` may let Django reuse its id.
         for savepoints in self._since(sid):
             savepoints.number = _number(sid) - 1
 

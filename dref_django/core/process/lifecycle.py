@@ -36,7 +36,7 @@ T = TypeVar("T")
 
 
 class Stage(IntEnum):
-    """The order of hooks: ascending after a fork, descending at exit and when a backend is discarded."""
+    """The layer to which a fork or exit hook belongs. Lower layers are reset first after a fork, and shut down last."""
 
     PROCESS = 0
     NODE = 1
@@ -74,7 +74,7 @@ _WIPE_ON_FORK: Final = 18  # MADV_WIPEONFORK of Linux 4.14, which the module mma
 
 
 def _mark() -> mmap.mmap | _ProcessId:
-    """Returns a fork detector: its first item is true in this process, and false in a child until set there."""
+    """Returns an object whose item 0 is true in this process, and false in a forked child until the child sets it."""
     try:
         page = mmap.mmap(-1, mmap.PAGESIZE, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
         page.madvise(_WIPE_ON_FORK)

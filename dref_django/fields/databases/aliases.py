@@ -74,7 +74,7 @@ def in_order() -> list[str]:
 
 
 def lookalikes() -> Iterator[tuple[str, str]]:
-    """Yields pairs of aliases that have the same NAME but count as two databases, unless the setting declares it."""
+    """Yields alias pairs with the same NAME that count as two databases without `DREF_SAME_DATABASE` saying so."""
     first: dict[str, str] = {}
     for alias in in_order():
         name = _name(alias)

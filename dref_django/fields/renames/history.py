@@ -77,7 +77,7 @@ class FieldHistory:
         return self._positions.get(id(operation), (len(self._events), len(self._operations)))
 
     def renames(self, label: Label, before: Any = None) -> list[Rename]:
-        """Returns the renames that led to the field having this label at the operation `before` (default: the end)."""
+        """Returns the renames that gave a field its `label`, oldest first, up to the migration operation `before`."""
         found: list[Rename] = []
         for position, (migration, old, new) in reversed(list(enumerate(self._events[: self._position(before)[0]]))):
             if old and _begins(label, new):

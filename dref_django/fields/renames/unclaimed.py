@@ -128,7 +128,7 @@ def check_unclaimed() -> list[checks.CheckMessage]:
 
 
 class _Shape(NamedTuple):
-    """A namespace and a name pattern, which match a field's ref names whatever app, model and field were called."""
+    """The form of a field's ref names, with app, model and field as wildcards, to find values under former names."""
 
     space: str
     template: str
@@ -220,7 +220,7 @@ class Search:
 
     @cached_property
     def _ungrouped(self) -> list[tuple[str, re.Pattern[str], DRefField[Any]]]:
-        """Lists (namespace, regex for ref names without namespace and group, field) for each field and namespace."""
+        """Returns (namespace, regex, field) for each ref field. The regex matches its ref names without any prefix."""
         return [
             (space, _Shape("", field.pattern.label.fill(field.pattern.template[0]), "").regex(), field)
             for field in self._fields
@@ -241,7 +241,8 @@ class Search:
                     after = skip_to(after, models[-1] + _LAST)
 
     def _as_field(self, name: str) -> Iterator[tuple[int, str, str]]:
-        """Yields (number of renamed parts, old label, field) for each field whose ref may once have been `name`."""
+        """Yields each ref field that may have stored the value `name` before a rename, as a tuple: how many of app,
+        model and field were renamed, the former label, and the current one."""
         for shape, regex, fields in self._shapes:
             if (found := regex.fullmatch(name)) is None:
                 continue

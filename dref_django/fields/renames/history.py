@@ -112,7 +112,7 @@ class FieldHistory:
         return None
 
     def _origin(self, app: str, created: Any) -> Path:
-        """Returns the former (app, model) of a model that was moved by state-only operations, or () if it is new.
+        """Returns the former (app, model) of a model that was moved by state-only operations; () without one match.
 
         It looks for a model that was deleted from the state with the same table, or else with the same name.
         """

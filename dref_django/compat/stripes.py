@@ -42,7 +42,7 @@ def counter_of(name: str) -> str | None:
 
 
 def add_up(backend: Backend, name: str, count: int, default: int) -> Flow[Reply]:
-    """Moves the values of a counter's `count` stripes into its own entry, and returns the reply to reading that."""
+    """Moves the values of a counter's `count` stripes into the counter. Then reads it, and returns the reply."""
     for _ in range(TRIES):
         stripes = yield from stored(stripes_of(name, count))
         if not stripes:
@@ -115,7 +115,8 @@ def _overflow(name: str) -> CounterOverflow:
 
 
 def _record(name: str, what: str) -> str:
-    """Returns the name of an entry in `name`'s hash slot that tracks a stripe's move. Even old releases hide it."""
+    """Names the entry, in the slot of `name`, that sums what a stripe has "sent" or its counter has "received" from it.
+    Even old releases hide that entry."""
     return name + GROUP_SEPARATOR + what + COPIED_SUFFIX
 
 

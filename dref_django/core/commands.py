@@ -279,7 +279,7 @@ class Break:
 
 @dataclass(slots=True)
 class ScanLeases:
-    """The command that lists the leases that are held or waited for, like `Scan`, as a page of `LeaseInfo`."""
+    """The command that lists held or awaited leases whose names start with `prefix`, up to `limit` at a time."""
 
     prefix: str = ""
     after: str = ""

@@ -34,7 +34,7 @@ def old_names(module: str) -> Callable[[str], Any]:
 
 
 class OldMember:
-    """A descriptor for a method or property of an earlier release, which `compat/members.py` defines by that name."""
+    """A descriptor for an old method or property. It forwards access to the same name in `compat/members.py`."""
 
     def __set_name__(self, owner: type[Any], name: str) -> None:
         self._name = name

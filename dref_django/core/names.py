@@ -64,7 +64,7 @@ def parsed_pattern(pattern: str) -> tuple[str | None, str]:
 
 
 def prefixes_of(name: str, prefixes: Collection[str]) -> list[str]:
-    """Returns those `prefixes` (a set, or a dict by prefix) whose watchers see `name`; see `is_covered`.
+    """Returns the `prefixes` (a set or dict) that `name` starts with. Internal names match only internal prefixes.
 
     With many prefixes, it looks up each prefix of the name instead, so the cost does not grow with their number.
     """

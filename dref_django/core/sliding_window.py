@@ -28,7 +28,8 @@ _STORED: Final = re.compile(rb"\[%b(?:,%b)*\]" % (_TRIPLE, _TRIPLE))
 
 
 class WindowTally(NamedTuple):
-    """A count, `taken`, that uses up part of a rate limit of `period` until `end`. Times are in milliseconds."""
+    """An amount, `taken`, that counts against a rate limit until the time `end`. `period` is the length of the limit's
+    window. Times are in milliseconds."""
 
     period: int
     end: int
@@ -69,7 +70,7 @@ def take(data: Data | None, cost: int, windows: Sequence[Window], now: int) -> T
 
 
 def read_tallies(data: Data | None, now: int) -> list[WindowTally]:
-    """Parses a rate limit's data into the tallies that count at `now` (microseconds). Raises ValueError if invalid."""
+    """Returns the uses of a rate limit that still count at `now` (microseconds). Raises ValueError for bad `data`."""
     if data is None:
         return []
     if isinstance(data, int) or not _STORED.fullmatch(data):
@@ -79,7 +80,7 @@ def read_tallies(data: Data | None, now: int) -> list[WindowTally]:
 
 
 def room_in(window: Window, tallies: Sequence[WindowTally], now: int, cost: int = 1) -> Room:
-    """Returns how much of the window's limit is left, and how long to wait until `cost` fits."""
+    """Returns how many uses a rate limit still allows in `window`, and the wait until it allows `cost` uses."""
     remaining, wait, period = window.limit, 0, window.period // 1000
     for tally in reversed(tallies):
         if tally.period == period:

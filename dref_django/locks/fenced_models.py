@@ -88,7 +88,7 @@ FencedManager = models.Manager.from_queryset(FencedQuerySet)
 
 
 class _Options(Options):  # type: ignore[type-arg]  # generic only in the stubs
-    """A model's `_meta` whose default base manager checks fencing tokens, so that `orders.add()` does so too.
+    """A model's `_meta` whose default base manager checks fencing tokens, so that a related manager's `add()` does.
 
     A manager on `FencedModel` would appear in every project's migrations; a metaclass would clash with other packages.
     """
@@ -165,7 +165,7 @@ class FencedModel(models.Model):
 
     @classmethod
     def check(cls, **kwargs: Any) -> list[checks.CheckMessage]:
-        """Adds an error to Django's checks for a default or base manager that is not fenced."""
+        """Adds an error to Django's checks if the default or base manager does not use `FencedQuerySet`."""
         found: list[checks.CheckMessage] = super().check(**kwargs)
         for which, manager in (("default", cls._default_manager), ("base", cls._base_manager)):
             found += run_check(_check_fenced_manager, cls, which, manager)

@@ -59,7 +59,7 @@ def fence(held: Fencing | int) -> Iterator[None]:
 
 
 def current_token() -> int | None:
-    """Checks the lock of the current fence and returns its token; None outside of `fence`. Raises `LockLost`."""
+    """Returns the token of the innermost `with fence(...)`, or None. Raises `LockLost` if its lock handle is lost."""
     held = _current.get()
     if held is None or isinstance(held, int):
         return held

@@ -34,7 +34,7 @@ def rivals(lease: str) -> tuple[str, ...]:
 
 
 class _Ticket:
-    """The place of one `with` block in the queue of a transaction's tasks that want the same lock."""
+    """A `with` block's place in the queue for a lock. Async tasks that share a database transaction queue locally."""
 
     def __init__(self, scope: LockScope, key: Key) -> None:
         self.scope = weakref.ref(scope)
@@ -89,7 +89,8 @@ class KeptLocks:
     # --- turns ----------------------------------------------------------------------------------------------------
 
     def take_turn(self, scope: LockScope, key: Key, holders: int, deadline: float) -> Flow[None]:
-        """Waits until under `holders` of the transaction's tasks are ahead for a lock. Always call `end_turn` after."""
+        """Queues for a lock among the tasks that share a database transaction, and waits until fewer than `holders` are
+        ahead. Always call `end_turn` afterwards."""
         ticket, (using, lease) = _Ticket(scope, key), key
         keys = [(using, rival) for rival in rivals(lease)]
         self._queue.append(ticket)
@@ -122,7 +123,8 @@ class KeptLocks:
 
 
 def check_at_commit(scope: LockScope, error: BaseException | None, transactions: call_chain.Transactions) -> None:
-    """Makes a commit fail if a finished `with` block's lock is lost, unless the block itself raises `LockLost`."""
+    """Makes `transactions` fail at their commit if a lock of the finished `with` block `scope` is lost by then. They
+    keep its locks until they end. Does nothing if the block itself raises `LockLost`."""
     if scope.loss() is not None and (error is None or isinstance(error, LockLost | CancelledError)):
         return  # the block raises `LockLost`, so its caller decides about the transactions
     check = partial(refuse_commit_if_lost, scope.handles)

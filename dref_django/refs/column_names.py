@@ -23,7 +23,8 @@ listed: Final[set[tuple[str, str]]] = set()
 
 
 def lacks_prefix(name: str, using: str) -> bool:
-    """Whether `name` would be a live column's with "dref.column:" in front. It may still be an undeclared ref's."""
+    """Whether `name` looks like a live column's name without "dref.column:", and no known ref has that name. True is
+    only a guess, because an undeclared ref may have it."""
     found = NAME.fullmatch(name)
     if found is None or (found["label"], found["column"]) not in listed:
         return False

@@ -11,7 +11,7 @@ from typing import Any
 
 
 class ClassAttribute:
-    """A base class of refs that warns when a ref is freed because a plain value has replaced it in its class."""
+    """A mixin for refs that warns after `Config.seats = 12` has replaced the ref, once that ref is freed."""
 
     def __set_name__(self, owner: type[Any], attribute: str) -> None:
         # Python has no hook for assigning to a class attribute. But the replaced ref is freed, unless still in use.

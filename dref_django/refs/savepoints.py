@@ -76,7 +76,8 @@ class UndoJournal:
         return any(step.scope.is_unfinished and not isinstance(step.effect, Read) for step in self._steps)
 
     def replay(self) -> tuple[TrackedValue, list[Savepoint]]:
-        """Returns a ref's state without failed inner transactions, and the transactions that read undone changes."""
+        """Replays a ref's changes without those of failed inner transactions. Returns two things: the resulting state,
+        and the other transactions that had read an undone change."""
         tracked, misled = self._start.copy(), []
         steps, self._steps = self._steps, []
         for step in steps:

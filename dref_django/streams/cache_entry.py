@@ -108,7 +108,7 @@ class CacheEntry:
         await waiting
 
     def settle_waiting(self) -> None:
-        """Wakes everybody who waits for the value."""
+        """Wakes the tasks that wait for this entry to change. They get no result, and must check the entry again."""
         for waiting in self.waiting:
             if not waiting.done():
                 waiting.set_result(None)

@@ -101,7 +101,8 @@ class Downtime:
                 )
 
     async def _probe(self, name: str) -> None:
-        """Reads the name until its server answers. The hub's listener may stay disconnected while commands work."""
+        """Waits for an outage to end, by reading the entry `name` until the backend answers."""
+        # The listener cannot tell: it may stay disconnected while commands work.
         while True:
             try:
                 await self._backend.aexecute([Read(name)])

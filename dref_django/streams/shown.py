@@ -34,7 +34,7 @@ class ShownValues:
     # --- from any thread ------------------------------------------------------------------------------------------
 
     def note_shown(self, name: str) -> None:
-        """Records that a page has shown the value."""
+        """Records that a page has just shown the ref `name`, which restarts the countdown to no longer watching it."""
         entry = self._cache.entries.get(name)
         if entry is not None:
             entry.is_shown = True
@@ -48,7 +48,8 @@ class ShownValues:
             entry.is_pinned = True
 
     def released(self, name: str) -> Released | None:
-        """Returns the last copy of a value that was dropped as no page showed it; None if not, or watched again."""
+        """Returns the last copy of the ref `name` if it was evicted because no page showed it. Returns None if no such
+        copy is kept, or if the near cache has a value for the ref again."""
         released = self._cache.released.get(name)
         if released is None:
             return None
@@ -60,8 +61,8 @@ class ShownValues:
     # --- on the loop ----------------------------------------------------------------------------------------------
 
     def count_changes(self, notices: Sequence[Notice]) -> None:
-        """Counts each ref's changes since a page last showed it, and may stop watching it after `MAX_CHANGES`. Call it
-        after the notifications were applied, so that the last cached copy includes them all."""
+        """Counts how often each ref has changed since a page displayed it. After `MAX_CHANGES`, the ref may be evicted.
+        Call this after the notifications were applied, so that the last cached copy includes them all."""
         for notice in notices:
             entry = self._peeked.get(notice.name)
             if entry is not None and entry.is_shown:

@@ -103,7 +103,8 @@ class Watcher(ABC, Generic[T]):
             yield Pause(pause, self._waker)
 
     def _check_server(self) -> Flow[None]:
-        """Raises `Unavailable` if the listener or server is down, since a timeout then does not prove "no change"."""
+        """Raises `Unavailable` if the listener or server is down when a wait for changes times out."""
+        # A timeout tells the caller that nothing has changed, but during an outage changes may have been missed.
         if self._hub is None:
             return
         ended = f"the wait for a change of {self._name or self._prefix + '*'!r} ended"
@@ -141,7 +142,7 @@ class Watcher(ABC, Generic[T]):
             raise
 
     def _catch_up(self) -> Flow[None]:
-        """Waits until a name's first value would include this process's own writes. A prefix is read anew anyway."""
+        """Waits until the watched name's cached value includes this process's writes. A prefix is read anew anyway."""
         if self._name is not None and (catching_up := get_hub(self._find_backend()).catch_up(self._name)):
             yield Await(catching_up, f"{self._name!r} cannot be watched: reading its value")
 

@@ -21,7 +21,7 @@ def is_struct(kind: Any) -> bool:
 
 
 def struct_converter(type_: Any, kinds: list[Any], natives: frozenset[type], any_keys: bool, keep: Keep) -> Converter:
-    """Returns the converter for one msgspec Struct, or for a union of tagged Structs.
+    """Returns an object that converts a msgspec Struct, or a union of tagged Structs, to plain data and back.
 
     If the type may hold a set, its dicts are also stored sorted by key: msgspec's option for sorting sets does both.
     """
@@ -59,7 +59,8 @@ def stored_fields(kind: Any) -> dict[str, Any]:
 
 
 def keep_struct_fields(kind: Any, fields: Mapping[str, Converter], new: dict[str, Any], stored: dict[str, Any]) -> Any:
-    """Returns a Struct's data `new` plus the undeclared fields of `stored`, unless either has another Struct's tag."""
+    """Returns `new` plus the fields of `stored` that the Struct class `kind` does not declare. If `kind` has a tag
+    (msgspec's type marker) and either dict lacks it, returns only `new`."""
     tag_field, tag = kind.__struct_config__.tag_field, kind.__struct_config__.tag
     if tag_field is not None and not new.get(tag_field) == stored.get(tag_field) == tag:
         return new

@@ -30,7 +30,7 @@ def run(steps: Generator[W, Any, R], get: Callable[[W], Any]) -> R:
 
 
 async def arun(steps: Generator[W, Any, R], get: Callable[[W], Awaitable[Any]]) -> R:
-    """The async version of `run`, where `get` is a coroutine function."""
+    """Runs a generator and returns its result. Awaits `get` on each yielded item and sends back its result or error."""
     try:
         wanted = next(steps)
         while True:

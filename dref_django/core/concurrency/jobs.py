@@ -37,7 +37,7 @@ def text_of(error: BaseException) -> str:
 
 
 def place_of(thread: int) -> str:
-    """Returns the current stack of the job on the thread with this id, to append to a log line; "" if unknown."""
+    """Returns the stack of a thread, or of the suspended coroutine that it runs, for a log line; "" if unknown."""
     frame = sys._current_frames().get(thread)  # none under gevent
     lines = traceback.StackSummary.extract(_waiting_frames(_awaited.get(thread))).format()
     if not lines and frame is not None:

@@ -26,7 +26,7 @@ class SavepointOrder:
         self._count = 0
 
     def add(self, kind: type[Savepoints] = Savepoints) -> Savepoints:
-        """Returns the ids of the open savepoints to store with a new commit hook, and tracks them for rollbacks."""
+        """Registers a new commit hook. Returns the ids of the open savepoints, which must be stored with the hook."""
         savepoints = kind(self._connection.savepoint_ids)
         savepoints.number = self._read_count()
         self.hooks.append(savepoints)
@@ -42,7 +42,7 @@ class SavepointOrder:
             savepoints.number = _number(sid) - 1
 
     def include(self, sid: str) -> None:
-        """Adds `sid` to the savepoint sets of the commit hooks added after it, so that Django's rollback drops them."""
+        """Makes a rollback to the savepoint `sid` cancel the commit hooks that were registered after that savepoint."""
         for savepoints in self._since(sid):
             savepoints.add(sid)
             self.hooks.pop()

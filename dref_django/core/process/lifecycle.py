@@ -139,7 +139,7 @@ class PerBackend(Generic[T]):
         register(stage, after_fork=self._forget, at_exit=self._end, on_discard=self._discard)
 
     def __call__(self, *key: Any) -> T:
-        """Returns the object for the backend `key[0]`. Each combination of further arguments has its own object."""
+        """Returns the cached result of `make(*key)`, and creates it at first use. `key[0]` is the backend."""
         found = self._made.get(key)
         if found is None:
             with self._mutex:

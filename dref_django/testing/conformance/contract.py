@@ -43,7 +43,7 @@ class Client:
         return reply
 
     def owner(self, number: int) -> str:
-        """Returns an id for acquiring leases, with which this process is notified when an awaited lease is free."""
+        """Returns a lease owner's id: this process's id, so that wake-ups reach it, plus a distinguishing `number`."""
         return f"{self.backend.node_id()}/{number}"
 
     def data(self, name: str, *, now: int | None = NOW) -> Data | None:

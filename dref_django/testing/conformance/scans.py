@@ -43,7 +43,7 @@ ODD: Final = {
 
 
 def odd_endings(name: str) -> list[tuple[str, str]]:
-    """Returns (`name` plus a label, suffix) for each unusual suffix in `ODD`, to test names that end in it."""
+    """Returns a pair (stem, ending) for each unusual way to end a name. Each stem is unique and starts with `name`."""
     return [(f"{name}.{label.replace(' ', '-')}", ending) for label, ending in ODD.items()]
 
 

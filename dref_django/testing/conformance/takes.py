@@ -44,7 +44,7 @@ def refused(remaining: int, wait: int) -> Reply:
 
 
 def stored(*triples: tuple[int, int, int]) -> bytes:
-    """Returns the bytes that a rate limit stores for its (period, window end, count) triples, given in microseconds."""
+    """Returns the bytes that a rate limit stores for (period, end, count) triples. Pass both times in microseconds."""
     return b"[%b]" % b",".join(b"%d,%d,%d" % (period // 1000, end // 1000, count) for period, end, count in triples)
 
 

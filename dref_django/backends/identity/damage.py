@@ -90,7 +90,8 @@ def note(backend: Backend, cause: Cause) -> Cause:
 
 
 def noticed_at(backend: Backend) -> int:
-    """Returns a version newer than all changes that the store has lost, from the entries for its id and its damage."""
+    """Returns a version that is newer than all changes that the store has lost. It is the time at which the store's id,
+    or a record of data loss, was last written."""
     replies = backend.execute([Read(ID), Read(DAMAGE)])
     return max((reply.version for reply in replies if reply.data is not None), default=0)
 
@@ -116,7 +117,7 @@ def repair_listing(backend: Backend) -> None:
 
 
 def may_have_evicted_id(backend: Backend) -> bool:
-    """Whether the server may have evicted the key that held the store's previous id. If so, records that in the store.
+    """Whether an eviction may be the reason why the store's id has changed. If so, records that in the store.
 
     A server counts evictions since its start. Under `noeviction` they count as old, unless that record exists.
     """

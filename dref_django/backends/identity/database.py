@@ -89,15 +89,15 @@ def forget(using: str, alias: str, key_prefix: str) -> None:
 
 
 def add_labels(using: str, alias: str, labels: Sequence[str]) -> None:
-    """Stores each string in `labels` as a row of the table of store ids, under `alias`. Sends no model signal: a
-    receiver for all models could fail `migrate`."""
+    """Records ref field labels, such as `shop.article.views`, in the database. They reuse the table that records store
+    ids, as rows under `alias`. Sends no model signal: a receiver for all models could fail `migrate`."""
     model = _model()
     rows = [model(alias=alias, key_prefix=label, store_id=0) for label in labels]
     model.objects.using(using).bulk_create(rows, ignore_conflicts=connections[using].features.supports_ignore_conflicts)
 
 
 def remove_labels(using: str, alias: str, labels: Sequence[str]) -> None:
-    """Deletes the rows that `add_labels` has stored for these strings in the table of store ids. Sends no signal."""
+    """Deletes ref field labels, such as `shop.article.views`, that were recorded in the database. Sends no signal."""
     with connections[using].cursor() as cursor:
         for label in labels:
             cursor.execute("DELETE FROM dref_django_store WHERE alias = %s AND key_prefix = %s", [alias, label])

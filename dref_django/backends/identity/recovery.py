@@ -38,7 +38,7 @@ class Recovery(NamedTuple):
 
 
 def from_replies(loss: Loss | None, record: Reply, damage: Reply) -> Recovery | None:
-    """Parses the stored description of a recovery in progress; None if absent, or if it is not for a given `loss`."""
+    """Returns the recovery that the entry `record` describes, or None. Given a `loss`, ignores that of another loss."""
     if not isinstance(record.data, bytes):
         return None
     recovery = Recovery(**json.loads(record.data))

@@ -67,7 +67,7 @@ def inherit(backend: Backend, ids: Iterable[int]) -> None:
 
 
 def continues(backend: Backend, own: int, former: int) -> bool:
-    """Whether the store, whose id is `own`, is the store `former` or has taken its place on purpose."""
+    """Whether the store with id `own` is store `former`, or its successor by a copy, a restore or an accepted loss."""
     return own == former or backend.execute([Read(CONTINUES + label(former))])[0].data == own
 
 
@@ -97,7 +97,7 @@ def _read_parts(backend: Backend) -> dict[str, Reply]:
 
 
 def _create(backend: Backend, name: str) -> Reply:
-    """Stores a random part of the store's id under `name` unless one exists; the reply has whichever is stored."""
+    """Stores a random number under `name` unless one exists, and returns a reply with whichever is stored."""
     number = secrets.randbits(63)
     (reply,) = backend.execute([Write(name, number, ABSENT, op=secrets.token_bytes(OP_ID_SIZE))])
     return reply._replace(data=number) if reply.status is Status.APPLIED else reply

@@ -26,7 +26,7 @@ STALE: Final = ("26000", "0A000")
 
 
 def is_still_good(error: BaseException, age: float) -> bool:
-    """Whether the connection stays in the pool after this error."""
+    """Whether a pooled connection may be reused after `error`. `age` is the seconds since it was opened."""
     if not isinstance(error, psycopg.Error) or error.diag.severity_nonlocalized != "ERROR":
         return False
     return error.sqlstate in WAITED or (age < YOUNG and error.sqlstate not in STALE)

@@ -80,7 +80,7 @@ class AsyncConnection(psycopg.AsyncConnection[Any]):
                 self.pgconn.finish()
 
     def __del__(self, *_: object) -> None:
-        """Omits psycopg's warning about an unclosed connection, as `Connection` does."""
+        """Suppresses psycopg's "not closed" warning: an exception can orphan a connection, and libpq closes it."""
 
 
 def connect(alternatives: Sequence[Mapping[str, Any]], deadline: float) -> PGconn:

@@ -58,8 +58,8 @@ KNOWS_RUNS: Final = "SELECT to_regprocedure('dref_run()') IS NOT NULL"
 
 
 class Liveness:
-    """Holds the advisory lock that shows this process to be alive, and tells lease holders when it is lost (never with
-    LOCKS = "lease"). It runs on the background loop; any thread may read `number`."""
+    """Holds the advisory lock that shows this process to be alive. Tells lease holders when it is lost, unless LOCKS is
+    "lease". It runs on the background loop; any thread may read `number`."""
 
     def __init__(self, backend: PostgresBackend) -> None:
         self._backend = backend
@@ -109,8 +109,8 @@ class Liveness:
         )
 
     def end(self, reason: str, sqlstate: str) -> None:
-        """Handles a disconnect: tells lease holders at once that their leases are lost, unless the server may be
-        shutting down."""
+        """Handles the end of the listener's connection. Reports this process's leases as lost at once, unless the
+        server may be shutting down or LOCKS is "lease"."""
         if not self.number:
             return
         self.number, self.awaits_restart, self._doubt = 0, True, reason
@@ -132,12 +132,12 @@ class Liveness:
             self.lose(reason)
 
     def lose(self, reason: str) -> None:
-        """Reports this process's leases as lost, if a disconnect had left open whether they would survive."""
+        """Reports this process's leases as lost, once, if they depended on a listener connection that has ended."""
         were_kept, self.awaits_restart, self._doubt = self.awaits_restart, False, ""
         if were_kept and self._backend.has_sessions and self._backend.on_loss is not None:
             self._backend.on_loss(f"the connection to PostgreSQL has ended: {reason}")
 
 
 def _run_of(number: int) -> int:
-    """Returns the part of an advisory lock's key that identifies one start of the PostgreSQL server, or 0 if absent."""
+    # The high bits of the key identify one start of the server. A key chosen before `migrate` has none.
     return number >> RANDOM_BITS if number >> 62 else 0

@@ -72,7 +72,7 @@ class Changes:
                 self.by_name[event.name] = [event]
 
     def applied_to(self, scanned: Iterable[Row], scanned_at: int) -> Iterator[Row]:
-        """Yields the scanned rows with the changes made during the scan applied, so that all are of the same moment."""
+        """Yields the entries that a backup has read, with the changes made meanwhile, so all are of one moment."""
         changed = (Row(name, ABSENT, 0, None, None) for name in sorted(self.by_name))
         for name, rows in groupby(heapq.merge(scanned, changed, key=attrgetter("name")), attrgetter("name")):
             _, version, _, left, data = next(rows)  # the scanned one, if there is one

@@ -139,7 +139,7 @@ class RaftFeed:
         self._deliver(lambda: hand_over(self._sink, events))
 
     def _deliver(self, call: Callable[[], None]) -> None:
-        """Queues `call` for the background loop, which runs all in one wake-up. A full queue drops it and resyncs."""
+        """Queues a callback for the background loop. If the queue is full, drops it; a resync follows later."""
         if len(self._queue) >= MAX_QUEUED:
             self._is_overrun = True
             return

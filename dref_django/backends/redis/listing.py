@@ -80,7 +80,7 @@ class Lister:
         return [name for name, _ in groupby(self._names)]  # a key may be found twice
 
     def scanned(self) -> Operation[list[bytes]]:
-        """Lists the names on a server without slots by SCAN, and returns them in any order."""
+        """Returns the names, in any order, from a Redis server that is not a cluster. Uses SCAN."""
         yield from self._scan(None)
         return self._names
 
@@ -125,8 +125,8 @@ class Lister:
             yield from self._list_slot(self._keys.unused(group), self._start)
 
     def _fill_index(self, group: str, keys: list[bytes]) -> Operation[None]:
-        """Adds `keys` to the Redis key that lists the keys of `group`'s cluster slot, if the group is large. The
-        group's own keys go last, because writers add most of them anyway."""
+        """Builds an index of the cluster slot that holds `group`, if the group is large. `keys` are all keys in that
+        slot. Those of other groups go first, because writers add most of this group's keys anyway."""
         tag = self._keys.entry(group + GROUP_SEPARATOR)
         own, others = [key for key in keys if key.startswith(tag)], [key for key in keys if not key.startswith(tag)]
         if len(own) < FEW_KEYS or len(own) < len(others):  # each listing checks all the others

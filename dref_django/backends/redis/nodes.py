@@ -43,7 +43,7 @@ class Nodes:
         self.node_timeout = topology.node_timeout
 
     def detect(self) -> Operation[None]:
-        """Asks the server whether it enforces slots, until it has given a clear answer."""
+        """Asks the server if a script's keys must share a cluster slot. Does nothing once the answer is known."""
         if self._is_detected:
             return
         two_slots = pack(b"EVAL", b"return 1", b"2", self._keys.unused("a"), self._keys.unused("b"))

@@ -27,7 +27,8 @@ LARGEST_WRITE: Final = 16 * 1024
 
 
 class Claim:
-    """Decides whether a batch may be pipelined with others. `changing` counts the writes in progress for each name."""
+    """Registers the names that one batch is changing, and decides whether it may be pipelined with other batches.
+    `changing` counts the writes in progress for each name."""
 
     __slots__ = ("_changing", "_is_fit", "_names")
 
@@ -69,7 +70,8 @@ class _SharedCall:
 
 
 class SharedWrite:
-    """A pipeline of the calls made in one loop iteration. Its own task sends them, so no caller depends on another."""
+    """Sends Redis requests from one event loop iteration in one socket write. It has its own task, so that no caller
+    depends on another."""
 
     def __init__(self, pool: LoopPool) -> None:
         self._pool = pool

@@ -57,7 +57,7 @@ class Awaited:
 
 
 class _Waiters:
-    """The calls that the tasks of one loop wait for. All methods except `post` run on that loop."""
+    """The Raft requests that the tasks of one event loop wait for. All methods except `post` run on that loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.deadlines: dict[Awaited, float] = {}

@@ -55,9 +55,9 @@ def no_node(options: RaftOptions) -> str:
 
 @contextmanager
 def visiting(backend: RaftBackend) -> Iterator[RaftBackend]:
-    """Yields a backend that creates no node: `backend`, or a client of the other hosts if this host has no node yet.
+    """Yields a backend with which to inspect the cluster without creating a node's data on this host.
 
-    Raises `Unavailable` if there are no other hosts either.
+    That is `backend`, or a client of the other hosts if this host has no node. Raises `Unavailable` if there are none.
     """
     if not lacks_node(backend.options):
         yield backend

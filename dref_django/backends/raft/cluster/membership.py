@@ -41,7 +41,7 @@ class MembershipRules(NamedTuple):
 
 
 def is_extra(*, is_host: bool, listed: int, needed: int) -> bool:
-    """Whether a process that is not a management command is treated as a one-off script, which normally gets no vote.
+    """Whether this node's process counts as a one-off script, which normally gets no vote. Not for management commands.
 
     A script looks like a task queue's worker, which must keep its vote. So a node counts as a script only if the
     settings list enough other hosts. `is_host`: this node is listed, or is known to be long-running. `listed`: how many
@@ -112,8 +112,8 @@ class Situation:
         return self._demote_one_of(spare)
 
     def _hand_over(self) -> Change | None:
-        """Returns a change that demotes a voter, if the exit of a short-lived process would otherwise end the majority.
-        This may leave fewer voters than the usual minimum."""
+        """May return a demotion if the running voters would lose their majority when a short-lived one exits. It
+        prefers to demote a voter that is down. This may leave fewer voters than the usual minimum."""
         living, ending = self._voters & self._staying, self._voters & self._leaving & self._one_off
         if ending and living - self._one_off and len(living) < quorum(self._voters):
             return self._demote_one_of([*sorted(self._voters - self._present), *self._leader_last(ending)])
@@ -123,7 +123,7 @@ class Situation:
         return next((Demote(node) for node in nodes if self._has_majority(self._voters - {node})), None)
 
     def _displaced(self) -> list[str]:
-        """Returns the voters that may be demoted if there are too many, to make way for those whose ROLE is "voter"."""
+        """Returns the voters to demote, if there are too many, in favour of nodes with the option ROLE = "voter"."""
         living = self._voters & self._staying
         if len(living) > self._rules.voters and living & self._preferred:
             return self._leader_last(living - self._preferred)

@@ -95,9 +95,10 @@ class Survey:
         return {at for at, peer in self._identity.found.items() if self._identity.kinship(peer) is Kinship.SELF}
 
     def _is_vacant(self, address: str) -> bool:
-        """Whether no Raft node need answer at `address`, as the settings allow for spare hosts or another IP version.
+        """Whether the lack of a node at `address` is expected, so that it does not delay founding a cluster.
 
-        A stopped host refuses connections just like a spare one. If it comes back, the nodes compare cluster ids.
+        That holds for a spare host, which is listed but starts later, and for an IP version that nodes do not listen
+        on. A stopped host refuses connections just like a spare one. If it comes back, the nodes compare cluster ids.
         """
         options, error = self._options, self._errors.get(address)
         if address in options.nodes + options.services:  # written there, while DNS lists only hosts that exist
@@ -171,7 +172,7 @@ def _is_unknown(error: Exception | None) -> bool:
 
 
 async def answer_probe(channel: Channel, addresses: Mapping[str, str]) -> None:
-    """Answers a probe with the nodes' `addresses` by id (not to 0.1.0), and waits until the connection is closed."""
+    """Sends the nodes' `addresses`, by id, to a node that is looking for others (not to 0.1.0). Waits for the close."""
     channel.deliver_to(lambda frame: None)
     if Peer.of(channel.peer).life:
         channel.send(msgpack.packb(addresses))

@@ -104,8 +104,9 @@ class LeaderRole:
         return index
 
     def read(self, context: object, witness: str) -> None:
-        """Starts to confirm that this node still leads, as a linearizable read requires. `witness` is a node that was
-        still in this term after the read was requested, or "" if there is none."""
+        """Starts to confirm that this node still leads, as a linearizable read requires. `context` identifies the read,
+        and later appears in the replica's `reads` or `failed_reads`. `witness` is a node that was still in this term
+        after the read was requested, or "" if there is none."""
         if witness and self._is_quorum_with(witness) and self._knows_commit():
             self._replica.reads.append((self._replica.log.commit, context))
         else:
@@ -233,7 +234,7 @@ class LeaderRole:
         return self._replica.log.persisted if voter == self._replica.node_id else self.progress[voter].match
 
     def _resign(self) -> None:
-        """Steps down once the loss of this node's vote is committed: sends the commit index, and picks a successor."""
+        """Steps down once this node's removal as a voter is committed. Sends the commit index; picks a successor."""
         replica = self._replica
         self.flush()
         successor = max(sorted(replica.members.voters), key=self._match)

@@ -52,7 +52,7 @@ def changed(members: Members, change: Change) -> Members:
 
 
 class MembershipHistory:
-    """The current cluster members, and earlier member lists while truncating the Raft log could bring them back."""
+    """The cluster's current members. Keeps earlier member lists too, because truncating the log can restore one."""
 
     def __init__(self, snapshot: Snapshot | None, log: RaftLog) -> None:
         self._entries: list[tuple[int, Members]] = [(0, Members())]

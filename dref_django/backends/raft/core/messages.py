@@ -55,7 +55,7 @@ class Members:
         return node in self.voters or node in self.learners
 
     def encode(self) -> bytes:
-        """Returns the members as bytes. Equal members give equal bytes on every node."""
+        """Encodes the ids of the cluster's voters and learners. Equal sets give equal bytes on every node."""
         encoded: bytes = msgpack.packb([sorted(self.voters), sorted(self.learners)])
         return encoded
 

@@ -138,8 +138,8 @@ class Progress:
             self._enter(ReplicationState.REPLICATE, self.match + 1)
 
     def _agrees(self, index: int) -> bool:
-        """Whether the acknowledged `index` shows where the logs agree, so that normal replication can start. An
-        outdated reply does not."""
+        """Whether the follower's reply for `index` shows how far its log matches the leader's, so that normal
+        replication can start. An outdated reply does not."""
         if self._snapshot is None:
             return index == self.match
         return self.match >= min(self._snapshot.index, self._replica.log.base)

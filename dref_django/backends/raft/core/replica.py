@@ -85,7 +85,7 @@ class Replica:
             self._on_vote(message)
 
     def _is_of_this_term(self, message: Message) -> bool:
-        """Whether to handle a message of another term. Adopts a higher term where required; refuses a lower term."""
+        """Whether to handle a message whose term differs from ours. May adopt a higher term; refuses a lower one."""
         if message.term < self.term:
             self._refuse_outdated(message)
             return False
@@ -97,7 +97,7 @@ class Replica:
         return True
 
     def _refuse_outdated(self, message: Message) -> None:
-        """Answers a request with the current term, so that its sender steps down, or catches up and can be elected."""
+        # The refusal carries our newer term, so that the sender steps down, or catches up and can be elected.
         to, term = message.sender, self.term
         if isinstance(message, FROM_LEADER):
             self.outbox.append(AppendEntriesReply(self.node_id, to, term, False, 0, 0, 0))

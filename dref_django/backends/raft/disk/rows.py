@@ -39,7 +39,7 @@ class Damaged(Exception):
 
 
 class NewerLayout(Exception):
-    """The file was written by a later version."""
+    """The node's database file has a newer format than this release of dref_django can read."""
 
 
 ROWS_PER_STATEMENT: Final = 100

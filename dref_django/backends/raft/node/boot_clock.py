@@ -19,7 +19,7 @@ PROC: Final = Path("/proc")
 
 
 def clock_id(database: Path) -> str:
-    """Returns an id for this process's monotonic clock together with this database file, or "" if it is unknown."""
+    """Returns an id that differs for another monotonic clock, or for a copy of the file `database`; "" if unknown."""
     boot = boot_id()
     if not boot:
         return ""

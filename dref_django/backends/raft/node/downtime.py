@@ -70,7 +70,7 @@ class Downtime:
                 self._record = record
 
     def measure(self, machine: StateMachine, wall: int) -> int | None:
-        """Returns a cluster time that was certainly reached while this sole voter was down, or None if unknown."""
+        """Returns a lower bound for what the cluster's clock would show had the node never stopped; None if unknown."""
         reached = None
         step = 0  # how far the wall clock is known to have jumped forward
         if self._clock_id and self._clock_id == self._record.clock_id:
@@ -92,8 +92,8 @@ class Downtime:
         return max(machine.now, min(reached, last_deadline))
 
     def finish(self, machine: StateMachine, term: int, now: int) -> bytes:
-        """Warns of leases that should have expired while the node was down, and returns the encoded state that the next
-        start needs to measure its downtime. `now` is the leader's time."""
+        """Ends the measurement of downtime once the node leads, and returns the encoded state that its next start
+        needs. Warns of leases that should have expired while the node was down. `now` is the leader's time."""
         held = {(space, lease.name): lease for space, lease in machine.held_leases()}
         deadlines = {key: lease.deadline for key, lease in held.items()}
         expected = {key: self._expected[key] for key in held}
@@ -106,8 +106,8 @@ class Downtime:
         return packed
 
     def mark_inherited(self, space: str, reply: Reply, now: int) -> Reply:
-        """Returns `reply` with `inherited` set, where possible, in the metadata of leases that were not renewed since
-        the node started: their holders may be dead."""
+        """Marks the leases in `reply` that were not renewed since the node started, because their holders may be dead.
+        The mark is the key `inherited` in a lease's metadata, and is set only where possible."""
         if not self._record.deadlines:
             return reply
         if reply.lease is not None:

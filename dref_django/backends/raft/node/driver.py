@@ -130,7 +130,7 @@ class Driver:
         self._schedule()
 
     def change(self, change: Change, answered: Answered) -> None:
-        """Proposes a membership change, and answers when it is committed, rejected or lost."""
+        """Proposes a membership change. Calls `answered` with the outcome: committed, rejected or lost."""
         try:
             term, index = self.raft.propose_members(change)
         except NotLeader:
@@ -438,7 +438,7 @@ class Driver:
         self._fail_on_error(task)
 
     async def finish_snapshot(self, timeout: float) -> None:
-        """Waits up to `timeout` for a sole node to finish its snapshot, as short commands otherwise never would."""
+        """Waits up to `timeout` for a sole node's running snapshot, which a short-lived process would never finish."""
         if self._snapshotting is not None and self._is_alone():
             await asyncio.wait([self._snapshotting], timeout=timeout)
 

@@ -258,7 +258,8 @@ class Node:
                 self.driver.raise_version()
 
     def _changed(self) -> None:
-        """Fails the relayed requests and updates subscribers, after a change of role, term, leader or cluster id."""
+        """Handles a new role, term, leader or cluster id: fails the requests forwarded to the leader, and tells
+        listeners if notifications have started or stopped."""
         self._relay.lose()
         if self.driver.leader not in ("", self.node_id):
             self._handed_over.set()
@@ -278,7 +279,7 @@ class Node:
             self._down = asyncio.get_running_loop().call_later(DOWN_AFTER, notifier.down, "there is no leader")
 
     async def hand_over(self) -> None:
-        """Gives up this node's vote if it can be spared, then transfers any leadership if another voter is alive."""
+        """Asks to stop being a voter if the cluster can do without this one, then tries to transfer any leadership."""
         await self._roster.leave()
         others = self.driver.raft.status().members.voters - {self.node_id}
         if self.driver.role is not Role.LEADER or not others:

@@ -75,7 +75,7 @@ class CannotApply(DRefError):
 
 
 class UpgradeNeeded(CannotApply):
-    """The cluster uses a version that this release does not know."""
+    """The cluster uses a newer protocol version than this release of dref_django supports."""
 
     def __init__(self, version: int, known: int) -> None:
         super().__init__(
@@ -284,7 +284,7 @@ class StateMachine:
         return {space: leases for space, leases in found.items() if leases}
 
     def is_due(self, now: int) -> bool:
-        """Whether a client session has expired or garbage is due at `now`, so a log entry must advance the time."""
+        """Whether a client session has expired, or old entries or leases may need removal, by the time `now`."""
         ends = [self._sessions.next_end(), *(store.next_sweep() for store in self._spaces.values())]
         return any(end is not None and end <= now for end in ends)
 

@@ -56,7 +56,7 @@ def take_plain(buffer: bytearray, limit: int) -> bytes | None:
 
 
 def sealed_length(size: int) -> bytes:
-    """Encodes the length of a body for the header of an authenticated frame."""
+    """Encodes a payload's size for the header of an authenticated frame: one byte below 255, and otherwise five."""
     return bytes((size,)) if size < LONG else b"\xff" + _length.pack(size)
 
 

@@ -49,7 +49,9 @@ def examine(alias: str) -> Iterator[CheckMessage]:
         yield from _listener(alias, backend, where)
     except DRefError as error:
         message = str(error) if where in str(error) else f"{where}: {error}"
-        yield Error(message, hint="Check the configured user's permissions.", id=FAILED)
+        names_its_cause = isinstance(error, Unavailable)
+        hint = None if names_its_cause else "Check the configured user's permissions."
+        yield Error(message, hint=hint, id=FAILED)
 
 
 def _memory(where: str) -> Iterator[CheckMessage]:

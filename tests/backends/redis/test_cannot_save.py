@@ -71,6 +71,15 @@ def test_new_process_reads_and_backs_up(server, make_backend, tmp_path):
     assert_readable(make_backend(URL=server.url), tmp_path)
 
 
+def test_doctor_does_not_blame_permissions(server, make_backend):
+    fill(make_backend(URL=server.url))
+    fail_to_save(server)
+    with installed(make_backend(URL=server.url)):
+        (failure,) = [record for record in dref("doctor", "--json").records if record["id"] == "dref.E074"]
+    assert "MISCONF" in failure["message"]
+    assert not failure["hint"]
+
+
 async def test_listener_stays_up_and_receives_the_first_change_afterwards(server, make_backend):
     make_backend(URL=server.url).execute([Add("n", 1)])
     fail_to_save(server)

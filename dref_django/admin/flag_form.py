@@ -150,7 +150,7 @@ def _conditions(text: str, before: tuple[Condition, ...]) -> dict[str, list[str]
 
 
 def _join_columns(text: str) -> list[str]:
-    """Splits text into rollout conditions like "country = at", joining values pasted below one to it with tabs."""
+    """Splits text into rollout conditions like "country = at". Further values on later lines are added with tabs."""
     conditions: list[list[str]] = []
     for line in filter(str.strip, text.splitlines()):
         if conditions and _is_value(line, conditions[-1][0]):

@@ -72,7 +72,7 @@ def _of_this_process(backend: Backend) -> dict[str, Any]:
 
 
 def _members(backend: Backend) -> list[dict[str, Any]]:
-    """Returns the members of the embedded cluster, as its leader sees them."""
+    """Returns the members of the backend's Raft cluster, as its leader sees them."""
     from dref_django.backends.raft.cluster.diagnosis import leader_status, members
 
     return members(leader_status(cast("Any", backend)), {})

@@ -87,11 +87,11 @@ class RefAdmin(EntryAdmin):
         return rights.may_see_locks(request)
 
     def _with_layout(self, dotted: str, entry: type[Ref]) -> View:
-        """Imports the view named `dotted`, and wraps it so that it gets a `Layout` and shows an error page for a
-        DRefError.
+        """Imports the admin view named `dotted`, and wraps it so that a DRefError shows an error page.
 
-        The import happens with the URLconf. Not earlier, because every process of a project with the admin loads this
-        module. Not at the first request, because threads that import one package at once may get it half loaded.
+        The wrapper also passes the view a `Layout`, which builds the admin's URLs and responses. The import happens
+        with the URLconf. Not earlier, because every process of a project with the admin loads this module. Not at the
+        first request, because threads that import one package at once may get it half loaded.
         """
         from dref_django.inputs.languages import messages_in
 

@@ -58,7 +58,10 @@ class _NoCache:
 
 
 class SimpleRateThrottle(throttling.SimpleRateThrottle):
-    """Throttles requests by the key from `get_cache_key`. `unavailable` and `using` work as in `Limit`."""
+    """Replaces DRF's class of this name, and counts requests with a `Limit` instead of Django's cache.
+
+    `using` is the backend's alias, and `unavailable` says what happens to requests while that backend is down.
+    """
 
     unavailable: WhenUnavailable | None = None
     using: str = conf.DEFAULT_ALIAS
@@ -152,7 +155,7 @@ def declare_scopes() -> list[str]:
 
 
 def relying_on_the_cache() -> list[str]:
-    """Returns a warning for each throttle subclass that overrides `cache` or `throttle_success`."""
+    """Returns warnings for our throttles' subclasses that override DRF's counting: `cache` or `throttle_success`."""
     return [
         f"{kind.__module__}.{kind.__qualname__} overrides {name}. {_USE_A_LIMIT}"
         for kind in dict.fromkeys(_derived(SimpleRateThrottle))

@@ -109,7 +109,7 @@ async def evaluate_all(request: HttpRequest, using: str = conf.DEFAULT_ALIAS) ->
 
 
 async def _is_known_to_stream(request: HttpRequest, caller: Any) -> bool:
-    """Whether this caller would also be identified on the flag change stream, to which browsers send only cookies.
+    """Whether cookies alone give the same caller. A browser sends no other credentials to subscribe to flag changes.
 
     An unrecognised caller would stop polling, and yet miss the changes of their flags.
     """
@@ -192,7 +192,7 @@ def _changes(request: HttpRequest, refs: list[DRef[Any]]) -> HttpResponseBase:
 
 
 class _Watch:
-    """One subscription to a ref, which all streams of an event loop share."""
+    """One subscription to a ref, shared by all Server-Sent Events responses of an event loop that watch the ref."""
 
     def __init__(self, ref: DRef[Any], loop: asyncio.AbstractEventLoop) -> None:
         self.streams: set[asyncio.Event] = set()

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Counts(NamedTuple):
-    """Statistics of the live pages that this process serves for one backend, without a project's own consumers."""
+    """Statistics of the live pages that this process serves for one backend. Custom Channels consumers are left out."""
 
     sockets: int
     """Connected pages, over websockets or Server-Sent Events."""

@@ -53,7 +53,7 @@ def scanned(execute: Execute, prefix: str, *, values: bool) -> Entries:
 
 
 def whole(execute: Execute, log: str, rows: Iterable[Row]) -> list[Row]:
-    """Returns a log's entries for a backup: the scanned `rows`, re-read to be consistent unless the log is damaged."""
+    """Returns a log's scanned `rows` for a backup, re-read to fit together. A damaged log is returned as read."""
     entries = {row.name: row for row in rows}
     try:
         pages = _filed_pages(execute, log, entries)

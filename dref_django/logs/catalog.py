@@ -44,7 +44,7 @@ def names(prefix: str = "", using: str = conf.DEFAULT_ALIAS) -> list[str]:
 
 
 def why_unsupported(backend: backends.Backend, timeout: float) -> tuple[str, ...]:
-    """Returns a message if this process declares logs on `backend` and it cannot append events, or else `()`."""
+    """Returns a warning if `backend` does not support appending events although logs are declared on it; else `()`."""
     if not declared_logs(backend.params.alias):
         return ()
     error = lack_of(backend, Append(PROBE, b"probe", PAGE_SIZE, new_idempotency_key()), timeout)

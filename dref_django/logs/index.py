@@ -75,13 +75,13 @@ class Index:
         return data[low * ITEM.size : high * ITEM.size]
 
     def parts_for(self, start: int, count: int) -> range:
-        """Returns the numbers of the next index entries to read to find a log's `count` events from number `start`."""
+        """Returns which of the entries that list a log's pages to read first, to find `count` events from `start`."""
         if start >= self._end:
             return range(0)
         return range(start // SPAN, min((start + count - 1) // SPAN + 1, start // SPAN + AT_ONCE - 1, self._top) + 1)
 
     def following(self, start: int, count: int = 1, since: int = 0) -> Flow[list[Filed]]:
-        """Returns summaries of up to `count` filed pages with events from number `start` and time `since` onwards."""
+        """Finds up to `count` filed pages that reach event number `start` and time `since`. Returns their metadata."""
         while parts := self.parts_for(start, count):
             yield from self.load(parts)
             if found := list(islice(self._young(parts, start, since), count)):
@@ -93,7 +93,7 @@ class Index:
         return (each for part in parts for each in unpacked(self.items(part, start)) if each.newest >= since)
 
     def _first_living(self, low: int, since: int) -> Flow[int]:
-        """Bisects a log's index entries from number `low` for the first that lists events from time `since` onwards."""
+        """Returns the number of the first list of pages, from `low` on, that has events from time `since` onwards."""
         high = self._top + 1
         while low < high:
             middle = (low + high) // 2

@@ -81,7 +81,10 @@ def packed(key: bytes, time: int, codec: int, value: bytes) -> bytes:
 
 
 def key_of_start(time: int) -> bytes:
-    """Encodes the minute of `time` as the idempotency key of the position before an expiring log's first event."""
+    """Encodes the minute of `time` for the key field of a position that lies before a log's first event.
+
+    No event supplies a key there. From the minute, a later read can tell whether events may have expired since.
+    """
     return NUMBER.pack(time // MARGIN)
 
 
@@ -152,7 +155,7 @@ class LogPage(NamedTuple):
         return found
 
     def since(self, start: int) -> tuple[bytes, list[Record]]:
-        """Returns the idempotency key of the event before number `start`, and the records from `start` onwards."""
+        """Returns the idempotency key of the event before number `start`, and the page's raw events from `start` on."""
         records = self.records(start - 1)
         return (self.key_before, records) if start == self.first else (records[0][0], records[1:])
 

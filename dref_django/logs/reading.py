@@ -143,7 +143,7 @@ class _Walk:
                 self.finish()
 
     def finish(self) -> None:
-        """Collects the events of the log's open page, and notes the log's end position unless reading must restart."""
+        """Ends the read by adding the open page's events to `events`. Sets `end`, unless the position is invalid."""
         page = self._open
         if self._add(page):
             self.end = Position(page.last, page.last_key, self._binding.checksum)

@@ -30,7 +30,7 @@ def key_of(item: Any) -> str:
 
 
 def spellings(value: Any) -> set[str]:
-    """Returns all strings by which a rule may name an attribute's value, or any of its items."""
+    """Returns the strings in a rollout rule that match `value`, a visitor's attribute, or any of its items."""
     if type(value) is str:
         return {value}
     found = set()

@@ -42,7 +42,7 @@ def loading_command() -> list[str]:
 
 
 def is_brief(command: list[str]) -> bool:
-    """Whether the management command is known not to be a server or worker, like `migrate` or the autoreloader."""
+    """Whether the command is known not to be a server or worker. True for `migrate` and `runserver`'s file watcher."""
     name = command[0]
     if name == "runserver":
         return "--noreload" not in command and os.environ.get(DJANGO_AUTORELOAD_ENV) != "true"

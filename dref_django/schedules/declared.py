@@ -75,7 +75,7 @@ class Schedule:
 
     @property
     def follows_tasks(self) -> bool:
-        """Whether the schedule's last task blocks the next until it ends. Opt-in by `overlap`: few queues can tell."""
+        """Whether a queued task must end before the next is enqueued. Opt-in: few queues report when a task ends."""
         return self.overlap is not _SKIP and self.overlap != "allow" and self.is_task
 
 

@@ -128,7 +128,7 @@ class Transition(NamedTuple):
 
 
 def adopt(schedule: Schedule, state: ScheduleState, now: datetime) -> ScheduleState | None:
-    """Makes a new or changed timetable apply from now on, when a scheduler starts. Returns None if it is unchanged."""
+    """Returns `state` updated for a schedule whose declared times are new or changed, or None if they are the same."""
     key = _declared_key(schedule)
     if state.timetable == key:
         return None
@@ -171,7 +171,7 @@ def first_due(schedule: Schedule, state: ScheduleState) -> datetime | None:
 
 
 def replaced_at(schedule: Schedule, state: ScheduleState) -> datetime | None:
-    """Returns the future time at which the timetable in code would repeat a job that has already run, or None.
+    """Returns the upcoming time, as declared in code, of a run that has already taken place; otherwise None.
 
     That happens if an operator has moved the run to an earlier time. The schedule's state must then be advanced past
     the result, or an older release, which ignores operators' timetables, would run the job again.
@@ -226,7 +226,10 @@ def _skips(schedule: Schedule) -> bool:
 def claim(
     schedule: Schedule, state: ScheduleState, now: datetime, claimant: Claimant, ended_sessions: Collection[str] = ()
 ) -> Transition | None:
-    """Records lost runs, and claims or skips the next due occurrence. Returns None if there is nothing to do."""
+    """Returns the schedule's next state and any run to start now, or None if there is nothing to do.
+
+    It records the runs of ended schedulers as lost or retried, and claims or skips the next due occurrence.
+    """
     if not state.timetable:
         return Transition(replace(state, timetable=_declared_key(schedule), after=now))
     known = _without_lost_runs(schedule, state, now, ended_sessions)
@@ -302,7 +305,7 @@ def _started(state: ScheduleState, what: RunRequest, now: datetime, claimant: Cl
 
 
 def _left_out(state: ScheduleState, planned: datetime, now: datetime, outcome: Outcome) -> ScheduleState:
-    """Returns the schedule's state with a skipped occurrence listed, replacing the last run if of the same outcome."""
+    # A series of occurrences that were skipped for the same reason takes only one place in the history.
     runs = state.runs[:-1] if state.runs and state.runs[-1].outcome is outcome else state.runs
     return replace(state, runs=_kept((*runs, Run(planned, 0, now, outcome, now))))
 
@@ -354,7 +357,7 @@ def stuck_at(schedule: Schedule, run: Run) -> datetime | None:
 
 
 def stuck_run(schedule: Schedule, state: ScheduleState, now: datetime) -> Run | None:
-    """Returns the oldest run that counts as stuck at `now`, or None."""
+    """Returns the oldest unfinished run that has taken too long, or None. `stuck_at` gives each run's deadline."""
     return next((run for run in state.running if (at := stuck_at(schedule, run)) is not None and now > at), None)
 
 
@@ -367,7 +370,7 @@ def pause(state: ScheduleState, actor: str) -> ScheduleState | None:
 
 
 def keep_pause(before: ScheduleState, state: ScheduleState) -> ScheduleState | None:
-    """Returns a schedule's `state` paused again if data loss has erased the pause seen in `before`, or else None.
+    """Restores a pause that data loss has erased. Returns the new state, or None. `before` is the last state seen.
 
     Another scheduler may have stored a fresh state since. Its fencing token of 0 shows the loss: tokens never fall.
     """

@@ -49,7 +49,7 @@ def _causes(error: BaseException | None) -> Iterator[BaseException]:
 
 
 def tells_ends(job: Any) -> bool:
-    """Whether any host can ask the queue if a task of this job has ended."""
+    """Whether the job's task queue stores results, so that every host can ask whether one of its tasks has ended."""
     if hasattr(job, "get_backend"):
         return bool(job.get_backend().supports_get_result)
     if not _is_celery(job):

@@ -79,7 +79,7 @@ class Head:
         return max(each.keep + SIZE * each.step for each in self.kept) + GRACE
 
     def steps(self) -> dict[int, int]:
-        """Maps each bucket length that the series writes to how long those buckets are kept, both in seconds."""
+        """Returns {bucket length: retention} for the series' resolutions, both in seconds."""
         return {each.step: each.keep for each in sorted(self.kept)}
 
     def is_ready_for(self, resolutions: Iterable[Resolution], now: int) -> bool:
@@ -88,7 +88,7 @@ class Head:
         return ready.issuperset(resolutions)
 
     def sources_of(self, step: int) -> list[ListedResolution]:
-        """Returns the series' fully backfilled bucket lengths that divide `step`, so can be merged into that length."""
+        """Returns the resolutions whose buckets can be summed into buckets of `step` seconds, and need no backfill."""
         return [each for each in self.kept if each.is_filled and step % each.step == 0]
 
     def declare(self, resolutions: Iterable[Resolution], now: int) -> None:
@@ -120,6 +120,6 @@ class Head:
 
 
 def _has_more(old: ListedResolution, wanted: list[ListedResolution], now: int) -> bool:
-    """Whether a series must keep its bucket length `old`, as no `wanted` length has its data as far back yet."""
+    """Whether the resolution `old` must be kept, because no `wanted` resolution has values far enough back yet."""
     needed = max(old.complete_from(now), now - max((each.keep for each in wanted), default=old.keep))
     return not any(each.is_filled and each.complete_from(now) <= needed for each in wanted)

@@ -32,7 +32,7 @@ class Unprovable(OutcomeUnknown):
 
 @dataclass(slots=True)
 class Delta:
-    """A batch of buckets, keyed by their second, that is added to a series together and exactly once."""
+    """Totals that are added to a series together and exactly once. `buckets` is keyed by Unix time in seconds."""
 
     writer: bytes
     number: int
@@ -44,9 +44,9 @@ class Delta:
 
 
 def write(series: str, declared: Collection[Resolution], delta: Delta, now: int, most: int) -> Flow[Head]:
-    """Adds the buckets in `delta` to the series unless already added, in up to `most` attempts. Returns its `Head`.
+    """Adds a batch of totals (`delta`) to the series, in up to `most` attempts, and returns the series' head.
 
-    After an error, call it again with the same delta.
+    After an error, call it again with the same delta. It is not added twice.
     """
     steps = dict(sorted(declared))
     attempts = AttemptLimit(series, most)
@@ -122,10 +122,11 @@ def adopt(series: str, declared: Collection[Resolution], now: int) -> Flow[Head]
 
 
 def fill(page: SeriesPage, kept: ListedResolution, sources: Sequence[ListedResolution], now: int) -> Flow[None]:
-    """Computes the buckets of the entry `page` from a series' shorter buckets, `sources`, and extends its ttl.
+    """Computes the buckets in one entry of a series (`page`) from the shorter buckets of `sources`.
 
-    Writers already add to this entry, too. It is read before its sources, so if it is unchanged at the end, they had no
-    value that was written later. Of two versions of one bucket, the one with the higher count is complete.
+    It also extends the entry's ttl to the retention of its resolution, `kept`. Writers already add to this entry, too.
+    It is read before its sources, so if it is unchanged at the end, they had no value that was written later. Of two
+    versions of one bucket, the one with the higher count is complete.
     """
     ttl = page.end + kept.keep - now
     attempts = AttemptLimit(page.series)
@@ -196,7 +197,7 @@ class AttemptLimit:
         self._backoff = Backoff(0.002, 0.1)
 
     def next(self) -> Flow[None]:
-        """Pauses before each attempt but the first. Raises `Conflict` after the last one."""
+        """Pauses before each attempt to write the series, except the first. Raises `Conflict` if none is left."""
         if self._made == self._most:
             raise Conflict(
                 f"Writing the series {self._series!r} conflicted with other processes {self._most} times in a row."

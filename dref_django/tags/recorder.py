@@ -16,12 +16,12 @@ from .render_cache import is_in_cached_fragment, once_per_render
 
 
 def allow(context: Context, attributes: dict[str, Any]) -> None:
-    """Makes the next `dref_block` load the script that records DOM changes, with `attributes` such as a CSP nonce."""
+    """Lets the next `dref_block` load the script that tracks other scripts' DOM changes, with these `attributes`."""
     _pending(context)[:] = [attributes]
 
 
 def script(context: Context) -> str:
-    """Returns the `<script>` that records DOM changes during page load, at most once per `dref_script`; else ""."""
+    """Returns the `<script>` that lets refreshes keep other scripts' DOM changes, or "". At most once per `allow`."""
     pending = _pending(context)
     if not pending or is_in_cached_fragment():
         return ""

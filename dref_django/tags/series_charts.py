@@ -111,7 +111,7 @@ def _carried(chart: Chart, steps: str = "") -> dict[str, str]:
 
 
 def _in_one_step(charts: list[Chart]) -> tuple[list[Chart], list[dict[str, Any] | None]]:
-    """Gives charts that are drawn together one common interval per point. Returns the new charts and their data."""
+    """Makes a point cover the same number of seconds in all `charts`. Returns the new charts and their points."""
     values = [_value(chart) for chart in charts]
     steps = {value["step"] if value else _declared_step(chart) for chart, value in zip(charts, values, strict=True)}
     charts = [chart._replace(query=chart.query._replace(step=math.lcm(*steps) or None)) for chart in charts]

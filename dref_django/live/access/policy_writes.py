@@ -28,7 +28,7 @@ def may_write(sql: object) -> bool:
 
 
 class PolicyWrites:
-    """Tracks the database writes of the policy and the middleware in one handshake. Use it only on that thread."""
+    """Tracks what the policy and `MIDDLEWARE` write to the database during one websocket handshake, on its thread."""
 
     def __init__(self) -> None:
         self.lost: set[int] = set()
@@ -49,7 +49,7 @@ class PolicyWrites:
             yield
 
     def answers_to(self, calls: Sequence[Callable[[], Any]]) -> list[Any]:
-        """Runs policy `calls` during a websocket handshake, noting which write SQL. Returns results or exceptions."""
+        """Runs policy `calls`, and returns their results or exceptions. Notes whose SQL writes await a commit."""
         if not connection.in_atomic_block or connection.needs_rollback:
             return [call() for call in calls]
         answers: list[Any] = []
@@ -64,7 +64,7 @@ class PolicyWrites:
         return answers
 
     def roll_back_middleware(self) -> None:
-        """Rolls back the database writes that the middleware has made during the handshake.
+        """Rolls back the database writes that the project's `MIDDLEWARE` has made during a websocket handshake.
 
         The policy's writes are rolled back too, unless they can be committed alone. Call it inside `watching`.
         """
@@ -79,7 +79,7 @@ class PolicyWrites:
                     hook()
 
     def _call_until_write(self, calls: Sequence[Callable[[], Any]], answers: list[Any]) -> None:
-        """Runs the policy `calls` that lack `answers` until one writes or a query fails, which a savepoint confines."""
+        """Runs the unanswered policy `calls` in one savepoint, until one writes to the database or a query fails."""
         self._has_call_written = self._has_call_failed = False
         answered = len(answers)
         try:

@@ -76,7 +76,7 @@ class Question:
         return await replace(self, user=copy_of(self.user)).ask()
 
     def ask_in_view(self, arguments: tuple[str, ...]) -> Any:
-        """Calls the policy once, from the sync view that ends a handshake's middleware. Returns result or exception."""
+        """Calls the policy's method with `arguments` from sync code. Returns its result or its exception."""
         one = replace(self, calls=[arguments])
         if not self.is_async:
             return one._call_each()[0]

@@ -77,7 +77,7 @@ class ColumnStream:
             self._has_news.set()
 
     def tell_staleness(self) -> None:
-        """Does nothing: unlike a page, a stream cannot mark values as outdated. Logging and health checks report it."""
+        """Does nothing: only a page can mark its values as outdated. Logging and health checks report late reads."""
 
     def end(self) -> None:
         self.close()

@@ -187,7 +187,7 @@ _feeds: Final[dict[tuple[Fanout, str, str], LogFeed]] = {}
 
 @contextmanager
 def _feed_of(log: Log[Any], fanout: Fanout, most_characters: int) -> Iterator[LogFeed]:
-    """Yields the reader of a log's events that pages with the same backend, event loop, log type and codec share."""
+    """Yields an object that reads the log's new events once for several browser pages. The last to leave closes it."""
     key = fanout, log.name, repr(declaration_of(log))
     if key not in _feeds or _feeds[key].is_ended:
         _feeds[key] = LogFeed(log, most_characters)

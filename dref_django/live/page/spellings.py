@@ -36,7 +36,7 @@ REASON: Final = (
 
 
 class _Target(NamedTuple):
-    """A value, or a field of one, that a page can watch under several equivalent names, at most `limit` of them."""
+    """Identifies a value, or a field of one. A page may watch it under at most `limit` different names."""
 
     name: str
     path: str = ""
@@ -53,7 +53,7 @@ class Spellings:
         self._path_size = 0
 
     def admit(self, keys: Iterable[str], held: HeldRights, user: Any) -> list[str]:
-        """Counts `keys` against a page's limits on fields and equivalent names. Returns excess keys with no token."""
+        """Returns the names in `keys` that exceed a page's limits and have no watch token. Counts those that fit."""
         excess = []
         room = MAX_PATHS - self._path_size
         for key in sorted(keys, key=lambda key: (_path_size(key), key)):
@@ -89,7 +89,7 @@ def _path_size(key: str) -> int:
 
 
 def _targets_of(key: str) -> list[_Target]:
-    """Returns the values, or parts of values, that the watched name `key` refers to. Empty for a plain ref name."""
+    """Returns the values or fields against whose limits the watched name `key` counts. A ref's own name is free."""
     name = wire.split_key(key)[0]
     whole = whole_of(name)
     if (series := series_of(whole)) is not None:

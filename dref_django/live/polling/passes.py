@@ -22,7 +22,7 @@ def issue(request: HttpRequest, watched: WatchList) -> str:
 
 
 def redeem(request: HttpRequest, token: str, max_age: float) -> WatchList | None:
-    """Returns the watch list in a pass, or None if it has expired or is for another user, session, host or tenant."""
+    """Returns what a pass lets a page watch; None if it has expired or is for another user, session, host or tenant."""
     try:
         digest, *watched = _signer(request).unsign_object(token, max_age=max_age)
     except (signing.BadSignature, UnicodeError):

@@ -35,7 +35,7 @@ class DerivedValue:
         return self._change(self._codec.encode(value))
 
     def loaded(self, value: Any) -> RawChange:
-        """Returns a change that holds `value` as a Python object, not encoded, so template filters get its type."""
+        """Wraps `value` as a change of the watched name. It is not encoded, so template filters get its Python type."""
         return self._change(Loaded(value))
 
     def deletion(self) -> RawChange:

@@ -32,6 +32,6 @@ class RecentVersions:
         return self._is_echo.get(version, False)
 
     def newest(self) -> tuple[int, int]:
-        """Returns the newest version, and its cause: the newest version that is not an echo."""
+        """Returns two versions of the ref or column: the newest, and the newest that is not an echo."""
         causes = (version for version, is_echo in reversed(self._is_echo.items()) if not is_echo)
         return next(reversed(self._is_echo), self._cause), next(causes, self._cause)

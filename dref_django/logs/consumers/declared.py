@@ -71,7 +71,7 @@ class Consumer:
 
     @property
     def names(self) -> tuple[str, ...]:
-        """All names under which its checkpoint is stored."""
+        """The consumer's current and former names. A copy of its checkpoint is stored under each."""
         return tuple(dict.fromkeys((self.name, *self.formerly)))
 
     def pause_after(self, tries: int) -> float:

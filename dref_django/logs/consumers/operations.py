@@ -184,7 +184,7 @@ def _position_of(log: Log[Any], to: Position | str) -> Position:
 
 
 def _places(stored: Stored, positions: Iterable[Position | str] | None) -> set[Position]:
-    """Maps unresolved events' `positions` in their own log to positions in the dead-letter log. None means all."""
+    """Returns where waiting dead letters are in the dead-letter log, given their original `positions` (None: all)."""
     if (checkpoint := stored.read()) is None:
         return set()
     if positions is None:

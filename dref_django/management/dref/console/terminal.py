@@ -90,7 +90,7 @@ class Output(OutputWrapper):
 
 
 def show_count(stderr: OutputWrapper, done: Callable[[], str]) -> None:
-    """Adds the result of `done()`, such as "1,200 moved", to the "Still working" lines of `reporting_silence`."""
+    """Adds the result of `done()`, such as "1,200 moved", to the progress lines that a long, silent command prints."""
     if isinstance(stderr, Output):
         stderr.done = done
 

@@ -137,7 +137,7 @@ class ChildProcess:
                 os.killpg(self._child, signal.SIGKILL)
 
     def _reap(self) -> None:
-        """Kills the command unless its end was reported, then waits for the watchdog process that started it."""
+        # The watchdog process has started the user's command, and reports its end through the pipe.
         if self._pipe is None:
             return
         if self._ended is None:

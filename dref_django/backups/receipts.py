@@ -47,11 +47,11 @@ class Receipts:
 
     @property
     def overwrites(self) -> bool:
-        """Whether `dref copy --overwrite` is in its first round, which replaces even the target's counters."""
+        """Whether `dref copy --overwrite` is in its first pass over the refs, which replaces even counters."""
         return bool(self._move["overwrites"])
 
     def exist(self) -> bool:
-        """Whether the target has a record of an earlier copy from this source, with no restore of the source since."""
+        """Whether the target store records a `dref copy` from the source, which was not restored or replaced since."""
         return self._read_move().get("source") == self._source_state()
 
     def begin(self, *, overwrite: bool) -> None:

@@ -75,7 +75,7 @@ class _RefColumns(_Admin):
         return [*names, *functions] if isinstance(names, list) else (*names, *functions)
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> Any:
-        """Returns the form's fields without our display functions, which Django would append as duplicates."""
+        """Returns the form's fields, without the duplicates that `get_readonly_fields` makes Django append."""
         fields = super().get_fields(request, obj)
         names = [item for item in fields if not hasattr(item, "ref_field")]
         return fields if len(names) == len(fields) else names
@@ -94,7 +94,8 @@ class _RefColumns(_Admin):
         return [(title, {**options, "fields": replaced(options["fields"])}) for title, options in fieldsets]
 
     def _read_only_functions(self, request: HttpRequest, obj: Any) -> dict[str, Any]:
-        """Returns display functions for read-only ref fields; none if a project's own method may expect field names."""
+        """Maps the names of read-only ref fields to functions that display their values. Returns {} if the admin class
+        overrides a method such as `get_fields`, because the override may expect names instead of functions."""
         if type(self).get_fieldsets is not _RefColumns.get_fieldsets:  # an override after the mixin still sees names
             return {}
         if any(_overrides_field_hooks(base) for base in type(self).__mro__):
@@ -180,7 +181,7 @@ def _read_only(field: DRefField[Any], empty: str) -> Callable[[models.Model], An
 if TYPE_CHECKING:
 
     class DRefAdminMixin:
-        """`DRefAdminMixin` as type checkers see it: empty, so all members come from `admin.ModelAdmin[Article]`."""
+        """Makes ref fields look like normal fields in the admin. This stub is empty, to keep `ModelAdmin`'s types."""
 
 else:
     DRefAdminMixin = _RefColumns

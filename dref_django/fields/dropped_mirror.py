@@ -37,7 +37,7 @@ class _OldColumns(Columns):
 
 
 class _OldComparison(Comparison):
-    """Compares mirrored columns with their refs, under the names that the refs had before the planned renames."""
+    """Compares mirrored columns with their refs, using the ref names from before `migrate` renames any field."""
 
     destination: Destination
 
@@ -50,7 +50,8 @@ class _OldComparison(Comparison):
 
 
 def find_ahead(destination: Destination, rows: models.QuerySet[Any]) -> list[Pair]:
-    """Returns the rows whose mirrored column is ahead of its ref, and records that so it outlasts `dref accept`.
+    """Returns the rows whose mirrored column has changes that the store has lost. It marks them in the store, so they
+    are still found after `dref accept` has dismissed the loss.
 
     Returns none in a test run, or for a backend that lives only in this process.
     """
@@ -67,8 +68,8 @@ def find_ahead(destination: Destination, rows: models.QuerySet[Any]) -> list[Pai
 
 
 def save_ahead(migration: migrations.Migration, field: DRefField[Any], alias: str, ahead: list[Pair]) -> None:
-    """Copies mirrored columns that have the last copy of a value into their missing refs, before a migration drops
-    them. Raises `CommandError` if such a ref has a value already, or another database is the owner."""
+    """Recreates lost refs from their mirrored columns, before a migration drops those columns. Raises `CommandError` if
+    such a ref has a value already, or another database is the owner."""
     backend = backends.get_backend(field.ref_using)
     stop = (
         f"{migration} was not started: it drops the mirrored column of {field}, which has the last copy of some values."

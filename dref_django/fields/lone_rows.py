@@ -46,7 +46,8 @@ def read_for_page(hub: Hub, name: str, released: Released) -> NearValue:
 
 
 def watch_for_peek(hub: Hub, name: str, released: Released, watching: Flow[NearValue]) -> Flow[NearValue]:
-    """Resumes watching a ref by running the recipe `watching`, and returns its value; in an outage, the last seen."""
+    """Watches a ref again that this process had stopped watching, and returns the ref's cached value. The recipe
+    `watching` does that. In an outage, returns the last copy from before, which `released` holds."""
     if not hub.has_given_up(name) or hub.copy_of(name):
         try:
             return (yield from watching)

@@ -58,7 +58,7 @@ class PlainValues:
         return True
 
     def of_input(self, text: str, like: Any = None) -> Any:
-        """Parses the JSON of `to_plain` after a person has edited it. Rejects unknown fields of records."""
+        """Parses JSON text that a person has edited into a value of the field's type. Rejects unknown record fields."""
         if STORED in text and _is_wrapped(plain := json.loads(text)):
             return self.of_plain(plain)
         return read_json(self._name, self._type, text, like)

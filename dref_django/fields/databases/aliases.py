@@ -74,7 +74,7 @@ def in_order() -> list[str]:
 
 
 def lookalikes() -> Iterator[tuple[str, str]]:
-    """Yields alias pairs with the same NAME that count as two databases without `DREF_SAME_DATABASE` saying so."""
+    """Yields pairs of aliases with the same NAME but separate refs. Skips an alias that `DREF_SAME_DATABASE` maps."""
     first: dict[str, str] = {}
     for alias in in_order():
         name = _name(alias)

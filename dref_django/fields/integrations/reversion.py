@@ -38,7 +38,7 @@ def _wrap(version_model: Any) -> None:
 
 
 def drop_old_values(row: models.Model, using: str) -> None:
-    """Discards the ref values of a version that is being reverted to, if the row exists. Call it before a raw save.
+    """Removes assigned ref values from an existing row while django-reversion reverts it. Call it before a raw save.
 
     A deleted row that is recovered keeps the version's values, since its refs are gone.
     """

@@ -43,7 +43,6 @@ class NameMarks:
                 bucket[start + KEY] = mark
 
     def set_all(self, mark: int) -> None:
-        """Sets the stored number of every name in the map to `mark`."""
         with _mutex:
             for bucket in list(self._buckets.values()):
                 bucket[KEY::RECORD] = [mark] * (len(bucket) // RECORD)

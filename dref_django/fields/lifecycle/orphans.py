@@ -46,7 +46,7 @@ def fields_with_tables(labels: list[str] | None = None) -> list[DRefField[Any]]:
 
 
 def databases_of(field: DRefField[Any], chosen: list[str] | None = None) -> list[list[str]]:
-    """Returns the databases that have the field's table, grouped by the namespace of their refs.
+    """Returns the databases that have the field's table. Those whose ref names have the same prefix share a list.
 
     Each database counts once, and a replica never: it cannot be written, and may lack the newest rows.
     """

@@ -57,7 +57,8 @@ def _warn_unless_flushed(columns: Columns) -> None:
 
 
 def _is_flushed(columns: Columns) -> bool:
-    """Whether a flusher holds its lock, or has just reported: the lock is free while its worker is recycled."""
+    """Whether a flusher seems to run for these columns: it holds its lock, or has recently stored its progress."""
+    # The lock alone does not tell: it is free while the flusher's process restarts.
     from dref_django.locks.inspection import lock_info_of
 
     from .flusher import mirrored_tables

@@ -127,7 +127,7 @@ class FieldHistory:
         return found[0][0][0], found[0][1].name_lower
 
     def _table(self, key: Key, model: str) -> str:
-        """Returns the name of a model's table at the time that this migration removes the model from the state."""
+        """Returns the table name that `model` has when the migration `key` deletes it from Django's migration state."""
         state = self._loader.project_state(key, at_end=False).models.get((key[0], model))
         table = state and state.options.get("db_table")
         for outer in self._loader.get_migration(*key).operations:

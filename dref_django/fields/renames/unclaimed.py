@@ -102,7 +102,7 @@ def is_column(label: str) -> bool:
 
 
 def find(*, sample: bool = False) -> list[Unclaimed]:
-    """Returns the unclaimed values of all backends. Reads all names, or with `sample` only a bounded number."""
+    """Returns the values in all backends that a rename seems to have left behind. `sample` limits the names read."""
     if sample and conf.is_forgotten() and not backends.in_use():
         return []  # a new memory backend would be empty, and would log that no backend is set
     found: dict[tuple[object, ...], Unclaimed] = {}
@@ -144,7 +144,7 @@ class _Shape(NamedTuple):
 
 
 class Search:
-    """Searches for the unclaimed values of one backend's ref fields and declared refs."""
+    """Finds values that one backend's ref fields and declared refs seem to have left behind under former names."""
 
     def __init__(self, using: str) -> None:
         self._using = using
@@ -176,7 +176,7 @@ class Search:
                 yield stored, values
 
     def left_in(self, other: str, *, sample: bool) -> Iterator[Unclaimed]:
-        """Yields an `Unclaimed` for each ref of this backend that has a value only in the backend `other`."""
+        """Yields a finding for each ref that belongs on this backend, but has a value only in the backend `other`."""
         unknown = self._unknown(other, sample)
         ours = ((stored, ref) for stored, name in unknown if (ref := known_ref(name, self._using)) is not None)
         while page := list(islice(ours, PAGE)):
@@ -220,7 +220,7 @@ class Search:
 
     @cached_property
     def _ungrouped(self) -> list[tuple[str, re.Pattern[str], DRefField[Any]]]:
-        """Returns (namespace, regex, field) for each ref field. The regex matches its ref names without any prefix."""
+        """Returns (database or tenant prefix, regex, field) tuples. The regex matches names without prefix or group."""
         return [
             (space, _Shape("", field.pattern.label.fill(field.pattern.template[0]), "").regex(), field)
             for field in self._fields

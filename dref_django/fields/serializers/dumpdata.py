@@ -28,7 +28,8 @@ _OURS: Final = {
 
 @cache
 def install() -> None:
-    """Wraps `serialize()`, whatever the settings say, because `register_serializer()` can be called at any time."""
+    """Wraps Django's `serializers.serialize()`, so that `dumpdata` adds ref fields to a project's own serializers."""
+    # Whatever the settings say, because `register_serializer()` can be called at any time.
     original = serializers.serialize
 
     @wraps(original)

@@ -93,7 +93,7 @@ class Index:
         return (each for part in parts for each in unpacked(self.items(part, start)) if each.newest >= since)
 
     def _first_living(self, low: int, since: int) -> Flow[int]:
-        """Returns the number of the first list of pages, from `low` on, that has events from time `since` onwards."""
+        """Returns the number of the first page list from `low` on that reaches time `since`, or the last number + 1."""
         high = self._top + 1
         while low < high:
             middle = (low + high) // 2

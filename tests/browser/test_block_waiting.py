@@ -121,3 +121,12 @@ def test_confirmation_can_still_send_its_form_when_no_other_button_follows(desk,
     page = click_in(visit, content, overlay("<button>Yes</button>"))
     refresh(desk, page, n=2)
     assert page.evaluate("[chosen[1].isConnected, chosen[1].getAttribute('action')]") == [True, "/1/"]
+
+
+def test_confirmation_keeps_its_item_in_the_first_frame_of_fading_in(desk, visit):
+    desk.context["n"] = 1
+    # The delay makes that frame last.
+    fade = "<style>#wait { transition: opacity 1s 3600s; @starting-style { opacity: 0 } }</style>"
+    page = click_in(visit, ITEMS["form"], overlay("<button>Yes</button>") + fade)
+    refresh(desk, page, n=2)
+    assert page.evaluate("[getComputedStyle(wait).opacity, chosen[1].getAttribute('action')]") == ["0", "/delete/1/"]

@@ -65,7 +65,8 @@ class Binding:
         return self._codec, data
 
     def decode(self, codec: int, data: bytes) -> Any:
-        """Decodes an event with the codec that wrote it, so that a log stays readable when its codec is changed."""
+        """Decodes an event with the codec that wrote it, if that was msgpack or json, else with the log's codec."""
+        # The log must stay readable when its codec is changed.
         schema = self._schemas.get(codec)
         if schema is None:
             writer = get_codec(CODECS[codec]) if codec in CODECS else self.schema.codec

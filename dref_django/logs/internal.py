@@ -32,7 +32,7 @@ def binding_of(log: Log[Any]) -> Binding:
 
 
 def read_numbered(log: Log[T], first: int, count: int) -> list[Event[T]]:
-    """Returns up to `count` events of the log, beginning with the event numbered `first`."""
+    """Returns up to `count` events of the log, beginning with the oldest whose number is at least `first`."""
     binding = log._bind()
     return drive(binding.backend, reading.read(reading.Cursor[T](binding, first=first), count))
 

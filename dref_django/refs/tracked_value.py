@@ -28,7 +28,7 @@ UNREAD: Final = Reply(Status.APPLIED)
 
 
 class TrackedValue:
-    """A ref in a transaction: the value that was read, and the changes since."""
+    """A ref whose changes are buffered, as in a transaction: the value that was read, and the changes since."""
 
     def __init__(self, name: str, seen: Reply, *, unread: bool = False) -> None:
         self.name = name

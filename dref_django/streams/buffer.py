@@ -14,8 +14,8 @@ DEFAULT_BUFFER: Final = 1000
 
 
 class Buffer:
-    """Queues changes for one reader. With `every`, it keeps the last `limit` changes, and of older ones the newest per
-    ref. Without it, it keeps only the newest per ref."""
+    """Queues changes for one reader. With `every`, it keeps the last `limit` changes, and the newest change of each
+    other ref. Without it, it keeps only the newest per ref."""
 
     def __init__(self, every: bool, limit: int, notify: Callable[[], None]) -> None:
         if limit < 1:

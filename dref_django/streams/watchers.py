@@ -1,4 +1,4 @@
-"""The base class of the iterators over changes of refs (`stream.py`), elections and presence.
+"""The base class of the iterators over changes of refs (`stream.py`), logs, elections and presence.
 
 A watcher checks for a new item (`_next_item`). If there is none, it waits until an entry changes or the delay that
 `_next_item` returned has passed, and then checks again.
@@ -142,7 +142,7 @@ class Watcher(ABC, Generic[T]):
             raise
 
     def _catch_up(self) -> Flow[None]:
-        """Waits until the watched name's cached value includes this process's writes. A prefix is read anew anyway."""
+        """Waits until the watched name's cached value includes this process's writes. Does nothing for a prefix."""
         if self._name is not None and (catching_up := get_hub(self._find_backend()).catch_up(self._name)):
             yield Await(catching_up, f"{self._name!r} cannot be watched: reading its value")
 

@@ -53,7 +53,8 @@ class Claim:
 
 
 def _stores_its_key(command: Command) -> bool:
-    """Whether `command` has an idempotency key and no condition. A change whose condition fails stores no key."""
+    """Whether `command` is an `Add`, an `Append` or an unconditional `Write`, and has an idempotency key. A change
+    whose condition fails stores no key."""
     if isinstance(command, Write):
         return command.expect is None and bool(command.op)
     return isinstance(command, (Add, Append)) and bool(command.op)

@@ -45,7 +45,7 @@ class Topology:
         self._owners: dict[int, Node] = {}  # replaced, never changed
         self._known: set[Node] = set()  # replicas, too
         self.is_stale = True
-        """Whether `load` must query the nodes again, because a slot has moved."""
+        """Whether `load` must query the nodes: there is no map yet, or a slot may have moved."""
         self.failed: set[Node] = set()
         """The nodes whose last exchange failed. They are asked last."""
 

@@ -2,7 +2,7 @@
 
 - `DRefError`: the root; catch it to catch everything below.
 - `Conflict`: another writer was first. Nothing was changed; read again and retry.
-- `OutcomeUnknown`: the reply was lost and it cannot be proven whether the mutation was applied.
+- `OutcomeUnknown`: it cannot be proven whether the mutation was applied, usually because the reply was lost.
 - `Unavailable`: the backend cannot be reached in time; the operation was *not* applied.
 - `Unsupported`: a kind of `Unavailable`: the backend cannot do this until somebody migrates or upgrades it.
 - `LockTimeout`: the lock was not free within `timeout` seconds (also a `TimeoutError`).
@@ -22,14 +22,14 @@ class DRefError(Exception):
 
 
 class Conflict(DRefError):
-    """Another writer changed the value after you read it, so your change was not applied."""
+    """Your change was not applied because of another writer, usually one that changed the value after you read it."""
 
 
 class OutcomeUnknown(DRefError):
-    """A change was sent to the backend, but the reply was lost. The change may or may not have been applied.
+    """A change may or may not have been applied, usually because the backend's reply was lost.
 
     It is not retried automatically, because that could apply it twice. Read the value to decide what to do. The
-    attribute `name` is the name of the affected ref.
+    attribute `name` is the name of an affected ref or other entry, or "".
     """
 
     def __init__(self, message: str, *, name: str = "") -> None:
@@ -59,7 +59,7 @@ class LockLost(DRefError):
 class LimitTimeout(DRefError, TimeoutError):
     """The rate limit won't allow the call within the `timeout` of `Limit.wait`.
 
-    The attribute `retry_after` is the number of seconds until the call would be allowed.
+    The attribute `retry_after` is the number of seconds to wait before trying again.
     """
 
     retry_after: float = 0.0

@@ -39,7 +39,7 @@ is_serialized = property(_is_serialized)
 
 
 def on_discard(callback: Callable[[Backend], None]) -> None:
-    """Registers `callback` to be called with each backend that is discarded, before that backend is closed."""
+    """Registers `callback` to be called with each backend that is discarded, before any call of its `close()`."""
     lifecycle.register(lifecycle.Stage.BACKENDS, on_discard=callback)
 
 

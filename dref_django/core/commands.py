@@ -264,7 +264,7 @@ class Release:
 
 @dataclass(slots=True)
 class Inspect:
-    """The command that returns a lease's holder and waiters, as `Reply.lease`. NOT_FOUND if it has neither."""
+    """The command that returns a lease's holder and waiters, as `Reply.lease`. NOT_FOUND if free and not awaited."""
 
     name: str
 
@@ -354,7 +354,7 @@ class Reply(NamedTuple):
 
     - `data`: the value for Read, the sum for Add, the number for Append; after CONFLICT, OVERFLOW and WRONG_KIND the
       current value, so that a retry needs no extra read. Write, Delete and Expire return none. `Take` differs.
-    - `version`: after the command. A later write of an absent name will have a higher one; 0 if it never had a value.
+    - `version`: after the command. A later write of an absent name will have a higher one; 0 for an unknown name.
     - `left`: the remaining time to live, None for ever. For a lease, the time until it expires or a retry may succeed.
     - `existed`: whether there was a value before.
     """

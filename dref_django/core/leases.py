@@ -20,7 +20,7 @@ class Waiter(NamedTuple):
 
 
 class Lease(NamedTuple):
-    """The state of one lease, with its holder and waiters. Immutable. `owner` is "" if free, or kept by `at_least=`."""
+    """The state of one lease, with its holder and waiters. Immutable. An expired holder stays in `owner`."""
 
     name: str
     owner: str = ""
@@ -71,7 +71,7 @@ class Lease(NamedTuple):
         return LeaseInfo(self.name, owner, self.token, self.since, left, meta, waiters)
 
     def owners(self) -> list[str]:
-        """Returns the owner ids of the holder ("" if there is none) and of the waiters."""
+        """Returns the owner ids of the holder, even an expired one ("" if there is none), and of the waiters."""
         return [self.owner, *(waiter.owner for waiter in self.queue)]
 
     def last_use(self) -> int:

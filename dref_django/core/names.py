@@ -19,7 +19,7 @@ LOGS: Final = RESERVED + "log"
 HISTORY_SUFFIX: Final = GROUP_SEPARATOR + "dref.history"
 """A ref's history is stored under the ref's stored name plus this suffix."""
 COPIED_SUFFIX: Final = GROUP_SEPARATOR + "dref.copied"
-"""The suffix of the marker that `FinishCopyToRefs` stores beside a counter while it changes that counter."""
+"""The suffix of internal markers that are stored beside a ref, as by `FinishCopyToRefs`, renames and copies."""
 
 
 def grouped(name: str, group: str | None) -> str:

@@ -191,7 +191,7 @@ class Store:
         return False
 
     def extend_leases(self, before: int, now: int) -> None:
-        """Extends all leases after an outage that began at `before`; see `Lease.extended`."""
+        """Extends the leases that were in use when an outage began at `before`; see `Lease.extended`."""
         for name, lease in self._leases.items():
             if lease.queue or lease.deadline > before:  # most are released, and only wait for garbage collection
                 self._leases[name] = lease.extended(before, now)

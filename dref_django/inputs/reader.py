@@ -45,8 +45,8 @@ class _Fraction(float):
 def read_text(name: str, type_: Any, text: str, like: Any = None) -> Any:
     """Parses what a person has typed as a `type_` (None: any JSON). Raises `InvalidValue`, which begins with `name`.
 
-    A time without an offset is in the current time zone, unless the example `like` shows that the project keeps naive
-    times here.
+    With `USE_TZ`, a datetime without an offset is in the current time zone, unless the example `like` shows that the
+    project keeps naive datetimes here.
     """
     text = text.removeprefix("\N{BYTE ORDER MARK}")
     scalar = None if type_ is None else scalar_for(type_)
@@ -233,7 +233,7 @@ def has_naive_time(value: Any) -> bool:
 
 
 def with_zones(value: Any) -> Any:
-    """Puts times that were typed without an offset into the current time zone, as Django's forms do.
+    """Puts datetimes that were typed without an offset into the current time zone, as Django's forms do.
 
     Raises ValidationError for a time that a change of the clocks skips or repeats.
     """

@@ -35,7 +35,7 @@ logger = logging.getLogger("dref_django")
 
 
 def is_in_transaction() -> bool:
-    """Whether the caller's queries run inside `atomic()`."""
+    """Whether the caller's queries run inside `atomic()`. A `TestCase`'s transaction does not count."""
     return call_chain.own_transactions() is not None or call_chain.lent_transactions() is not None
 
 

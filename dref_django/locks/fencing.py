@@ -59,7 +59,7 @@ def fence(held: Fencing | int) -> Iterator[None]:
 
 
 def current_token() -> int | None:
-    """Returns the token of the innermost `with fence(...)`, or None. Raises `LockLost` if its lock handle is lost."""
+    """Returns the token of the innermost `fence`, or None. Raises `LockLost` if its handle is lost or released."""
     held = _current.get()
     if held is None or isinstance(held, int):
         return held

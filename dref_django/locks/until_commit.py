@@ -124,7 +124,7 @@ class KeptLocks:
 
 def check_at_commit(scope: LockScope, error: BaseException | None, transactions: call_chain.Transactions) -> None:
     """Makes `transactions` fail at their commit if a lock of the finished `with` block `scope` is lost by then. They
-    keep its locks until they end. Does nothing if the block itself raises `LockLost`."""
+    keep its locks until they end. Does nothing if the block itself reports the loss by raising `LockLost`."""
     if scope.loss() is not None and (error is None or isinstance(error, LockLost | CancelledError)):
         return  # the block raises `LockLost`, so its caller decides about the transactions
     check = partial(refuse_commit_if_lost, scope.handles)

@@ -86,7 +86,7 @@ async def evaluate(request: HttpRequest, key: str, using: str = conf.DEFAULT_ALI
 @csrf_exempt
 @require_http_methods(["GET", "POST"])
 async def evaluate_all(request: HttpRequest, using: str = conf.DEFAULT_ALIAS) -> HttpResponseBase:
-    """Evaluates all flags for the visitor on POST. On GET (ASGI only), streams events that ask for a refetch."""
+    """Evaluates the allowed flags and settings on POST. On GET (ASGI only), streams events that ask for a refetch."""
     if (caller := await authenticate(request)) is None:
         return _unauthorized()
     refs = await _allowed(caller, [ref for ref in _declared(using) if isinstance(ref, Flag) or is_setting(ref)])
@@ -192,7 +192,7 @@ def _changes(request: HttpRequest, refs: list[DRef[Any]]) -> HttpResponseBase:
 
 
 class _Watch:
-    """One subscription to a ref, shared by all Server-Sent Events responses of an event loop that watch the ref."""
+    """One subscription to a ref, shared by all OFREP event streams of an event loop that watch the ref."""
 
     def __init__(self, ref: DRef[Any], loop: asyncio.AbstractEventLoop) -> None:
         self.streams: set[asyncio.Event] = set()

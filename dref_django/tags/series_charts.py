@@ -125,7 +125,7 @@ def _declared_step(chart: Chart) -> int:
 
 
 def _value(chart: Chart) -> dict[str, Any] | None:
-    """Reads a chart's data, even in an event loop. Returns None on failure, so that pages neither fail nor hang."""
+    """Reads a chart's data, even in an event loop. None if the backend fails or just failed, so pages still load."""
     backend = backends.get_backend(chart.series.using)
     if time.monotonic() - _failed_at.get(backend, -math.inf) < REST:
         return None

@@ -28,7 +28,7 @@ def may_write(sql: object) -> bool:
 
 
 class PolicyWrites:
-    """Tracks what the policy and `MIDDLEWARE` write to the database during one websocket handshake, on its thread."""
+    """Tracks what the policy and `MIDDLEWARE` write to the database in one run of `MIDDLEWARE`, on its thread."""
 
     def __init__(self) -> None:
         self.lost: set[int] = set()
@@ -64,7 +64,7 @@ class PolicyWrites:
         return answers
 
     def roll_back_middleware(self) -> None:
-        """Rolls back the database writes that the project's `MIDDLEWARE` has made during a websocket handshake.
+        """Rolls back the database writes that the project's `MIDDLEWARE` has made for a websocket or event stream.
 
         The policy's writes are rolled back too, unless they can be committed alone. Call it inside `watching`.
         """

@@ -87,7 +87,7 @@ class Question:
         """Calls the policy and returns its answers, or None if it starts a query, whose result may depend on a tenant.
 
         The query is blocked, because the policy could cache its result. If a permission check for a write has queried
-        before, returns None without calling the policy.
+        before, returns None without calling the policy. Queries inside `queries_allowed` run, and do not count.
         """
         if self.write_rule in _querying_rules:
             return None

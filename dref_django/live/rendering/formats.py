@@ -73,7 +73,7 @@ def labels_for(classes: Collection[type], choices: Iterable[tuple[Any, Any]]) ->
 
 
 def _label(member: enum.Enum) -> object:
-    """Returns the label of an enum member, or None where Django prints its value, as for `StrEnum` and `IntEnum`."""
+    """Returns the label of an enum member, or None if pages show its value, as for `StrEnum` and `enum.Flag`."""
     if (label := getattr(member, "label", None)) is not None:
         return label
     if isinstance(member, enum.Flag):

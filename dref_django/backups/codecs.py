@@ -29,7 +29,7 @@ class CodecCheck:
 
     def check(self, name: str, data: Data | None) -> None:
         """Raises `TransferRefused` if the target would decode this value with the wrong codec. Integers, and refs that
-        have their own `codec=`, always pass."""
+        this process declares with their own `codec=`, always pass."""
         if not self.is_needed or not isinstance(data, bytes):
             return
         if not group_of(name).uses_codec or _is_history_of_integers(name, data):

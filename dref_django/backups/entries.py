@@ -90,7 +90,7 @@ def is_unused_log(backend: Backend, log: str) -> bool:
 
 @contextmanager
 def portable_contents(backend: Backend) -> Iterator[Contents]:
-    """Provides the entries to back up, as a consistent snapshot if the backend can. Each log is always consistent."""
+    """Provides the entries to back up or copy, as a consistent snapshot if possible. Each log is always consistent."""
     # A project's subclass may change names or values in `send`, which its parent's `read_contents` would bypass.
     nearest = next(vars(each) for each in type(backend).__mro__ if vars(each).keys() & {"send", "read_contents"})
     with backend.read_contents() if "read_contents" in nearest else Backend.read_contents(backend) as contents:

@@ -44,6 +44,7 @@ class _RefColumns(_Admin):
 
     The ref fields in `list_display` are read in one round trip per page, and mirrored ones can be sorted. In forms,
     ref fields get the widgets of the admin's theme, and read-only ones show a choice's label or a flag's icon.
+    Read-only ones are not formatted if your class overrides a method such as `get_fields`.
     """
 
     def get_list_display(self, request: HttpRequest) -> Any:

@@ -30,7 +30,7 @@ class DatabaseProbe:
         self._done: Waker | None = None
 
     def has_tables(self) -> bool:
-        """Whether the database had mirrored tables at the last check. Starts a new check; only the first call waits."""
+        """Whether the last check found mirrored tables. Starts a check unless one runs; only the first call waits."""
         is_first = self._done is None
         if self._done is None or self._done.is_set():
             self._done = Waker()

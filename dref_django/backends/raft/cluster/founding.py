@@ -6,7 +6,8 @@ has received the same promise from all of them. So no node founds two clusters, 
 first entry. A node that reaches a node with state joins instead. If there are more founders than voters, the lowest ids
 vote and the others begin as learners; so all founders need the same VOTERS setting.
 
-Nobody founds while an address has not answered: the cluster may be there, stopped or out of reach.
+Nobody founds while an address has not answered: the cluster may be there, stopped or out of reach. `survey.py` has the
+exceptions, such as spare hosts.
 """
 
 from __future__ import annotations

@@ -70,7 +70,7 @@ def visiting(backend: RaftBackend) -> Iterator[RaftBackend]:
 
 
 def all_statuses(backend: RaftBackend, timeout: float) -> dict[str, NodeStatus]:
-    """Returns, by node id, the status of this host's node, the nodes in the settings, and any node that those know."""
+    """Returns by id each available status: of this host's node, the nodes in the settings, and any that those know."""
     found = {} if backend.options.role is ConfiguredRole.CLIENT else _local(backend, timeout)
     if not backend.options.is_alone:
         found |= statuses_at(backend, (), timeout, with_settings=True)
@@ -125,7 +125,7 @@ async def _ask_node(options: RaftOptions, address: str, timeout: float) -> NodeS
 
 
 def status_through(attachment: Attachment, timeout: float, *, of_leader: bool = False) -> NodeStatus | None:
-    """Returns the status of this process's node, or the leader's. Asks once; None without an answer in `timeout`."""
+    """Returns the status of the node that serves this process, or the leader's. Asks once; None if that fails."""
     try:
         answer, body = attachment.caller.put(Question(Ask.STATUS, ("leader",) if of_leader else ())).result(timeout)
     except (TimeoutError, RuntimeError):  # RuntimeError: the attachment has just stopped
@@ -149,7 +149,7 @@ def _local(backend: RaftBackend, timeout: float) -> dict[str, NodeStatus]:
 
 def _read_folder(options: RaftOptions) -> NodeStatus | None:
     """Returns a stopped node's status from its data folder, or None if that is missing, in use or unreadable. The
-    attachment's `trouble` then says why."""
+    attachment's `trouble` then usually says why."""
     try:
         if lacks_node(options) or (lock := HostLock.take(options.data_dir)) is None:
             return None

@@ -21,7 +21,7 @@ from dref_django.backends.raft.core.messages import AddLearner, Change, Demote, 
 from dref_django.backends.raft.core.ready import RaftStatus, Role
 
 FLOOR: Final = 3
-"""The minimum number of voters: a learner is promoted before the third voter is demoted. Two voters would be stuck for
+"""The usual minimum of voters: a learner is promoted before the third voter is demoted. Two voters would be stuck for
 good if one of them were lost, even when the third was only restarting."""
 MAX_AWAY: Final = 10
 """Maximum disconnected learners. Each new leader counts their silence anew, so frequent deploys would pile them up."""

@@ -163,8 +163,8 @@ class LeaderRole:
         return progress is not None and self.now - progress.replied_at < self._replica.config.election_ticks
 
     def _has_caught_up(self, progress: Progress) -> bool:
-        """Whether a follower has all log entries that were committed at the last heartbeat. Under load, no follower has
-        the very last entry."""
+        """Whether a follower is replicating normally, and has all log entries that were committed at the last
+        heartbeat. Under load, no follower has the very last entry."""
         return progress.state is ReplicationState.REPLICATE and progress.match >= self._commit_at_heartbeat
 
     def has_active_leader(self) -> bool:

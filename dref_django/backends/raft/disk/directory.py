@@ -30,6 +30,7 @@ def give_to_owner(directory: Path, *more: Path) -> None:
     """Gives the Raft node's files, and the paths in `more`, to the node's regular user. Only acts when run as root.
 
     That user is the owner of `directory` or, if that is root, the first other user who owns one of the node's files.
+    Links, and files that root does not own, are left alone.
     """
     if os.geteuid() != ROOT:
         return

@@ -130,7 +130,7 @@ class Driver:
         self._schedule()
 
     def change(self, change: Change, answered: Answered) -> None:
-        """Proposes a membership change. Calls `answered` with the outcome: committed, rejected or lost."""
+        """Proposes a membership change. Calls `answered` with the outcome: committed, rejected, lost or "try later"."""
         try:
             term, index = self.raft.propose_members(change)
         except NotLeader:

@@ -20,7 +20,7 @@ FLOCK: Final = re.compile(r"^\d+: FLOCK +ADVISORY +WRITE +([1-9]\d*) (\w+):(\w+)
 
 
 def describe_host(directory: Path) -> str:
-    """Returns a message that says which process hosts the node and what to do about it; "" without a lock file."""
+    """Returns a message that names the process that hosts the node, or says how to find it; "" without a lock file."""
     path = directory / LOCK_FILE
     if not os.access(path, os.F_OK):
         return ""

@@ -138,7 +138,7 @@ class Node:
             answered(Answer.REFUSED, b"an operation of another version")
 
     def status(self) -> dict[str, Any]:
-        """Returns this node's status as plain values, for `manage.py dref cluster`."""
+        """Returns this node's status as plain values, for `manage.py dref cluster`, checks, metrics and other nodes."""
         status = self.driver.raft.status()
         peers = {
             peer: {"state": state, "match": match, "silent": silent_ticks * TICK, "ready": caught_up}

@@ -44,7 +44,7 @@ class ClientSession:
                     self.holders.add((space, process + slash))
 
     def answer(self, number: int) -> tuple[Answer, bytes] | None:
-        """Returns the stored answer if the client has sent the request `number` before, or None if it is new."""
+        """Returns the stored answer to request `number`, FORGOTTEN if that was not kept, or None for a new request."""
         if number < self.floor:
             return Answer.FORGOTTEN, b""
         if number not in self.results:

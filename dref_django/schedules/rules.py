@@ -58,12 +58,12 @@ class Run:
 
     planned: datetime
     token: int
-    """The fencing token: it rises with each run of the schedule."""
+    """The fencing token: it rises with each claimed run of the schedule, and is 0 if the run was never claimed."""
     started: datetime
     outcome: Outcome = Outcome.RUNNING
     ended: datetime | None = None
     error: str = ""
-    """The last line of the exception."""
+    """The exception's class and message, cut to `LONGEST_ERROR` characters."""
     host: str = ""
     session: str = ""
     """The lease of the scheduler that runs it."""
@@ -277,7 +277,7 @@ def _is_missed(schedule: Schedule, planned: datetime, now: datetime) -> bool:
 
 
 def _ran_at(run: Run, moment: datetime) -> bool:
-    """Whether the run is still running, or was running at that moment."""
+    """Whether the run is still running, or was running at that moment and then succeeded or failed."""
     if run.ended is None:
         return True
     return run.outcome in (Outcome.OK, Outcome.FAILED) and run.started <= moment < run.ended
@@ -323,7 +323,7 @@ def _replaced(state: ScheduleState, new: Run) -> ScheduleState:
 def finish(
     state: ScheduleState, run: Run, now: datetime, outcome: Outcome, error: str = "", queued: Queued | None = None
 ) -> ScheduleState | None:
-    """Records the end of a run. Returns None if the state no longer has the run, or it is already finished."""
+    """Records the end of a run. Returns None if the state no longer has the run, or it has finished or been retried."""
     known = next((each for each in state.runs if each.key == run.key), None)
     if known is None or known.outcome not in (Outcome.RUNNING, Outcome.LOST):
         return None

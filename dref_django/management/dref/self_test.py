@@ -103,7 +103,7 @@ def _clock(backend: Backend, where: str) -> Iterator[CheckMessage]:
 
 
 def _listener(alias: str, backend: Backend, where: str) -> Iterator[CheckMessage]:
-    """Writes a test entry, and yields an error if no notification arrives. Writing itself was tested before."""
+    """Writes a test entry, and yields an error if no notification arrives. The connection was tested before."""
     name, mark = grouped(secrets.token_hex(8), GROUP), secrets.randbits(50)
     trouble = ""
     try:

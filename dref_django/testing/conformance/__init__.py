@@ -14,7 +14,7 @@
 
 `backend` starts on an empty key prefix; one object may serve the whole module, since every test uses names of its own.
 A second fixture, `peer`, may return another backend object on the same data, as another process would have; by default
-it is `backend`. Every test of a command runs twice, through `execute` and through `aexecute`. Ordering is tested only
+it is `backend`. Most tests of a command run twice, through `execute` and through `aexecute`. Ordering is tested only
 if the backend declares it (`ordered_notices`, `fifo_waiters`), and so are Append and Take (`supports`). This package
 needs pytest.
 """

@@ -52,8 +52,8 @@ class CodecCheck:
 
 
 def _has_unnamed_codec(log: str, name: str, data: bytes) -> bool:
-    """Whether the entry is a page of `log` in which some event does not say which codec wrote it. Only events in
-    msgpack or JSON say so. Also true for a damaged page."""
+    """Whether the entry is a page of `log` in which some event does not say which codec wrote it. Also true for a
+    damaged page. Events in msgpack or JSON do say so, and can be read under any `CODEC` setting."""
     if name != open_name(log) and not name.startswith(entry_name(log, "page:")):
         return False
     try:

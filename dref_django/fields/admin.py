@@ -135,7 +135,8 @@ def _overrides_field_hooks(base: type) -> bool:
 
 @cache
 def _column(field: DRefField[Any]) -> Callable[[models.Model], Any]:
-    """Returns a `list_display` function that shows a ref field's value. The admin alone would get the ref object."""
+    """Returns a `list_display` function that shows a ref field's value. Given the field itself, the admin would get the
+    ref object, and compare that with values."""
 
     has_icon = field.value_type is bool and field.choices is None
 

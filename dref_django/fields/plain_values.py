@@ -39,7 +39,8 @@ class PlainValues:
         return self.wrapped(value) if _is_wrapped(plain) else plain
 
     def wrapped(self, value: Any) -> dict[str, str]:
-        """Returns the value as base64 msgpack in a JSON object. Not the field's codec, which might unpickle input."""
+        """Returns the value as base64 msgpack in a JSON object. It never uses the field's codec, because reading the
+        result must not unpickle what a person has entered."""
         data = self._schema("msgpack").encode(value)
         return {STORED: b64encode(get_codec("msgpack").encode(data) if isinstance(data, int) else data).decode()}
 

@@ -55,7 +55,7 @@ class _MissingColumn(Col):
 
 class _CurrentColumn(Col):
     """A mirrored column that is updated before a query filters or sorts by it, or selects it by the ref field's name.
-    For tests, whose rows a flusher could not see."""
+    It is used in a project's tests. No flusher runs there, because its thread would not see their rows."""
 
     has_own_name = False
     """Whether the query names it `score_mirror`, as django-filter does, and each query that loads or saves a row."""

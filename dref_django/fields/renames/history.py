@@ -77,7 +77,8 @@ class FieldHistory:
         return self._positions.get(id(operation), (len(self._events), len(self._operations)))
 
     def renames(self, label: Label, before: Any = None) -> list[Rename]:
-        """Returns the renames that gave a field its `label`, oldest first, up to the migration operation `before`."""
+        """Returns the renames that gave a field its `label`, oldest first. `label` is the one that it has at the
+        migration operation `before`, or by default after the last migration."""
         found: list[Rename] = []
         for position, (migration, old, new) in reversed(list(enumerate(self._events[: self._position(before)[0]]))):
             if old and _begins(label, new):

@@ -36,7 +36,10 @@ def limits(using: str) -> list[Limit]:
 
 
 def typed_key(limit: Limit, text: str) -> str:
-    """Returns the key that an operator means by `text`. An IPv6 address means its network, unless it has counts."""
+    """Returns the key that an operator means by `text`.
+
+    An IPv6 address means its network, unless `text` itself is a key that has counts.
+    """
     address = parsed(text.strip())
     meant = text.strip() if address is None else key_text(address)
     return text if meant == text or any(each.used for each in limit.usage(text)) else meant

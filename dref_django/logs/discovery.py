@@ -28,7 +28,10 @@ def import_declaring() -> None:
 
 
 def not_imported() -> Iterator[ModuleSpec]:
-    """Yields the spec of each app's unimported `logs` module. Skips folders without `__init__.py`, as for log files."""
+    """Yields the spec of each app's `logs` module that is not imported yet.
+
+    A folder without `__init__.py` does not count, because it usually holds log files.
+    """
     for app in apps.get_app_configs():
         name = f"{app.name}.logs"
         if name not in sys.modules and module_has_submodule(app.module, "logs"):

@@ -143,7 +143,10 @@ class _Walk:
                 self.finish()
 
     def finish(self) -> None:
-        """Ends the read by adding the open page's events to `events`. Sets `end`, unless the position is invalid."""
+        """Ends the read by adding the open page's events to `events`. Sets `end`, unless the position is invalid.
+
+        If `end` stays None, the caller must restart the read.
+        """
         page = self._open
         if self._add(page):
             self.end = Position(page.last, page.last_key, self._binding.checksum)

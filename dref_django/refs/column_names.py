@@ -23,8 +23,10 @@ listed: Final[set[tuple[str, str]]] = set()
 
 
 def lacks_prefix(name: str, using: str) -> bool:
-    """Whether `name` looks like a live column's name without "dref.column:", and no known ref has that name. True is
-    only a guess, because an undeclared ref may have it."""
+    """Whether `name` looks like a live column's name without "dref.column:", and no known ref has that name.
+
+    An undeclared ref may have such a name too, so the caller must also check that no value is stored under it.
+    """
     found = NAME.fullmatch(name)
     if found is None or (found["label"], found["column"]) not in listed:
         return False

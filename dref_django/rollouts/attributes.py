@@ -18,7 +18,10 @@ SETTING: Final = "DREF_VISITOR_ATTRIBUTES"
 
 
 class _Unknown:
-    """A placeholder for request data when there is no request. Comparing or converting it raises `MissingFact`."""
+    """A placeholder for request data when there is no request. Comparing or converting it raises `MissingFact`.
+
+    Its attributes and items are unknown too.
+    """
 
     def __getattr__(self, name: str) -> Self:
         if name.startswith("__"):
@@ -42,6 +45,7 @@ UNKNOWN: Final = _Unknown()
 class UserOnly:
     """A stand-in request that has only a user, as in a task, for the function in `DREF_VISITOR_ATTRIBUTES`.
 
+    Attributes that the function derives from `user` are the same as in a real request.
     With an empty `HttpRequest`, a missing header would silently read as false. Here, testing one raises an error.
     """
 

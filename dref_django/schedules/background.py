@@ -35,8 +35,9 @@ def start_schedules(*, threads: int = THREADS, stop_within: Duration = STOP_WITH
     - `threads`: the maximum number of functions that run at the same time, per backend.
     - `stop_within`: the seconds that running functions get to finish when the process exits.
 
-    A worker that is forked afterwards starts its own threads at its first request. A second call has no effect, and
-    neither has a call made while a command such as `migrate` or `shell` is loading the project.
+    A worker that is forked afterwards starts its own threads at its first request. A second call has no effect,
+    unless `stop_schedules` was called in between. A call is also ignored while a command such as `migrate` or `shell`
+    is loading the project.
     """
     grace = any_seconds("stop_within", stop_within)
     if command := loading_command():

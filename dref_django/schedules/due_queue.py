@@ -41,7 +41,10 @@ class DueQueue:
         return self._heap[0].at if self._heap else None
 
     def due(self, now: datetime, most: int) -> list[str]:
-        """Returns the names of up to `most` schedules to check by `now`, longest overdue first. They stay queued."""
+        """Returns the names of up to `most` schedules to check by `now`, longest overdue first.
+
+        They stay due until the caller gives them a later time.
+        """
         found: list[DueCheck] = []
         while len(found) < most and (at := self.first()) is not None and at <= now:
             found.append(heappop(self._heap))

@@ -128,7 +128,10 @@ class Transition(NamedTuple):
 
 
 def adopt(schedule: Schedule, state: ScheduleState, now: datetime) -> ScheduleState | None:
-    """Returns `state` updated for a schedule whose declared times are new or changed, or None if they are the same."""
+    """Returns `state` updated for a schedule whose declared times are new or changed, or None if they are the same.
+
+    The new times apply from `now` on, unless an operator's times override them.
+    """
     key = _declared_key(schedule)
     if state.timetable == key:
         return None
@@ -145,7 +148,7 @@ def _declared_key(schedule: Schedule) -> str:
 
 
 def leave_times(schedule: Schedule, state: ScheduleState, now: datetime) -> ScheduleState:
-    """Returns the schedule's state to store when an operator replaces its timetable.
+    """Returns the schedule's state to store when an operator replaces its timetable, effective from `now`.
 
     Due occurrences that the old timetable would have started become run requests, so that they still start.
     """

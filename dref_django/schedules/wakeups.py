@@ -62,7 +62,10 @@ class Wakeups:
         """The counter's value and version."""
 
     def take(self) -> set[str] | None:
-        """Returns the names of the schedules that operators have changed since the last call, or None if unknown."""
+        """Returns the names of the schedules that operators have changed since the last call.
+
+        None means that any schedule may have changed.
+        """
         count = self.counter.peek()  # also the first time: it waits until the counter is watched, `on_change` does not
         if self._seen is not None and count == self._seen[0]:
             return set()

@@ -38,7 +38,10 @@ class ListedResolution(NamedTuple):
 
 
 class Receipt(NamedTuple):
-    """The record of a process's last write to a series. It proves that write if its reply was lost."""
+    """The record of a process's last write to a series. It proves that write if its reply was lost.
+
+    Further writes by other processes leave it in place, as long as the head has room for it.
+    """
 
     writer: bytes
     delta: int

@@ -107,7 +107,10 @@ def _has_arrived(delta: Delta, head: Head) -> bool:
 
 
 def adopt(series: str, declared: Collection[Resolution], now: int) -> Flow[Head]:
-    """Adds new bucket lengths to a series, filled from existing buckets. Any process may continue another's work."""
+    """Adapts the stored series to a changed `keep` option, filling new resolutions from existing buckets.
+
+    Any process may do this, or continue where another has stopped.
+    """
     head = yield from change_head(series, lambda head: head.declare(declared, now))
     unfilled = [each for each in head.kept if not each.is_filled and (each.step, each.keep) in declared]
     for kept in unfilled:

@@ -151,7 +151,7 @@ def _seen_version(request: HttpRequest) -> int:
 def _refuse_revert(
     layout: Layout, request: HttpRequest, name: str, ref: catalog.StoredRef | None
 ) -> HttpResponse | None:
-    """Returns the ref's admin page with an error if the request asks to undo a change that cannot be safely undone."""
+    """Returns the ref's admin page with an error if the requested revert would also undo later changes."""
     if "revert" not in request.POST:
         return None
     for change in changes_of(name, layout.using):

@@ -17,7 +17,10 @@ MAX_SCANS: Final = 20
 
 
 def page(prefix: str, after: str, limit: int, *, using: str) -> tuple[list[catalog.StoredRef], str]:
-    """Returns up to `limit` stored refs that no code declares, and the next `after`. More may follow an empty list."""
+    """Returns up to `limit` stored refs that no code declares, and the next `after`. More may follow an empty list.
+
+    The values of ref fields count as declared.
+    """
     fields = fields_of(using)
 
     def is_declared(name: str) -> bool:

@@ -16,7 +16,10 @@ from .render_cache import is_in_cached_fragment, once_per_render
 
 
 def allow(context: Context, attributes: dict[str, Any]) -> None:
-    """Lets the next `dref_block` load the script that tracks other scripts' DOM changes, with these `attributes`."""
+    """Lets the next `dref_block` load the script that tracks other scripts' DOM changes.
+
+    `attributes` are those that the Content Security Policy requires on the script.
+    """
     _pending(context)[:] = [attributes]
 
 

@@ -111,7 +111,10 @@ def _carried(chart: Chart, steps: str = "") -> dict[str, str]:
 
 
 def _in_one_step(charts: list[Chart]) -> tuple[list[Chart], list[dict[str, Any] | None]]:
-    """Makes a point cover the same number of seconds in all `charts`. Returns the new charts and their points."""
+    """Makes a point cover the same number of seconds in all `charts`. Returns the new charts and their points.
+
+    A chart's step depends on what its series retains. It is fixed here, so that the steps stay equal in later updates.
+    """
     values = [_value(chart) for chart in charts]
     steps = {value["step"] if value else _declared_step(chart) for chart, value in zip(charts, values, strict=True)}
     charts = [chart._replace(query=chart.query._replace(step=math.lcm(*steps) or None)) for chart in charts]

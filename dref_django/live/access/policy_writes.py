@@ -28,7 +28,10 @@ def may_write(sql: object) -> bool:
 
 
 class PolicyWrites:
-    """Tracks what the policy and `MIDDLEWARE` write to the database in one run of `MIDDLEWARE`, on its thread."""
+    """Tracks what the policy and `MIDDLEWARE` write to the database in one run of `MIDDLEWARE`.
+
+    Use it only on the thread of that run.
+    """
 
     def __init__(self) -> None:
         self.lost: set[int] = set()
@@ -49,7 +52,10 @@ class PolicyWrites:
             yield
 
     def answers_to(self, calls: Sequence[Callable[[], Any]]) -> list[Any]:
-        """Runs policy `calls`, and returns their results or exceptions. Notes whose SQL writes await a commit."""
+        """Runs policy `calls`, and returns their answers. Notes which calls have SQL writes that await a commit.
+
+        Call it from the view. Each call must return its exception instead of raising it.
+        """
         if not connection.in_atomic_block or connection.needs_rollback:
             return [call() for call in calls]
         answers: list[Any] = []
@@ -72,14 +78,20 @@ class PolicyWrites:
             transaction.set_rollback(True)
 
     def confirm_in_test_case(self) -> None:
-        """Runs the commit hooks that mark a policy's SQL writes as saved, for a `TestCase`, which never commits."""
+        """Runs the commit hooks that mark a policy's SQL writes as saved, for a `TestCase`, which never commits.
+
+        There, a write counts as saved if it has not been rolled back.
+        """
         if connection.in_atomic_block and not connection.needs_rollback:
             for _, hook, _ in connection.run_on_commit:
                 if hook in self._commit_hooks:
                     hook()
 
     def _call_until_write(self, calls: Sequence[Callable[[], Any]], answers: list[Any]) -> None:
-        """Runs the unanswered policy `calls` in one savepoint, until one writes to the database or a query fails."""
+        """Runs the unanswered policy `calls` in one savepoint, until one writes to the database or a query fails.
+
+        With the savepoint, a call that catches an `IntegrityError` breaks nothing outside itself.
+        """
         self._has_call_written = self._has_call_failed = False
         answered = len(answers)
         try:

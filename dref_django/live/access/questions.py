@@ -33,7 +33,8 @@ class _Attempt:
 
 _attempt: Final[ContextVar[_Attempt | None]] = ContextVar("dref_django.attempt", default=None)
 _querying_rules: Final[set[object]] = set()
-"""The policy rules for writes that are known to query. They are not tried twice, as they may charge a rate limit."""
+"""The policy rules for writes that are known to query. They get no further attempt without queries, because a rule
+may charge a rate limit before its query, and would then charge it twice."""
 
 
 @dataclass(frozen=True)

@@ -187,7 +187,10 @@ _feeds: Final[dict[tuple[Fanout, str, str], LogFeed]] = {}
 
 @contextmanager
 def _feed_of(log: Log[Any], fanout: Fanout, most_characters: int) -> Iterator[LogFeed]:
-    """Yields an object that reads the log's new events once for several browser pages. The last to leave closes it."""
+    """Yields a shared `LogFeed`, which reads the log's events for live pages. The last page to leave closes it.
+
+    Pages share a feed if they have the same backend and event loop, and the same declaration of the log.
+    """
     key = fanout, log.name, repr(declaration_of(log))
     if key not in _feeds or _feeds[key].is_ended:
         _feeds[key] = LogFeed(log, most_characters)

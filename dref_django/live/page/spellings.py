@@ -89,7 +89,10 @@ def _path_size(key: str) -> int:
 
 
 def _targets_of(key: str) -> list[_Target]:
-    """Returns the values or fields against whose limits the watched name `key` counts. A ref's own name is free."""
+    """Returns the values or fields against whose limits the watched name `key` counts.
+
+    The list is empty for a plain name, which has only one spelling.
+    """
     name = wire.split_key(key)[0]
     whole = whole_of(name)
     if (series := series_of(whole)) is not None:

@@ -113,7 +113,10 @@ def _dates(value: Any, *, use_l10n: bool | None, use_tz: bool | None) -> dict[st
 
 @lru_cache(maxsize=1024)
 def _words(character: str, language: str | None) -> tuple[str, ...]:
-    """Returns a date format character's words, such as month names, in the active `language`. Cached for tables."""
+    """Returns a date format character's words, such as month names. `language` must be the active one.
+
+    The result is cached, because an HTML table asks for the same words in each row.
+    """
     return tuple(dateformat.format(moment, character) for moment in SAMPLES[character])
 
 

@@ -136,7 +136,10 @@ class GetCommand(BaseCommand):
 
 
 def erase_history(name: str, using: str, stderr: OutputWrapper) -> bool:
-    """Erases a ref's stored history if it is now declared with `history=0`, prints that, and returns whether it did."""
+    """Erases a ref's stored history if it is now declared with `history=0`, prints that, and returns whether it did.
+
+    Call it after changing a ref.
+    """
     was_erased = catalog.erase_unwanted_history(name, using=using)
     if was_erased:
         stderr.write(

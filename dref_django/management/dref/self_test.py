@@ -103,7 +103,10 @@ def _clock(backend: Backend, where: str) -> Iterator[CheckMessage]:
 
 
 def _listener(alias: str, backend: Backend, where: str) -> Iterator[CheckMessage]:
-    """Writes a test entry, and yields an error if no notification arrives. The connection was tested before."""
+    """Writes a test entry, and yields an error if no notification arrives.
+
+    `_clock` has already tested writing, so a failure here means that listening fails.
+    """
     name, mark = grouped(secrets.token_hex(8), GROUP), secrets.randbits(50)
     trouble = ""
     try:

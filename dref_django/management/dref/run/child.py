@@ -137,7 +137,8 @@ class ChildProcess:
                 os.killpg(self._child, signal.SIGKILL)
 
     def _reap(self) -> None:
-        # The watchdog process has started the user's command, and reports its end through the pipe.
+        # The watchdog process has started the user's command, and reports its end through the pipe. Without that
+        # report, the watchdog may have been killed, so the command must be killed here.
         if self._pipe is None:
             return
         if self._ended is None:

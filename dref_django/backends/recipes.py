@@ -92,7 +92,10 @@ def pages(backend: Executor, command: Scan | ScanLeases) -> Iterator[Sequence[An
 
 
 def server_time(backend: Backend) -> int:
-    """Returns the server's time in microseconds, which it reads from the fencing token of a temporary lease."""
+    """Returns the server's time in microseconds, at some moment during the call.
+
+    It reads the time from the fencing token of a temporary lease.
+    """
     lease, owner = f"clock:{secrets.token_hex(8)}", f"{backend.node_id()}/clock"
     reply, _ = backend.execute([Acquire(lease, owner, 1_000_000), Release(lease, owner)])
     return reply.token

@@ -105,7 +105,10 @@ def accept(backend: Backend) -> None:
 
 
 def begin(backend: Backend) -> None:
-    """Records the server's evictions so far as harmless if the store has no id yet, and so had no values to lose."""
+    """Exempts the server's past evictions from counting as data loss, if the store has no id yet.
+
+    Call it before a store gets its id: until then the store has no values that an eviction could have hit.
+    """
     if not has_id(backend):
         _accept_evictions(backend)
 

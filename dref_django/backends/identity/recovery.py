@@ -38,7 +38,10 @@ class Recovery(NamedTuple):
 
 
 def from_replies(loss: Loss | None, record: Reply, damage: Reply) -> Recovery | None:
-    """Returns the recovery that the entry `record` describes, or None. Given a `loss`, ignores that of another loss."""
+    """Returns the recovery that the entry `record` describes, or None. Given a `loss`, ignores that of another loss.
+
+    `record` and `damage` are the replies to `READS`.
+    """
     if not isinstance(record.data, bytes):
         return None
     recovery = Recovery(**json.loads(record.data))

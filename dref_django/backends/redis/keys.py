@@ -18,7 +18,8 @@ from dref_django.core.names import GROUP_SEPARATOR
 
 ESCAPES = str.maketrans({"%": "%25", "{": "%7B", "}": "%7D"})
 KEYS_REMEMBERED = 1000
-"""The size of the key caches. A key takes microseconds to make; with ever new names, more only fragments the heap."""
+"""The size of the key caches. A key takes only microseconds to make, and where each request has new names, larger
+caches only fragment the heap."""
 LAST_SEGMENT = re.compile(rb"[^.:\x1f]*\Z")
 
 

@@ -125,8 +125,11 @@ class Lister:
             yield from self._list_slot(self._keys.unused(group), self._start)
 
     def _fill_index(self, group: str, keys: list[bytes]) -> Operation[None]:
-        """Builds an index of the cluster slot that holds `group`, if the group is large and has at least half of
-        `keys`, which are all keys in that slot. Other groups' keys go first: writers add most of its own anyway."""
+        """Builds the index of the cluster slot that holds `group`. `keys` are all keys in that slot.
+
+        It does so only if the group is large and has at least half of `keys`. The group's own keys go last, because its
+        writers add most of them anyway.
+        """
         tag = self._keys.entry(group + GROUP_SEPARATOR)
         own, others = [key for key in keys if key.startswith(tag)], [key for key in keys if not key.startswith(tag)]
         if len(own) < FEW_KEYS or len(own) < len(others):  # each listing checks all the others

@@ -59,7 +59,11 @@ class Nodes:
     # --- where to send ------------------------------------------------------------------------------------------
 
     def owners(self, slots: list[int]) -> Operation[list[Address]]:
-        """Returns the node of each slot. Waits for a new slot map only if the map is stale or lacks a working owner."""
+        """Returns the node of each slot.
+
+        It waits for a new slot map only if the map is stale, or one of these slots has no working owner. So a failed
+        node does not delay calls to the others.
+        """
         if not self.has_map:
             return [None] * len(slots)
         topology = self._topology

@@ -87,7 +87,11 @@ class SharedWrite:
         return self._is_open and self._size + len(payload) <= LARGEST_WRITE
 
     async def exchange(self, payload: bytes, count: int, deadline: float, claim: Claim) -> list[Any] | None:
-        """Adds a call to the pipeline and returns its replies, or None if the caller must send it separately."""
+        """Adds a call to the pipeline and returns its replies.
+
+        Returns None if nothing was sent, because `claim` no longer allows pipelining. The caller must then send the
+        call separately.
+        """
         call = _SharedCall(payload, count, deadline, claim, self._loop.create_future())
         self._calls.append(call)
         self._size += len(payload)

@@ -112,8 +112,10 @@ class Situation:
         return self._demote_one_of(spare)
 
     def _hand_over(self) -> Change | None:
-        """May return a demotion if the running voters would lose their majority when a short-lived one exits. It
-        prefers to demote a voter that is down. This may leave fewer voters than the usual minimum."""
+        """Returns a demotion that keeps an exiting one-off command from taking the majority with it, or None.
+
+        It prefers to demote a voter that is down. This may leave fewer voters than the usual minimum.
+        """
         living, ending = self._voters & self._staying, self._voters & self._leaving & self._one_off
         if ending and living - self._one_off and len(living) < quorum(self._voters):
             return self._demote_one_of([*sorted(self._voters - self._present), *self._leader_last(ending)])

@@ -325,7 +325,10 @@ class Driver:
         self._pump()
 
     def _finish(self, ready: Ready) -> None:
-        """Applies the committed log entries in `ready` and answers its reads, once it is saved. Sends no messages."""
+        """Applies the committed log entries in `ready` and answers its reads.
+
+        Call this once `ready` is saved. The caller must send its messages.
+        """
         for entry in ready.committed:
             self._apply(entry)
         for query in ready.reads:

@@ -32,6 +32,7 @@ def first_entries(machine: StateMachine, index: int, now: int, reached: int | No
     """Returns a new Raft leader's first log entries. They keep earlier leaders' leases valid and set the time to `now`.
 
     `machine` must have applied all entries before `index`. `reached` is the previous leader's clock, if it is known.
+    The last of the returned entries is always LEAD.
     """
     if reached is None:
         entries = _renewals(machine.unrenewed(), index, machine.now)

@@ -91,7 +91,10 @@ class Secrets:
     """The cluster's shared secrets. The first is preferred; the others are accepted during a rotation."""
 
     def __init__(self, secrets: Sequence[str], cluster: str) -> None:
-        """Derives a key from each secret. Without secrets, anyone can derive the key, which is for loopback only."""
+        """Derives a key from each secret.
+
+        Without secrets, anyone who can reach the port is accepted, so that is for loopback only.
+        """
         if len(secrets) > MAX_SECRETS:
             raise ValueError(f"at most {MAX_SECRETS} secrets are accepted at a time")
         label = b"dref_django raft\0" + cluster.encode()

@@ -42,7 +42,7 @@ def counter_of(name: str) -> str | None:
 
 
 def add_up(backend: Backend, name: str, count: int, default: int) -> Flow[Reply]:
-    """Moves the values of a counter's `count` stripes into the counter. Then reads it, and returns the reply."""
+    """Moves the values of a counter's `count` stripes into it. Returns a read of the counter that includes them all."""
     for _ in range(TRIES):
         stripes = yield from stored(stripes_of(name, count))
         if not stripes:
@@ -116,7 +116,9 @@ def _overflow(name: str) -> CounterOverflow:
 
 def _record(name: str, what: str) -> str:
     """Names the entry, in the slot of `name`, that sums what a stripe has "sent" or its counter has "received" from it.
-    Even old releases hide that entry."""
+
+    The suffix hides that entry from users, also in processes of the previous release.
+    """
     return name + GROUP_SEPARATOR + what + COPIED_SUFFIX
 
 

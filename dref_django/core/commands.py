@@ -279,7 +279,10 @@ class Break:
 
 @dataclass(slots=True)
 class ScanLeases:
-    """The command that lists held or awaited leases whose names start with `prefix`, up to `limit` at a time."""
+    """The command that lists held or awaited leases whose names start with `prefix`, in pages as `Scan` does.
+
+    `Reply.page` has a `LeaseInfo` for each.
+    """
 
     prefix: str = ""
     after: str = ""

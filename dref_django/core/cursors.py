@@ -7,7 +7,7 @@ from typing import NamedTuple, Self
 
 
 class Listing(NamedTuple):
-    """A snapshot of the stored names with one prefix, as sorted UTF-8. `of` identifies the backend and the prefix."""
+    """The names that a scan found when it began, as sorted UTF-8. `of` identifies the backend, prefix and kind."""
 
     of: object
     names: Sequence[bytes]

@@ -20,7 +20,10 @@ class Waiter(NamedTuple):
 
 
 class Lease(NamedTuple):
-    """The state of one lease, with its holder and waiters. Immutable. An expired holder stays in `owner`."""
+    """The state of one lease, with its holder and waiters. Immutable.
+
+    `owner` is "" after a release, even while `at_least=` keeps the lease taken. An expired holder stays in `owner`.
+    """
 
     name: str
     owner: str = ""
@@ -80,7 +83,10 @@ class Lease(NamedTuple):
         return max(self.deadline, self.token, *(waiter.expires for waiter in self.queue))
 
     def is_forgotten(self, now: int) -> bool:
-        """Whether the lease has been unused for `RETENTION`, so it may be removed: a new token will be higher."""
+        """Whether the lease has been unused for `RETENTION`, so that it may be removed.
+
+        The next fencing token is still higher, because it is based on the time.
+        """
         return self.last_use() + RETENTION <= now
 
     def _acquire(self, command: Acquire, now: int) -> Outcome:

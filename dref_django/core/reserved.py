@@ -55,7 +55,10 @@ GROUPS: Final = {
 
 
 def group_of(name: str) -> Group:
-    """Returns how backups treat the group that `name` is in. An unknown group counts as user data, so it is saved."""
+    """Returns how backups treat the group that `name` is in.
+
+    An unknown group, such as one that a later release has added, counts as user data, so that no backup drops it.
+    """
     if not name.startswith(RESERVED) or GROUP_SEPARATOR not in name:
         return REFS
     group = name.partition(GROUP_SEPARATOR)[0].partition(":")[0]

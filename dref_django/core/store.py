@@ -167,7 +167,7 @@ class Store:
         return replies, self._events
 
     def query(self, commands: Sequence[Command], now: int) -> list[Reply]:
-        """Runs read-only commands (`READS`) and returns their replies. Unlike `apply`, it collects no garbage."""
+        """Runs read-only commands (`READS`) and returns their replies. Changes nothing, and collects no garbage."""
         replies: list[Reply] = []
         for command in commands:
             if not isinstance(command, READS):

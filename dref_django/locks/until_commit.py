@@ -55,7 +55,10 @@ class KeptLocks:
         self._queue: list[_Ticket] = []
 
     def find(self, key: Key, *, unused: bool) -> LockHandle | None:
-        """Returns a handle of the lock `key` that the transaction holds, or None. `unused` skips those in use."""
+        """Returns the transaction's handle of the lock `key` that can be reused soonest, or None.
+
+        `unused` skips the handles that another task is using.
+        """
         used = [held for scope in self._others(list(self._queue)) for held in scope.handles] if unused else []
         handles = [held for held in self.handles.get(key, ()) if held.remaining() > 0 and held not in used]
         return min(handles, key=LockHandle.kept_for, default=None)
@@ -89,8 +92,10 @@ class KeptLocks:
     # --- turns ----------------------------------------------------------------------------------------------------
 
     def take_turn(self, scope: LockScope, key: Key, holders: int, deadline: float) -> Flow[None]:
-        """Queues for a lock among the tasks that share a database transaction, and waits until fewer than `holders` are
-        ahead. Always call `end_turn` afterwards."""
+        """Queues for a lock among the tasks that share a database transaction.
+
+        Waits until fewer than `holders` blocks of other tasks are ahead. Call `end_turn` afterwards, also on errors.
+        """
         ticket, (using, lease) = _Ticket(scope, key), key
         keys = [(using, rival) for rival in rivals(lease)]
         self._queue.append(ticket)

@@ -142,7 +142,10 @@ class Watcher(ABC, Generic[T]):
             raise
 
     def _catch_up(self) -> Flow[None]:
-        """Waits until the watched name's cached value includes this process's writes. Does nothing for a prefix."""
+        """Waits until the watched name's cached value includes this process's writes.
+
+        A prefix needs no wait, because its values are read again anyway.
+        """
         if self._name is not None and (catching_up := get_hub(self._find_backend()).catch_up(self._name)):
             yield Await(catching_up, f"{self._name!r} cannot be watched: reading its value")
 

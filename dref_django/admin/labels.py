@@ -15,7 +15,7 @@ from dref_django.refs.internal import label_of
 
 
 def refs_of(owner: type[Any], using: str) -> list[tuple[BaseRef[Any], str]]:
-    """Returns (ref, label) for the class `owner`'s ref attributes on a backend, as declared, inherited ones first."""
+    """Returns (ref, label) for a class's refs on one backend, in order of declaration, inherited ones first."""
     found: dict[str, tuple[BaseRef[Any], str]] = {}
     for attribute in dict.fromkeys(name for base in reversed(owner.__mro__) for name in vars(base)):
         ref = inspect.getattr_static(owner, attribute, None)

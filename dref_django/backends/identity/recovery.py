@@ -38,7 +38,7 @@ class Recovery(NamedTuple):
 
 
 def from_replies(loss: Loss | None, record: Reply, damage: Reply) -> Recovery | None:
-    """Returns the recovery that the entry `record` describes, or None. Given a `loss`, ignores that of another loss.
+    """Returns the recorded recovery from data loss. None if there is none, or `loss` is given and is another one.
 
     `record` and `damage` are the replies to `READS`.
     """

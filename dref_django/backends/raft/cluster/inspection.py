@@ -70,7 +70,7 @@ def visiting(backend: RaftBackend) -> Iterator[RaftBackend]:
 
 
 def all_statuses(backend: RaftBackend, timeout: float) -> dict[str, NodeStatus]:
-    """Returns by id each available status: of this host's node, the nodes in the settings, and any that those know."""
+    """Returns the available statuses by node id. Asks this host's node, those in the settings, and any they know."""
     found = {} if backend.options.role is ConfiguredRole.CLIENT else _local(backend, timeout)
     if not backend.options.is_alone:
         found |= statuses_at(backend, (), timeout, with_settings=True)
@@ -86,7 +86,8 @@ def known_addresses(statuses: dict[str, NodeStatus]) -> dict[str, str]:
 def statuses_at(
     backend: RaftBackend, addresses: Collection[str], timeout: float, *, with_settings: bool = False
 ) -> dict[str, NodeStatus]:
-    """Returns by id the status of each node that answers in time, at `addresses` and optionally in the settings."""
+    """Asks the nodes at `addresses` for their status, and returns the answers by node id. Omits nodes that do not
+    answer within `timeout` seconds. `with_settings` also asks the nodes in NODES and SERVICES."""
     if not addresses and not with_settings:
         return {}
 

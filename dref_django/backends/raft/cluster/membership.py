@@ -41,7 +41,7 @@ class MembershipRules(NamedTuple):
 
 
 def is_extra(*, is_host: bool, listed: int, needed: int) -> bool:
-    """Whether this node's process counts as a one-off script, which normally gets no vote. Not for management commands.
+    """Whether a process that is not a management command counts as a one-off script, which normally gets no vote.
 
     A script looks like a task queue's worker, which must keep its vote. So a node counts as a script only if the
     settings list enough other hosts. `is_host`: this node is listed, or is known to be long-running. `listed`: how many
@@ -93,7 +93,7 @@ class Situation:
     def settled(self) -> frozenset[str]:
         """Returns the members whose role is final: the voters, and the caught-up learners that will not be promoted.
 
-        The set is empty while the voters are about to change, since a deploy must not stop another voter then.
+        The set is empty while the voters are about to change or one may be down: a deploy must not stop one then.
         """
         peers = [peer for node, peer in self._status.peers.items() if node in self._voters & self._present]
         may_be_away = any(not peer.match or peer.silent_ticks > self._rules.away_ticks // 4 for peer in peers)
@@ -125,7 +125,7 @@ class Situation:
         return next((Demote(node) for node in nodes if self._has_majority(self._voters - {node})), None)
 
     def _displaced(self) -> list[str]:
-        """Returns the voters to demote, if there are too many, in favour of nodes with the option ROLE = "voter"."""
+        """Returns the voters that may be demoted in favour of those with ROLE = "voter", if there are too many."""
         living = self._voters & self._staying
         if len(living) > self._rules.voters and living & self._preferred:
             return self._leader_last(living - self._preferred)
@@ -147,7 +147,8 @@ class Situation:
 
     def _eligible(self, candidates: set[str]) -> set[str]:
         """Returns the `candidates` that may become voters. A sole voter normally stays alone until there can be three,
-        because two voters tolerate no failure."""
+        because two voters tolerate no failure. A one-off command qualifies only if a voter is missing and no other
+        candidate exists."""
         living, lasting = self._voters & self._staying, candidates - self._one_off
         if len(self._voters) == 1:
             is_ending = self._voters <= self._leaving & self._one_off

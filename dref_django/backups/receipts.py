@@ -51,7 +51,8 @@ class Receipts:
         return bool(self._move["overwrites"])
 
     def exist(self) -> bool:
-        """Whether the target store records a `dref copy` from the source, which was not restored or replaced since."""
+        """Whether the target store records a `dref copy` from this source. False if the source has been restored or
+        replaced since."""
         return self._read_move().get("source") == self._source_state()
 
     def begin(self, *, overwrite: bool) -> None:

@@ -132,7 +132,7 @@ class Failed(Exception):
 
 
 def needed_version(commands: Iterable[Command]) -> int:
-    """Returns the lowest protocol version (`VERSION`) that a Raft node must support to apply these commands."""
+    """Returns the lowest version of the command set (`VERSION`) that has all of these commands."""
     return max((SINCE.get(type(command), 1) for command in commands), default=1)
 
 
@@ -288,7 +288,8 @@ class Store:
             heapq.heappush(self._sweeps, (time, name))
 
     def sweep(self, now: int, limit: int = SWEEP) -> None:
-        """Removes up to `limit` entries and leases that are deleted, expired or unused, and past their retention."""
+        """Collects garbage: checks up to `limit` names that are due, and removes their entries and leases if those are
+        deleted, expired or unused, and past their retention."""
         for _ in range(limit):
             if not self._sweeps or self._sweeps[0][0] > now:
                 return

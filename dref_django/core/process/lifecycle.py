@@ -104,9 +104,9 @@ def register(
 ) -> None:
     """Registers a module's hooks for a forked child, for interpreter exit, and for a discarded backend.
 
-    Hooks of one stage run in the order of their registration. `after_fork` must not touch anything that the parent
-    still uses. What `at_exit` raises is logged, and the next hook runs. `before_fork` runs in the parent, only if
-    Python itself forks.
+    Within one stage, `after_fork` hooks run in the order of their registration, the others in reverse. `after_fork`
+    must not touch anything that the parent still uses. What `at_exit` raises is logged, and the next hook runs.
+    `before_fork` runs in the parent, whatever its stage, and only if Python itself forks.
     """
     if before_fork is not None and hasattr(os, "register_at_fork"):
         os.register_at_fork(before=before_fork)

@@ -75,7 +75,7 @@ class Schedule:
 
     @property
     def follows_tasks(self) -> bool:
-        """Whether a queued task must end before the next is enqueued. Opt-in: few queues report when a task ends."""
+        """Whether the job is a task with an explicit `overlap` of "skip" or "wait". Few queues report a task's end."""
         return self.overlap is not _SKIP and self.overlap != "allow" and self.is_task
 
 

@@ -287,7 +287,7 @@ def _ran_at(run: Run, moment: datetime) -> bool:
 
 
 def _decided(schedule: Schedule, first: datetime, now: datetime) -> datetime:
-    """Returns which of the occurrences due from `first` to `now` to handle next, by the schedule's `missed` option."""
+    """Picks the next occurrence to handle from `first` to `now`, by the `missed` option. Earlier ones are skipped."""
     following = schedule.timetable.next(first)
     if following is None or following > now:
         return first
@@ -352,7 +352,10 @@ def is_late(schedule: Schedule, state: ScheduleState, now: datetime) -> bool:
 
 
 def stuck_at(schedule: Schedule, run: Run) -> datetime | None:
-    """Returns when a run counts as stuck, if ever: at its `time_limit`, else `grace` after the next run is due."""
+    """Returns when a run counts as stuck: at its `time_limit`, else `grace` after the next run is due.
+
+    Without a `time_limit`, it returns None if `overlap` is "allow" or no run follows.
+    """
     if schedule.time_limit is not None:
         return run.started + timedelta(seconds=schedule.time_limit)
     following = None if schedule.overlap == "allow" else schedule.timetable.next(run.started)

@@ -55,7 +55,10 @@ class Downtime:
             raise
 
     def record_failure(self, names: Collection[str], error: Exception, began: float) -> None:
-        """Starts to probe these names' servers if the error shows an outage. `began`: the read's `clock()` time."""
+        """Starts to probe the servers of `names` after a failed read. `began` is the read's `clock()` time.
+
+        It does nothing if the error is `Unsupported`, or the process is exiting.
+        """
         if isinstance(error, Unsupported) or lifecycle.is_exiting():
             return
         by_shard = {self._backend.shard(name): name for name in names}

@@ -39,11 +39,10 @@ class PollResult(NamedTuple, Generic[T]):
 
 
 class Watcher(ABC, Generic[T]):
-    """The base of iterators that wait for changes. `for` and `with`, sync or async, open it; `Stream` says when it
-    ends.
+    """The base class of iterators that wait for changes. See `Stream` for when the iteration ends.
 
-    It waits while the backend is down. With a `timeout` it raises `Unavailable` if it cannot read its first item, or if
-    the timeout expires during an outage.
+    A `for` or `with` statement, sync or async, opens it. It waits while the backend is down. With a `timeout` it raises
+    `Unavailable` if it cannot read its first item, or if the timeout expires during an outage.
     """
 
     _hub: Hub | None = None
@@ -71,7 +70,7 @@ class Watcher(ABC, Generic[T]):
 
     @abstractmethod
     def _next_item(self) -> Flow[PollResult[T]]:
-        """Takes changes out of the buffer, and returns the next item to deliver, or when to check again."""
+        """Checks for a new item, using up buffered changes. Returns the item, or else how long to wait for one."""
 
     def _next(self) -> Flow[tuple[T] | None]:
         """Waits for the next item, and returns it in a tuple. Returns None when the iteration is over."""

@@ -113,7 +113,7 @@ class Listener:
 
 
 def replay(data: Data | None, version: int, notices: Sequence[Notice], read: Callable[[], Data | None]) -> Data | None:
-    """Returns `data` at `version` after applying consecutive notifications. For one without data, it calls `read`."""
+    """Applies notifications, which must form a chain from `version`, to `data`. Calls `read` for a `Patch.HINT`."""
     for notice in notices:
         assert notice.base == version, f"{notice} does not continue version {version}"
         assert notice.version > notice.base

@@ -165,7 +165,8 @@ def _read_part(path: str, type_: Any, data: Any) -> Any:
 
 
 def _read_json_scalar(path: str, scalar: Scalar, data: Any) -> Any:
-    """Converts a JSON string or number to the scalar's type where its meaning is clear. Else raises `InvalidValue`."""
+    """Converts a JSON string or number to the scalar's type, or raises `InvalidValue`. A string is parsed as in a form,
+    but never becomes a bool. A number becomes only a Decimal, a duration, or an enum or `Literal` choice."""
     text = data.text if isinstance(data, _Fraction) else json.dumps(data)
     if isinstance(data, str) and scalar.kind is not bool:
         return _read_scalar(path, scalar, data)

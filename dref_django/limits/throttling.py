@@ -111,7 +111,7 @@ class SimpleRateThrottle(throttling.SimpleRateThrottle):
         return address_behind(request.META, configured().proxies or Proxies(nearest=api_settings.NUM_PROXIES or 0))
 
     def _limit_name(self) -> str:
-        """Returns the limit's name: the throttle's scope, or the dotted path of a class that sets only `rate`.
+        """Returns the limit's name: "drf." plus the scope, or plus the dotted path of a class that sets only `rate`.
 
         Such a class thus shares its counts with no other.
         """

@@ -28,9 +28,9 @@ def may_write(sql: object) -> bool:
 
 
 class PolicyWrites:
-    """Tracks what the policy and `MIDDLEWARE` write to the database in one run of `MIDDLEWARE`.
+    """Tells the access policy's SQL writes from those of the middleware, so that a rollback can spare the policy's.
 
-    Use it only on the thread of that run.
+    It covers the default database during one run of `MIDDLEWARE`. Use it only on the thread of that run.
     """
 
     def __init__(self) -> None:

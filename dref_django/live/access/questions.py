@@ -139,7 +139,7 @@ asker: Final[ContextVar[Asker]] = ContextVar("dref_django.asker", default=Questi
 
 
 def copy_of(user: Any) -> Any:
-    """Returns a shallow copy of the user, or the user if copying fails, as in simplejwt's `TokenUser.__getattr__`."""
+    """Returns a shallow copy of the user, or the user itself if copying fails, as for simplejwt's `TokenUser`."""
     try:
         return copy.copy(user)
     except Exception:

@@ -75,13 +75,13 @@ class Index:
         return data[low * ITEM.size : high * ITEM.size]
 
     def parts_for(self, start: int, count: int) -> range:
-        """Returns which of the entries that list a log's pages to read first, to find `count` events from `start`."""
+        """Returns the numbers of the index entries to read first, to find `count` events from number `start` on."""
         if start >= self._end:
             return range(0)
         return range(start // SPAN, min((start + count - 1) // SPAN + 1, start // SPAN + AT_ONCE - 1, self._top) + 1)
 
     def following(self, start: int, count: int = 1, since: int = 0) -> Flow[list[Filed]]:
-        """Finds up to `count` filed pages that reach event number `start` and time `since`. Returns their metadata."""
+        """Returns summaries of up to `count` filed pages that end at or after number `start` and time `since`."""
         while parts := self.parts_for(start, count):
             yield from self.load(parts)
             if found := list(islice(self._young(parts, start, since), count)):

@@ -91,7 +91,7 @@ def key_of_start(time: int) -> bytes:
 def may_have_expired(ttl: int, earlier: bytes, later: bytes) -> bool:
     """Whether a log can have been created and have expired completely, unnoticed, between two reads.
 
-    `earlier` and `later` are the minutes of those reads, encoded as idempotency keys of the log's start position.
+    `earlier` and `later` are the minutes of those reads, as `key_of_start` encodes them.
     """
     minutes = int.from_bytes(later) - int.from_bytes(earlier)
     return earlier != NO_KEY and 0 < 2 * ttl < minutes * MARGIN - MARGIN

@@ -143,9 +143,9 @@ class _Walk:
                 self.finish()
 
     def finish(self) -> None:
-        """Ends the read by adding the open page's events to `events`. Sets `end`, unless the position is invalid.
+        """Ends the read by adding the open page's events to `events`, and setting `end`.
 
-        If `end` stays None, the caller must restart the read.
+        If `_add` returns False, `end` stays None, and the caller must restart the read at the oldest event.
         """
         page = self._open
         if self._add(page):
@@ -154,7 +154,10 @@ class _Walk:
                 self._add_gap(page.last, self.end.key)
 
     def _add(self, page: LogPage) -> bool:
-        """Collects a log page's events. Returns False if reading must restart: the reader's position is invalid."""
+        """Collects a log page's events. Returns False if the read must restart at the oldest event.
+
+        It must if nothing is collected yet and the reader's position doesn't match the log, as after a restore.
+        """
         start = max(self._next, page.first)
         if start > page.last + 1:
             return True

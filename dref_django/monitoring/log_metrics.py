@@ -44,7 +44,7 @@ def is_event(command: Command) -> bool:
 
 
 def consumer_metrics() -> Iterator[Metric]:
-    """Yields the metrics of consumers, skipping unreachable backends. They cover all hosts, so one scrape is enough."""
+    """Yields the metrics of consumers, skipping unreachable backends. They cover all hosts, so scrape one process."""
     gauges = {name: GaugeMetricFamily(f"dref_consumer_{name}", GAUGES[name][0], labels=LABELS) for name in GAUGES}
     failures = CounterMetricFamily("dref_consumer_failures", "Failed attempts, on all hosts.", labels=LABELS)
     for alias in sorted({each.log.using for each in consumers()}):

@@ -46,7 +46,7 @@ class UserOnly:
     """A stand-in request that has only a user, as in a task, for the function in `DREF_VISITOR_ATTRIBUTES`.
 
     Attributes that the function derives from `user` are the same as in a real request.
-    With an empty `HttpRequest`, a missing header would silently read as false. Here, testing one raises an error.
+    With an empty `HttpRequest`, a missing header would read as false. Here it is `UNKNOWN`, and testing it raises.
     """
 
     def __init__(self, user: Any) -> None:

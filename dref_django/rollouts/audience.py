@@ -45,7 +45,7 @@ def may_be_user_key(text: str) -> bool:
 
 
 def unknown_groups(rollout: Rollout | None) -> list[str]:
-    """Returns the rollout's group names that no group has. Empty if the query fails: flags must work without it."""
+    """Returns the rollout's group names that no group has. Empty on errors: flags must not need the database."""
     names = frozenset() if rollout is None else rollout.groups | rollout.exclude_groups
     if not names or not apps.is_installed("django.contrib.auth"):
         return []

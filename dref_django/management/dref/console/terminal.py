@@ -97,7 +97,7 @@ def show_count(stderr: OutputWrapper, done: Callable[[], str]) -> None:
 
 @contextmanager
 def reporting_silence(stdout: Output, stderr: Output) -> Iterator[None]:
-    """Prints "Still working" to `stderr` whenever the `with` block has had no output for `SILENCE` seconds."""
+    """Prints "Still working" to `stderr` whenever the terminal has shown nothing new for `SILENCE` seconds."""
     began, ended = time.monotonic(), threading.Event()
 
     def report() -> None:

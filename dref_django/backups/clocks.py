@@ -20,8 +20,8 @@ CONSEQUENCE: Final = "versions and fencing tokens are lower than earlier ones, s
 
 
 def highest_token(backend: Backend) -> int:
-    """Returns a bound for all fencing tokens so far: the server's time, or a held lock's token if that is higher. A
-    token can be higher after the clock was set back."""
+    """Returns the server's time or, if that is higher, the highest fencing token of a held lock. A token can be higher
+    after the clock was set back."""
     held: list[int] = [lease.token for page in pages(backend, ScanLeases()) for lease in page]
     return max([*backend.server_times(), *held])
 

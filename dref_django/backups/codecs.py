@@ -21,14 +21,15 @@ from .entries import TransferRefused, declaration
 
 
 class CodecCheck:
-    """Checks that `target` can read values which the backend `using` wrote with the `CODEC` setting `codec`."""
+    """Checks that the target of a restore or copy can decode the source's values. `codec` is the source's `CODEC`
+    setting, and `using` is its alias."""
 
     def __init__(self, codec: str, using: str, target: Backend) -> None:
         self._codec, self._using, self._target = codec, using, target.params
         self.is_needed = _short_name(codec) != _short_name(target.params.codec)
 
     def check(self, name: str, data: Data | None) -> None:
-        """Raises `TransferRefused` if the target would decode this value with the wrong codec. Integers, and refs that
+        """Raises `TransferRefused` if the target might decode this value with the wrong codec. Integers, and refs that
         this process declares with their own `codec=`, always pass."""
         if not self.is_needed or not isinstance(data, bytes):
             return

@@ -123,7 +123,7 @@ class Replica:
         self.outbox.append(VoteReply(self.node_id, message.sender, self.term, granted))
 
     def may_vote(self, candidate: str) -> bool:
-        """Whether this node may vote for `candidate`. It has one vote per term, and repeats it if asked again."""
+        """Whether `candidate` has this node's one vote of the term, or the vote is unused and no leader is known."""
         return self.vote == candidate or (not self.vote and self.role.leader is None)
 
     # Changes of role

@@ -107,7 +107,7 @@ class Downtime:
 
     def mark_inherited(self, space: str, reply: Reply, now: int) -> Reply:
         """Marks the leases in `reply` that were not renewed since the node started, because their holders may be dead.
-        The mark is the key `inherited` in a lease's metadata, and is set only where possible."""
+        The mark is the key `inherited` in a lease's metadata, set only if that has a `ttl` key and enough room."""
         if not self._record.deadlines:
             return reply
         if reply.lease is not None:

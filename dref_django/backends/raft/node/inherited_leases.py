@@ -29,7 +29,7 @@ RENEWALS: Final = 100
 
 
 def first_entries(machine: StateMachine, index: int, now: int, reached: int | None = None) -> list[bytes]:
-    """Returns a new Raft leader's first log entries. They keep earlier leaders' leases valid and set the time to `now`.
+    """Returns a new Raft leader's first log entries, which carry over unexpired leases and set the time to `now`.
 
     `machine` must have applied all entries before `index`. `reached` is the previous leader's clock, if it is known.
     The last of the returned entries is always LEAD.

@@ -75,7 +75,7 @@ class CannotApply(DRefError):
 
 
 class UpgradeNeeded(CannotApply):
-    """The cluster uses a newer protocol version than this release of dref_django supports."""
+    """The cluster uses a newer version of the store's commands and rules than this release of dref_django knows."""
 
     def __init__(self, version: int, known: int) -> None:
         super().__init__(
@@ -96,7 +96,8 @@ def batch_entry(now: int, requests: Iterable[BatchRequest]) -> bytes:
 
 def plain_entry(kind: Kind, now: int, argument: int | str = 0) -> bytes:
     """Encodes a Raft log entry without client commands, such as one that only advances the time. `argument` is a
-    session id (CLOSE), a cluster id (RENAME; for LEAD, used if there is none yet) or a protocol version (VERSION)."""
+    session id (CLOSE), a cluster id (RENAME; for LEAD, used if there is none yet) or a version of the store's commands
+    (VERSION)."""
     packed: bytes = msgpack.packb((kind, now, argument))
     return packed
 
@@ -147,7 +148,7 @@ class Capture(NamedTuple):
 
 class StateMachine:
     def __init__(self, known_version: int = VERSION) -> None:
-        """Creates an empty state. `known_version` is the latest protocol version that this node knows."""
+        """Creates an empty state. `known_version` is the latest version of the store's commands this node knows."""
         self.known_version = known_version
         self.version = 1
         """The version of commands and rules in effect; the same on all nodes."""
@@ -246,7 +247,7 @@ class StateMachine:
     # --- called by the leader -----------------------------------------------------------------------------------
 
     def checked(self, encoded: bytes) -> tuple[list[Command], int]:
-        """Decodes a batch into its commands and the protocol version that the cluster must use before they can run.
+        """Decodes a batch into its commands and the version of the store that the cluster must use before they run.
 
         Raises ValueError if `encoded` is not a valid batch in any version. A later release's batch gives no commands.
         """

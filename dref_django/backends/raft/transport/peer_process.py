@@ -39,7 +39,7 @@ class PeerProcess:
             return cls(None)
 
     async def has_ended(self) -> bool:
-        """Whether the process at the socket's other end is seen to exit soon. Call this after it disconnects."""
+        """Whether the process exits within `DYING` seconds; False if undetectable. Call this after it disconnects."""
         if self._pidfd is None:
             return False
         loop = asyncio.get_running_loop()

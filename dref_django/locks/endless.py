@@ -124,5 +124,5 @@ def _handles_of_caller() -> list[tuple[Key, LockHandle]]:
 
 
 def _lasts(held: LockHandle) -> bool:
-    """Whether the lease is still held and has no `at_most` limit, so that only a release will end it."""
+    """Whether the lease is still held and has no `at_most` limit, so that it is renewed until it is released."""
     return held.remaining() > 0 and held.ends == math.inf

@@ -66,7 +66,7 @@ class KeptLocks:
     def keep(self, scope: LockScope, transactions: call_chain.Transactions, release: Callable[[bool], None]) -> None:
         """Keeps the locks that a `with` block has acquired until the database transactions end.
 
-        Calls `release(may_block)` then, or once the `sync_to_async` calls that use those locks have returned.
+        Calls `release(may_block)` once they have ended and the `sync_to_async` calls under those locks have returned.
         """
         if not scope.owned:
             return

@@ -51,7 +51,7 @@ class Terms(NamedTuple):
 
     @property
     def in_force(self) -> list[Bounds]:
-        """The limits that currently apply. An event is removed only when it is outside all of them."""
+        """The current limits and any former ones, even past `until`. An event is removed only if outside them all."""
         return [self.bounds, self.former] if self.until else [self.bounds]
 
     @property

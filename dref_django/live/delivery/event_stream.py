@@ -19,7 +19,7 @@ _on_connect: Final[ContextVar[Callable[[], object] | None]] = ContextVar("dref_o
 
 
 def event_stream(texts: AsyncIterator[str]) -> StreamingHttpResponse:
-    """Returns a Server-Sent Events response that proxies and middleware do not buffer. Call it in the server's loop."""
+    """Returns a Server-Sent Events response whose headers ask for no buffering. Call it in the server's loop."""
     response = StreamingHttpResponse(_Content(texts), content_type="text/event-stream")
     response["Cache-Control"] = "no-store"
     response["X-Accel-Buffering"] = "no"  # nginx

@@ -105,6 +105,7 @@ def test_row_from_a_cache_shows_its_own_increment_without_reading_or_watching(st
     monkeypatch.setattr(lone_rows, "MAX_AGE", FOR_EVER)
     cache.set("lone-row", row)
     release(store, cache.get("lone-row"))
+    show(row)  # a lock that an earlier test has acquired in this thread causes one read
     for count in range(5, 10):
         row = cache.get("lone-row")
         row.views.increment()

@@ -125,6 +125,7 @@ def test_doctor_points_to_the_manual_when_many_sessions_listen(request, own_post
     def listening():
         backend = make("postgres", request, options=options)
         stack.callback(backend.close)
+        stack.callback(get_hub(backend).close)
         get_hub(backend).keep_near("flag").result(PATIENCE)
 
     options = {"DATABASE_ALIAS": own_postgres_tables}

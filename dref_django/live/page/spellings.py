@@ -53,7 +53,10 @@ class Spellings:
         self._path_size = 0
 
     def admit(self, keys: Iterable[str], held: HeldRights, user: Any) -> list[str]:
-        """Returns the names in `keys` that exceed a page's limits and have no watch token. Counts those that fit."""
+        """Counts new names against a web page's limits on parts and charts, and returns the rejected ones.
+
+        The policy must have allowed them. A name with a watch token is never rejected.
+        """
         excess = []
         room = MAX_PATHS - self._path_size
         for key in sorted(keys, key=lambda key: (_path_size(key), key)):

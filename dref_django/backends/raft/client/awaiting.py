@@ -19,7 +19,7 @@ RESOLUTION: Final = 0.01
 
 
 class Awaited:
-    """The outcome of one call. Made and awaited on the caller's loop, set from any thread."""
+    """The future result of one request to a Raft node. Made and awaited on the caller's loop, set from any thread."""
 
     __slots__ = ("_is_set", "_waiters", "future")
 

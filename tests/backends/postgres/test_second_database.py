@@ -10,6 +10,7 @@ import pytest
 from tests.settings import postgres_alias
 from tests.support import forked
 from tests.support.examples import BLOCK, ROOT
+from tests.support.patience import PATIENCE
 from tests.support.servers import PostgresServer
 
 pytestmark = pytest.mark.trial
@@ -30,6 +31,13 @@ from django.shortcuts import render
 from django.urls import path
 {example}
 urlpatterns = [path("<int:pk>/", detail)]
+"""
+DOCTOR = f"""
+from django.core.management import call_command
+from dref_django.management.dref import self_test
+
+self_test.SLOW_AFTER = self_test.NOTICE_TIMEOUT = {PATIENCE}  # the machine may be busy
+call_command("dref", "doctor")
 """
 VISIT = """
 from django.db import connection
@@ -76,4 +84,4 @@ def test_counters_move_to_a_database_in_which_no_worker_listens(tmp_path):
         assert manage("shell", "-v", "0", "-c", VISIT).split() == ["6", "7", "postgres"]
         manage(*copy, "--forget")
         manage("migrate")
-        assert "No problems found." in manage("dref", "doctor")
+        assert "No problems found." in manage("shell", "-c", DOCTOR)

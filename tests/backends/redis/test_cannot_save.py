@@ -17,6 +17,7 @@ from tests.management.conftest import dref
 from tests.support.kinds import installed
 from tests.support.listening import Listening, until
 from tests.support.patience import FOR_EVER, PATIENCE
+from tests.support.probes import patient_probes  # noqa: F401
 from tests.support.processes import wait_until
 from tests.support.servers import RedisCluster, RedisServer
 

@@ -9,6 +9,7 @@ from django.test.utils import isolate_apps
 from dref_django import Flag
 from dref_django.live.policy import AsRendered, Policy
 from dref_django.monitoring.health import HealthView
+from tests.support.probes import patient_probes  # noqa: F401
 
 
 @pytest.fixture(

@@ -21,7 +21,7 @@ CONSEQUENCE: Final = "versions and fencing tokens are lower than earlier ones, s
 
 def highest_token(backend: Backend) -> int:
     """Returns the server's time or, if that is higher, the highest fencing token of a held lock. A token can be higher
-    after the clock was set back."""
+    after the clock was turned back."""
     held: list[int] = [lease.token for page in pages(backend, ScanLeases()) for lease in page]
     return max([*backend.server_times(), *held])
 

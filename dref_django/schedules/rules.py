@@ -58,7 +58,7 @@ class Run:
 
     planned: datetime
     token: int
-    """The fencing token: it rises with each claimed run of the schedule, and is 0 if the run was never claimed."""
+    """The fencing token: higher for each claimed run of the schedule, and 0 if the run was never claimed."""
     started: datetime
     outcome: Outcome = Outcome.RUNNING
     ended: datetime | None = None

@@ -41,9 +41,10 @@ def demote(server: PostgresServer) -> None:
     with psycopg.connect(server.url, autocommit=True) as admin:
         admin.execute("ALTER SYSTEM SET default_transaction_read_only = on")
         admin.execute("SELECT pg_reload_conf()")
-        # Asynchronous: every session hears of it, and new ones begin with it, at some moment after this.
         while admin.execute("SHOW default_transaction_read_only").fetchone() != ("on",):
             pass
+    # The server signals its sessions one by one, and accepts a connection only after it has signalled the last.
+    psycopg.connect(server.url).close()
 
 
 @pytest.mark.parametrize("before", ["it was demoted", "it was connected"])

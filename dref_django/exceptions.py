@@ -18,7 +18,7 @@ from __future__ import annotations
 
 
 class DRefError(Exception):
-    """The base class of all dref_django exceptions."""
+    """The base class of dref_django's public exceptions."""
 
 
 class Conflict(DRefError):

@@ -18,7 +18,7 @@ _EVERYTHING = 0
 
 
 class ChangeSignal(Signal):
-    """The class of `dref_changed`. It watches a ref only while a receiver is connected for it, or for all refs."""
+    """The class of `dref_changed`. It watches only the refs that its connected receivers ask for."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -134,7 +134,7 @@ def _percent(text: str) -> float:
 
 
 def _conditions(text: str, before: tuple[Condition, ...]) -> dict[str, list[str]]:
-    """Parses lines like "country = at, de" into {attribute: values}. Lines as in `before` keep their exact values."""
+    """Parses lines like "country = at, de" into {attribute: values}. Unedited lines keep their values from `before`."""
     known = {_line(each): {each.attribute: each.values} for each in before}
     conditions: dict[str, list[str]] = {}
     for line in _join_columns(text):
@@ -150,7 +150,10 @@ def _conditions(text: str, before: tuple[Condition, ...]) -> dict[str, list[str]
 
 
 def _join_columns(text: str) -> list[str]:
-    """Splits text into rollout conditions like "country = at". Further values on later lines are added with tabs."""
+    """Splits text into one string per rollout condition, such as "country = at".
+
+    Lines with only a value, as in a pasted spreadsheet column, are joined with tabs to the condition above them.
+    """
     conditions: list[list[str]] = []
     for line in filter(str.strip, text.splitlines()):
         if conditions and _is_value(line, conditions[-1][0]):

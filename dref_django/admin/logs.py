@@ -58,7 +58,7 @@ def _consumers(layout: Layout, log: Log[Any]) -> list[dict[str, Any]]:
 
 
 def one(layout: Layout, request: HttpRequest) -> HttpResponse:
-    """Shows an admin page of a log's events, newest first, and reads only those. A POST clears the log."""
+    """Shows a log's events in the admin, newest first, and reads only the ones shown. A POST clears the log."""
     rights.demand(rights.may_see_refs(request))
     log = log_in(layout, request)
     if request.method == "POST":

@@ -40,7 +40,7 @@ def presence(layout: Layout, request: HttpRequest) -> HttpResponse:
 
 
 def _rooms(prefix: str, after: str, using: str) -> tuple[list[str], bool]:
-    """Returns a page of sorted room names with this prefix, past the name `after`, and whether there may be more."""
+    """Returns up to `PAGE` sorted room names with this prefix, past the name `after`, and whether there may be more."""
     backend = backends.get_backend(using)
     rooms: list[str] = []
     cursor = _cursor_after(after) if after else ""

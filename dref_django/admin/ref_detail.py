@@ -64,7 +64,7 @@ def one(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
 def _permitted_name(layout: Layout, request: HttpRequest, object_id: str) -> str:
     """Returns the ref's name from the URL, after checking that the user may view it on this admin page.
 
-    The pages under "Refs" allow every ref. The others allow only refs that are on a settings form and are not flags.
+    Admin pages under "Refs" allow every ref. Other admin pages allow only the refs of settings forms, except flags.
     """
     rights.demand(rights.may_see(request, layout.entry))
     name = unquote(object_id)
@@ -151,7 +151,7 @@ def _seen_version(request: HttpRequest) -> int:
 def _refuse_revert(
     layout: Layout, request: HttpRequest, name: str, ref: catalog.StoredRef | None
 ) -> HttpResponse | None:
-    """Returns the ref's admin page with an error if the requested revert would also undo later changes."""
+    """Returns the ref's admin page with an error if a requested revert may undo later changes, or else None."""
     if "revert" not in request.POST:
         return None
     for change in changes_of(name, layout.using):

@@ -84,7 +84,7 @@ def _point(place: int, count: int, height: float | None, least: float, most: flo
 
 
 def _path(points: Sequence[str]) -> str:
-    """Connects consecutive points. A point without a neighbour is drawn as a dot."""
+    """Returns SVG path data that connects consecutive points. A point without a neighbour is drawn as a dot."""
     steps = []
     for before, point in zip(["", *points], points, strict=False):
         if point:

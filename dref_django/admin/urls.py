@@ -26,7 +26,7 @@ class EntryAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         return []
 
     def has_module_permission(self, request: HttpRequest) -> bool:
-        """Whether this model is listed in the admin's index. Never if `Ref`, whose admin serves it, is unregistered."""
+        """Whether the admin's index lists this model. False if `Ref` is unregistered: `RefAdmin` serves all pages."""
         return self.admin_site.is_registered(Ref) and super().has_module_permission(request)
 
     def has_add_permission(self, request: HttpRequest, obj: Any = None) -> bool:
@@ -83,7 +83,7 @@ class RefAdmin(EntryAdmin):
         ]
 
     def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        """Whether the user may see at least one page under "Refs". Each page also checks its own permission."""
+        """Whether the user may view refs or locks in the admin. Each admin page also checks its own permission."""
         return rights.may_see_locks(request)
 
     def _with_layout(self, dotted: str, entry: type[Ref]) -> View:

@@ -91,7 +91,7 @@ class MemoryBackend(Backend):
 
 
 class MemoryFeed:
-    """Delivers events to the background loop in the order in which the store made them."""
+    """The memory backend's listener. It passes notifications to the background loop in the order they were made."""
 
     def __init__(self, backend: MemoryBackend, sink: Sink) -> None:
         self._backend = backend

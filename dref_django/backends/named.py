@@ -37,7 +37,7 @@ class Named:
         return self._spelt()
 
     def __getstate__(self) -> dict[str, Any]:
-        """Returns the attributes to copy or pickle. Omits the registry's group, so a copy is not declared."""
+        """Returns the attributes to copy or pickle. Omits the link to the `Registry`, since a copy is not declared."""
         return {name: value for name, value in vars(self).items() if name != "_namesakes"}
 
     def _spelt(self, *more: str) -> str:

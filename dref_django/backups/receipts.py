@@ -47,7 +47,7 @@ class Receipts:
 
     @property
     def overwrites(self) -> bool:
-        """Whether `dref copy --overwrite` is in its first pass over the refs, which replaces even counters."""
+        """Whether `dref copy --overwrite` is in its first round of copying the refs, which replaces even counters."""
         return bool(self._move["overwrites"])
 
     def exist(self) -> bool:

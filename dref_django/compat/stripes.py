@@ -42,7 +42,7 @@ def counter_of(name: str) -> str | None:
 
 
 def add_up(backend: Backend, name: str, count: int, default: int) -> Flow[Reply]:
-    """Moves the values of a counter's `count` stripes into it. Returns a read of the counter that includes them all."""
+    """Moves the values of `count` stripes into their counter. Returns the reply to a read of the counter after that."""
     for _ in range(TRIES):
         stripes = yield from stored(stripes_of(name, count))
         if not stripes:
@@ -58,7 +58,7 @@ def add_up(backend: Backend, name: str, count: int, default: int) -> Flow[Reply]
 
 
 def stored(names: Iterable[str]) -> Flow[dict[str, Reply]]:
-    """Reads the names, and returns the replies of those that hold an integer, by name."""
+    """Reads the entries with these names, and returns the replies for those that hold an integer, by name."""
     reads = [Read(name) for name in names]
     replies: Sequence[Reply] = (yield reads) if reads else ()
     return {read.name: reply for read, reply in zip(reads, replies, strict=True) if isinstance(reply.data, int)}
@@ -115,9 +115,9 @@ def _overflow(name: str) -> CounterOverflow:
 
 
 def _record(name: str, what: str) -> str:
-    """Names the entry, in the slot of `name`, that sums what a stripe has "sent" or its counter has "received" from it.
+    """Returns the name of the entry that sums what a stripe has sent to its counter, or what the counter has received.
 
-    The suffix hides that entry from users, also in processes of the previous release.
+    It is in the slot of `name`. Its suffix hides it from users, also in processes of the previous release.
     """
     return name + GROUP_SEPARATOR + what + COPIED_SUFFIX
 

@@ -73,7 +73,7 @@ def seconds(what: str, value: Any, least: float) -> float:
 
 
 def any_seconds(what: str, value: Any) -> float:
-    """Converts a `Duration` to seconds like `seconds`, but allows infinity (forever) and negative times (over)."""
+    """Converts a `Duration` to seconds without limits: infinity means forever, and a negative time has passed."""
     read = as_seconds(value)
     if not hasattr(read, "__float__"):
         raise ValueError(f"{what} must be a timedelta or a number of seconds, not {value!r}. {EXAMPLES}")

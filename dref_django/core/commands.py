@@ -139,7 +139,7 @@ class Delete:
 
 @dataclass(slots=True)
 class Expire:
-    """The command that sets or, with None, removes a value's expiry, as a new version. CONFLICT without a value."""
+    """The command that sets or removes a value's expiry, as a new version. It gets CONFLICT if no value is stored."""
 
     name: str
     ttl: int | None
@@ -190,9 +190,10 @@ class Take:
 
 @dataclass(slots=True)
 class Find:
-    """The command that checks whether an entry remembers an idempotency key. If so: APPLIED, with version and result.
+    """The command that checks whether an entry remembers an idempotency key.
 
-    NOT_FOUND proves nothing, since only the last eight idempotency keys are remembered.
+    If it does, the reply is APPLIED, with the version and result of that change. NOT_FOUND proves nothing, since only
+    the last eight idempotency keys are remembered.
     """
 
     name: str
@@ -239,7 +240,7 @@ class Acquire:
 
 @dataclass(slots=True)
 class Renew:
-    """The command that sets a lease's deadline to now + `ttl`. LOST unless `owner` still holds it under `token`."""
+    """The command that makes a lease expire `ttl` from now. The reply is LOST unless `owner` holds it with `token`."""
 
     name: str
     owner: str
@@ -264,7 +265,7 @@ class Release:
 
 @dataclass(slots=True)
 class Inspect:
-    """The command that returns a lease's holder and waiters, as `Reply.lease`. NOT_FOUND if free and not awaited."""
+    """The command that returns a lease's holder and waiters, as `Reply.lease`, or NOT_FOUND if it has neither."""
 
     name: str
 
@@ -395,7 +396,8 @@ class Patch(IntEnum):
 class Notice(NamedTuple):
     """A notification to watchers about one change. It can be lost; the stored version is authoritative.
 
-    `base` is the version before. A watcher that last saw another one has missed a change. `left`: as in `Reply`.
+    `base` is the version before the change. A watcher that last saw a different version has missed a change.
+    `left` is the remaining time to live, as in `Reply`.
     """
 
     name: str
@@ -428,7 +430,7 @@ def notice_of(command: Write | Add | Delete | Expire | Append, reply: Reply, bas
 
 
 class Wake(NamedTuple):
-    """A message that tells `owner` to check the lease `name`: it is now reserved for that waiter, or was broken."""
+    """A message that tells a waiter that a lease is now reserved for it, or a holder that its lease was broken."""
 
     name: str
     owner: str

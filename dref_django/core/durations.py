@@ -49,6 +49,6 @@ def duration_text(microseconds: int) -> str:
 
 
 def largest_unit(microseconds: int) -> tuple[int, str]:
-    """Returns a duration of whole milliseconds as (count, unit), in the largest unit up to days that divides it."""
+    """Converts microseconds, a multiple of 1000, to (count, unit) in the largest unit up to days that divides them."""
     unit = next(unit for unit in ("d", "h", "m", "s", "ms") if microseconds % UNITS[unit] == 0)
     return microseconds // UNITS[unit], unit

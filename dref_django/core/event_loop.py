@@ -88,7 +88,7 @@ def _copy_outcome(future: Future[T], task: asyncio.Task[T]) -> None:
 
 
 def on_loop() -> bool:
-    """Whether the caller runs on the background thread (where it must not block)."""
+    """Whether the caller runs on the background loop, where it must not block."""
     return _loop is not None and asyncio._get_running_loop() is _loop
 
 

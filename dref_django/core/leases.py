@@ -74,7 +74,7 @@ class Lease(NamedTuple):
         return LeaseInfo(self.name, owner, self.token, self.since, left, meta, waiters)
 
     def owners(self) -> list[str]:
-        """Returns the owner ids of the holder, even an expired one ("" if there is none), and of the waiters."""
+        """Returns the id of the lease's holder, even an expired one ("" if there is none), and those of its waiters."""
         return [self.owner, *(waiter.owner for waiter in self.queue)]
 
     def last_use(self) -> int:

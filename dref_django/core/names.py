@@ -33,7 +33,7 @@ def is_reserved(name: str) -> bool:
 
 
 def is_covered(name: str, prefix: str) -> bool:
-    """Whether watching `prefix` includes `name`. Only a reserved prefix includes internal records."""
+    """Whether watching `prefix` includes `name`. A reserved (internal) name is included only by a reserved prefix."""
     return name.startswith(prefix) and (not is_reserved(name) or is_reserved(prefix))
 
 
@@ -45,7 +45,7 @@ def ref_lease(name: str) -> str:
 def of_row(row: Any, text_of: Callable[[Any], str] = str) -> str:
     """Returns the name of a saved row in locks and limits, such as "shop.order:7". A proxy uses its concrete model.
 
-    `text_of` writes the parts of a composite primary key.
+    `text_of` converts each part of a composite primary key to a string.
     """
     model = row._meta.concrete_model._meta.label_lower if hasattr(row, "_meta") else row.__class__.__name__
     if isinstance(row.pk, tuple):

@@ -54,9 +54,9 @@ class TakeResult(NamedTuple):
 
 
 def take(data: Data | None, cost: int, windows: Sequence[Window], now: int) -> TakeResult:
-    """Counts `cost` in a rate limit's stored `data` if all windows have room at `now` (microseconds).
+    """Decides whether a rate limit has room for `cost` in all windows at `now` (microseconds).
 
-    Raises ValueError if `take` did not write the data.
+    If so, the result has the new data to store. Raises ValueError if `data` is not in this function's format.
     """
     tallies = read_tallies(data, now)
     rooms = [room_in(window, tallies, now, cost) for window in windows]

@@ -52,8 +52,10 @@ class _RefColumns(_Admin):
         return [_column(fields[item]) if item in fields else item for item in super().get_list_display(request)]
 
     def _keeps_its_name(self, request: HttpRequest, field: DRefField[Any]) -> bool:
-        """Whether to leave a ref field in `list_display` by name, as `list_editable` needs, instead of replacing it by
-        a display function. False for a field with choices if the user may not edit: it would show as "-"."""
+        """Whether a ref field must stay in `list_display` as a name, not a display function, for `list_editable`.
+
+        False for a field with choices if the user may not edit, because Django would then show its value as "-".
+        """
         if field.name not in self.list_editable:
             return False
         return field.choices is None or not hasattr(request, "user") or self.has_change_permission(request)
@@ -183,7 +185,10 @@ def _read_only(field: DRefField[Any], empty: str) -> Callable[[models.Model], An
 if TYPE_CHECKING:
 
     class DRefAdminMixin:
-        """Makes ref fields look like normal fields in the admin. This stub is empty, to keep `ModelAdmin`'s types."""
+        """Makes ref fields look like normal fields in the admin.
+
+        Type checkers see this empty class, so that they take all members from `ModelAdmin`.
+        """
 
 else:
     DRefAdminMixin = _RefColumns

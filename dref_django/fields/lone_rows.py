@@ -21,8 +21,10 @@ QUIET_READS: Final = 3
 
 
 def read_for_page(hub: Hub, name: str, released: Released) -> NearValue:
-    """Reads a ref that this process no longer watches, with a short timeout, for a template. Returns the cached copy
-    `released` instead during an outage, or if that copy was just read."""
+    """Reads a ref that this process no longer watches, with a short timeout, for a template.
+
+    Uses the cached copy `released` during an outage, or if the ref was just read and no lock was acquired since.
+    """
     grant = last_grant.get()
     is_recent = released.grant is grant and clock() - released.seen_at < MAX_AGE
     if is_recent or hub.has_given_up(name):
@@ -46,8 +48,10 @@ def read_for_page(hub: Hub, name: str, released: Released) -> NearValue:
 
 
 def watch_for_peek(hub: Hub, name: str, released: Released, watching: Flow[NearValue]) -> Flow[NearValue]:
-    """Watches a ref again that this process had stopped watching, and returns the ref's cached value. The recipe
-    `watching` does that. In an outage, returns the last copy from before, which `released` holds."""
+    """Runs the recipe `watching` to resume watching a ref, and returns the ref's cached value.
+
+    In an outage, it returns the copy in `released`, which dates from when this process stopped watching the ref.
+    """
     if not hub.has_given_up(name) or hub.copy_of(name):
         try:
             return (yield from watching)

@@ -42,7 +42,10 @@ def has_relations(lookups: Sequence[str]) -> bool:
 
 
 def targets(rows: Sequence[models.Model], lookups: Sequence[str]) -> Iterator[tuple[Sequence[models.Model], list[str]]]:
-    """Yields (rows, ref field names) for each relation path in the lookups, prefetching missing relations."""
+    """Follows lookups such as "author__views" from `rows`, and yields (the rows reached, their ref field names).
+
+    It prefetches the relations that are not loaded yet.
+    """
     for path, names in _by_path(lookups).items():
         reached = rows
         for step in path.split(LOOKUP_SEP) if path else ():

@@ -65,7 +65,7 @@ class PlainValues:
         return read_json(self._name, self._type, text, like)
 
     def quoted(self, plain: Any) -> Any:
-        """Returns JSON data unchanged, but JSON-encodes a string like "5" that might be parsed as another type."""
+        """Adds JSON quotes to a string, such as "5", that `read` could mistake for JSON text. Keeps other values."""
         if isinstance(plain, str) and self._type is not str:
             with suppress(ValueError):
                 json.loads(plain)

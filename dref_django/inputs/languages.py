@@ -13,7 +13,7 @@ _of_formats: Final[ContextVar[str | None]] = ContextVar("dref_language_of_format
 
 
 def language_of_formats() -> str | None:
-    """Returns the language whose number and date formats the user types in, even inside `messages_in`."""
+    """Returns the language of the user's number and date formats, even while messages use another language."""
     return _of_formats.get() or translation.get_language()
 
 

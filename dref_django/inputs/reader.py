@@ -92,7 +92,10 @@ def item_of(kind: Any) -> Scalar | None:
 
 
 def _read_cells(name: str, type_: Any, text: str, like: Any) -> Any:
-    """Parses cells from a spreadsheet as a list, set or tuple. None unless there are several and the type fits."""
+    """Parses text that was copied from several spreadsheet cells as a list, set or tuple of scalars.
+
+    Returns None if `type_` is not such a collection, or if the text has fewer than two cells or starts like JSON.
+    """
     if type_ is None or text.lstrip().startswith(("[", "{")):
         return None
     kind = without_none(type_)[0]

@@ -26,7 +26,7 @@ class Member(NamedTuple):
 
 
 def without_none(type_: Any) -> tuple[Any, bool]:
-    """Returns `X, True` for `X | None`. Any other type comes back with False."""
+    """Returns `(X, True)` for `X | None` if X is a single type. Returns any other type with False."""
     type_ = unwrapped(type_)
     if get_origin(type_) in (Union, types.UnionType):
         others = [arg for arg in get_args(type_) if arg is not type(None)]

@@ -46,7 +46,7 @@ def typed_key(limit: Limit, text: str) -> str:
 
 
 def why_unsupported(backend: Backend, timeout: float) -> str:
-    """Returns why the limits that this process declares can never count on `backend`; "" if no cause shows."""
+    """Returns why `backend` cannot support the rate limits that this process declares, or "" if no cause is found."""
     is_used = any(each.using == backend.params.alias for each in declared_limits())
     error = lack_of(backend, PROBE, timeout) if is_used else None
     return "" if error is None else f"rate limits cannot count calls: {error}"

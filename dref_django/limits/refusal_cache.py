@@ -22,7 +22,7 @@ class Refusal(NamedTuple):
 
 
 class RefusalCache:
-    """Caches the calls that one backend has just rejected. Times are microseconds of the backend's `clock`.
+    """Caches the recent rate limit rejections of one backend. Times are microseconds of the backend's `clock`.
 
     It needs no mutex, because each step is one operation of a dict.
     """

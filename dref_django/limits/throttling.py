@@ -155,7 +155,10 @@ def declare_scopes() -> list[str]:
 
 
 def relying_on_the_cache() -> list[str]:
-    """Returns warnings for our throttles' subclasses that override DRF's counting: `cache` or `throttle_success`."""
+    """Returns a warning for each subclass of our throttles that overrides `cache` or `throttle_success`.
+
+    Such a class may expect to count requests itself, as Django REST framework's throttles do.
+    """
     return [
         f"{kind.__module__}.{kind.__qualname__} overrides {name}. {_USE_A_LIMIT}"
         for kind in dict.fromkeys(_derived(SimpleRateThrottle))

@@ -93,7 +93,10 @@ def _number_in_class(name: str, owner: type, options: Hashable) -> int:
 
 
 def _running_module(frame: FrameType | None) -> dict[str, Any] | None:
-    """Returns the globals of the module whose top-level code led to `frame`, or None if a request or a thread did."""
+    """Returns the globals of the nearest module whose top-level code is running in the call stack of `frame`.
+
+    Returns None if a nearer function has an `HttpRequest` argument, or if there is no such module, as in a new thread.
+    """
     while frame is not None and frame.f_code.co_name != "<module>":
         named, star, _, values = inspect.getargvalues(frame)
         rest = values.get(star or "")

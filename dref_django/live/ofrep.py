@@ -55,7 +55,7 @@ _REASONS: Final = {
 
 
 class _Refused(Exception):
-    """Raised for an invalid OFREP request. `answer` is the protocol's error body."""
+    """Raised for an invalid request to evaluate flags through OpenFeature (OFREP). `answer` is the error body."""
 
     def __init__(self, code: str, details: str) -> None:
         self.answer = {"errorCode": code, "errorDetails": details}
@@ -109,7 +109,7 @@ async def evaluate_all(request: HttpRequest, using: str = conf.DEFAULT_ALIAS) ->
 
 
 async def _is_known_to_stream(request: HttpRequest, caller: Any) -> bool:
-    """Whether cookies alone give the same caller. A browser sends no other credentials to subscribe to flag changes.
+    """Whether the event stream of flag changes would recognise `caller`. A browser sends it only cookies, no token.
 
     An unrecognised caller would stop polling, and yet miss the changes of their flags.
     """

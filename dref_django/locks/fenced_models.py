@@ -158,7 +158,7 @@ class FencedModel(models.Model):
             raise
 
     def _do_update(self, base_qs: Any, *args: Any, **kwargs: Any) -> Any:
-        """Limits Django's UPDATE to a row with the current token, so it skips one that a newer holder has inserted."""
+        """Limits Django's UPDATE to the current fencing token, so that it skips a row inserted by a newer holder."""
         token = current_token()
         if token is not None and base_qs.model._meta.concrete_model is _table_of(type(self)):
             base_qs = base_qs.filter(fence_token=token)
@@ -196,7 +196,7 @@ def _use_options(sender: type[models.Model], **_: object) -> None:
 
 
 def claim(rows: models.QuerySet[Any], token: int) -> None:
-    """Locks the rows until the transaction ends, and sets their fencing token. Raises `LockLost` if one is newer."""
+    """Locks the rows for the transaction and sets their fencing token. Raises `LockLost` if a row's is higher."""
     rows = rows.order_by()
     table = _table_of(rows.model)
     mine = rows

@@ -48,7 +48,7 @@ def missing_arguments(function: Callable[..., Any], signature: inspect.Signature
 
 
 def is_async(function: Callable[..., Any]) -> bool:
-    """Whether the function's result must be awaited, as is that of an async view's non-async `dispatch`."""
+    """Whether the function's result must be awaited. This includes an async view's `dispatch`, a plain function."""
     if iscoroutinefunction(function):
         return True
     if getattr(function, "__name__", "") != "dispatch":

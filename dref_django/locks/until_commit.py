@@ -25,9 +25,9 @@ from .scope import Key, LockScope, refuse_commit_if_lost
 
 
 def rivals(lease: str) -> tuple[str, ...]:
-    """Returns the leases whose holders block a caller that wants `lease`.
+    """Returns the names of the leases whose holders block a caller that wants the lease named `lease`.
 
-    A read lock, whose lease is that of the write lock plus a separator, is blocked only by the write lock.
+    A read lock is blocked only by its write lock. Its lease name is that of the write lock plus a separator.
     """
     shared = lease.endswith(GROUP_SEPARATOR)
     return (lease.removesuffix(GROUP_SEPARATOR),) if shared else (lease, lease + GROUP_SEPARATOR)
@@ -92,9 +92,9 @@ class KeptLocks:
     # --- turns ----------------------------------------------------------------------------------------------------
 
     def take_turn(self, scope: LockScope, key: Key, holders: int, deadline: float) -> Flow[None]:
-        """Queues for a lock among the tasks that share a database transaction.
+        """Queues for a lock among the async tasks that share a database transaction.
 
-        Waits until fewer than `holders` blocks of other tasks are ahead. Call `end_turn` afterwards, also on errors.
+        Waits until other tasks have fewer than `holders` places ahead. Call `end_turn` afterwards, also on errors.
         """
         ticket, (using, lease) = _Ticket(scope, key), key
         keys = [(using, rival) for rival in rivals(lease)]
@@ -128,8 +128,10 @@ class KeptLocks:
 
 
 def check_at_commit(scope: LockScope, error: BaseException | None, transactions: call_chain.Transactions) -> None:
-    """Makes `transactions` fail at their commit if a lock of the finished `with` block `scope` is lost by then. They
-    keep its locks until they end. Does nothing if the block itself reports the loss by raising `LockLost`."""
+    """Makes `transactions` fail at their commit if a lock that they keep for a finished `with` block is lost by then.
+
+    Does nothing if that block, `scope`, reports the loss itself by raising `LockLost`.
+    """
     if scope.loss() is not None and (error is None or isinstance(error, LockLost | CancelledError)):
         return  # the block raises `LockLost`, so its caller decides about the transactions
     check = partial(refuse_commit_if_lost, scope.handles)

@@ -53,7 +53,10 @@ def scanned(execute: Execute, prefix: str, *, values: bool) -> Entries:
 
 
 def whole(execute: Execute, log: str, rows: Iterable[Row]) -> list[Row]:
-    """Returns a log's scanned `rows` for a backup, re-read to fit together. A damaged log is returned as read."""
+    """Returns a consistent set of a log's entries for a backup, starting from the `rows` that a scan has found.
+
+    It reads entries again, because the log may have changed during the scan. A damaged log is returned as read.
+    """
     entries = {row.name: row for row in rows}
     try:
         pages = _filed_pages(execute, log, entries)
@@ -98,7 +101,7 @@ def _chain(log: str, entries: Entries) -> tuple[list[LogPage], bool]:
 
 
 def _read_new_pages(execute: Execute, log: str, entries: Entries) -> Entries:
-    """Reads a log's new and changed filed pages into `entries`. Returns a listing, without data, of all stored ones.
+    """Reads a log's new and changed filed pages into `entries`. Returns all its filed pages, without their data.
 
     A page that was removed after it was read stays in `entries`.
     """

@@ -51,7 +51,10 @@ class Terms(NamedTuple):
 
     @property
     def in_force(self) -> list[Bounds]:
-        """The current limits and any former ones, even past `until`. An event is removed only if outside them all."""
+        """The log's current retention limits, and its former ones if they are still stored, even past `until`.
+
+        An event is removed only if it is outside both.
+        """
         return [self.bounds, self.former] if self.until else [self.bounds]
 
     @property

@@ -93,9 +93,9 @@ class Index:
         return (each for part in parts for each in unpacked(self.items(part, start)) if each.newest >= since)
 
     def _first_living(self, low: int, since: int) -> Flow[int]:
-        """Returns the number of the first page list from `low` on that reaches time `since`, or the last number + 1.
+        """Returns the number of the first index entry from `low` on that covers events at or after time `since`.
 
-        Bisection works because the lists expire in the order of their numbers.
+        If there is none, returns the last number + 1. Bisection works because index entries expire in numerical order.
         """
         high = self._top + 1
         while low < high:

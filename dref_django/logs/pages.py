@@ -43,9 +43,10 @@ def entry_name(log: str, part: str) -> str:
 
 
 def open_name(log: str) -> str:
-    """Returns the entry name of the log's open page.
+    """Returns the name of the entry that holds the log's open page.
 
-    It sorts before the log's pages and index. PostgreSQL locks in that order, so writers cannot deadlock.
+    This name sorts before those of the log's filed pages and index. PostgreSQL locks entries in the order of their
+    names, so writers cannot deadlock.
     """
     return entry_name(log, "open")
 
@@ -81,9 +82,9 @@ def packed(key: bytes, time: int, codec: int, value: bytes) -> bytes:
 
 
 def key_of_start(time: int) -> bytes:
-    """Encodes the minute of `time` for the key field of a position that lies before a log's first event.
+    """Encodes the minute of `time` as the idempotency key of position 0, which lies before a log's first event.
 
-    No event supplies a key there. From the minute, a later read can tell whether events may have expired since.
+    Only logs with a `ttl` use it. From the minute, a later read can tell whether events may have expired since.
     """
     return NUMBER.pack(time // MARGIN)
 
@@ -140,7 +141,7 @@ class LogPage(NamedTuple):
         return NUMBER.pack(self.last) + self.body + TRAILER.pack(*state, *bounds, *former, until, FORMAT)
 
     def records(self, start: int = 0) -> list[Record]:
-        """Returns the page's records from the event number `start` onwards, oldest first."""
+        """Returns the log page's raw events from the event number `start` onwards, oldest first."""
         body, place, found = self.body, 0, []
         try:
             for _ in range(max(start, self.first), self.last + 1):

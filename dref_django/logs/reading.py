@@ -145,7 +145,7 @@ class _Walk:
     def finish(self) -> None:
         """Ends the read by adding the open page's events to `events`, and setting `end`.
 
-        If `_add` returns False, `end` stays None, and the caller must restart the read at the oldest event.
+        `end` stays None if the read must restart at the oldest event, as after a restore of the log.
         """
         page = self._open
         if self._add(page):
@@ -156,7 +156,7 @@ class _Walk:
     def _add(self, page: LogPage) -> bool:
         """Collects a log page's events. Returns False if the read must restart at the oldest event.
 
-        It must if nothing is collected yet and the reader's position doesn't match the log, as after a restore.
+        It restarts if nothing is collected yet and the reader's position doesn't match the log, as after a restore.
         """
         start = max(self._next, page.first)
         if start > page.last + 1:

@@ -107,7 +107,7 @@ def _all() -> Iterator[BaseRef[Any]]:
 
 
 def _living(refs: Refs) -> list[BaseRef[Any]]:
-    """Returns the refs in a weak dictionary. Its `values()` would fail if another thread created a ref meanwhile."""
+    """Returns the refs in a weak dictionary. Unlike `values()`, it is safe while another thread creates a ref."""
     return [ref for reference in refs.valuerefs() if (ref := reference()) is not None]
 
 

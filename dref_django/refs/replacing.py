@@ -11,7 +11,7 @@ from typing import Any
 
 
 class ClassAttribute:
-    """A mixin for refs that warns after `Config.seats = 12` has replaced the ref, once that ref is freed."""
+    """A mixin that warns if an assignment to a class attribute has replaced a ref. It warns when that ref is freed."""
 
     def __set_name__(self, owner: type[Any], attribute: str) -> None:
         # Python has no hook for assigning to a class attribute. But the replaced ref is freed, unless still in use.

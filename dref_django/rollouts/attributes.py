@@ -66,7 +66,7 @@ def is_configured() -> bool:
 
 
 def attributes_of(request: Any) -> dict[str, Any]:
-    """Calls the `DREF_VISITOR_ATTRIBUTES` function and returns the visitor's attributes. Not for an event loop."""
+    """Returns the visitor's attributes from the `DREF_VISITOR_ATTRIBUTES` function. Don't call it on an event loop."""
     function = imported(SETTING, getattr(settings, SETTING))
     with ExitStack() as stack:
         for connection in connections.all(initialized_only=True):

@@ -49,7 +49,7 @@ def _follow(sender: Any, instance: Any, using: str, **_: Any) -> None:
 
 
 def _rename(old: str, names: set[str]) -> bool:
-    """Replaces the group `old` with `names` in all rollouts, and returns whether any had it.
+    """Replaces the Django group name `old` with `names` in all rollouts, and returns whether any had it.
 
     Errors are only logged, because they must not fail the group's save.
     """

@@ -11,7 +11,7 @@ from dref_django.exceptions import InvalidValue
 
 
 def items_of(value: Any) -> list[Any]:
-    """Returns the items of a list, set, queryset or related manager. Any other value counts as one item."""
+    """Returns the items of an iterable or related manager. A string, model instance or scalar counts as one item."""
     if hasattr(value, "splitlines") or hasattr(value, "pk"):  # not `isinstance`: a lazy translation is text too
         return [value]
     if hasattr(value, "get_queryset"):
@@ -25,12 +25,12 @@ def text_of(item: Any) -> str:
 
 
 def key_of(item: Any) -> str:
-    """Returns an attribute's value as a string. 7.0 gives "7", since some clients send every number as a float."""
+    """Converts a visitor's attribute value to a string. 7.0 gives "7": some clients send every number as a float."""
     return text_of(int(item) if isinstance(item, float) and item.is_integer() else item)
 
 
 def spellings(value: Any) -> set[str]:
-    """Returns the strings in a rollout rule that match `value`, a visitor's attribute, or any of its items."""
+    """Returns the strings with which a rollout rule can match a visitor's attribute `value`, or any of its items."""
     if type(value) is str:
         return {value}
     found = set()

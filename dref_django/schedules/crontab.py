@@ -17,7 +17,7 @@ _ATTRIBUTES: Final = {
 
 
 class Crontab(Protocol):
-    """The type of `celery.schedules.crontab`. It also has the `_ATTRIBUTES`: sets of numbers, parsed by Celery."""
+    """The interface of `celery.schedules.crontab`. It also has `minute`, `hour` and so on, as sets of numbers."""
 
     app: Any
     nowfun: Any

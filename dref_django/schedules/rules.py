@@ -76,7 +76,7 @@ class Run:
 
 @dataclass(frozen=True)
 class RunRequest:
-    """A run to start regardless of the timetable: somebody requested it, or an earlier attempt did not finish."""
+    """A schedule's run that has yet to start, such as one that somebody requested, or a retry of an unfinished run."""
 
     planned: datetime
     actor: str = ""
@@ -210,7 +210,7 @@ def wake_at(schedule: Schedule, state: ScheduleState) -> datetime | None:
 def _must_wait(schedule: Schedule, state: ScheduleState, planned: datetime) -> bool:
     """Whether the occurrence due at `planned` must wait for the schedule's current run to end.
 
-    With `overlap="skip"`, a job that is not a task waits only if it was requested, or was due before that run began.
+    If the schedule skips overlaps, only a manually requested occurrence waits, or one due before that run began.
     """
     if schedule.overlap == "allow" or not state.running:
         return False
@@ -280,14 +280,14 @@ def _is_missed(schedule: Schedule, planned: datetime, now: datetime) -> bool:
 
 
 def _ran_at(run: Run, moment: datetime) -> bool:
-    """Whether the run is still running, or was running at that moment and then succeeded or failed."""
+    """Whether a schedule's run is still in progress, or was in progress at `moment` and then succeeded or failed."""
     if run.ended is None:
         return True
     return run.outcome in (Outcome.OK, Outcome.FAILED) and run.started <= moment < run.ended
 
 
 def _decided(schedule: Schedule, first: datetime, now: datetime) -> datetime:
-    """Picks the next occurrence to handle from `first` to `now`, by the `missed` option. Earlier ones are skipped."""
+    """Returns the occurrence between `first` and `now` that the schedule handles next. Earlier ones are skipped."""
     following = schedule.timetable.next(first)
     if following is None or following > now:
         return first

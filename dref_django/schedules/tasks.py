@@ -64,7 +64,7 @@ def tells_ends(job: Any) -> bool:
 
 
 def ids_of(result: Any) -> tuple[str, ...]:
-    """Returns the task ids in a result of `enqueue`. The job's queue must store results; see `tells_ends`."""
+    """Returns the last `MOST_IDS` task ids in a result of `enqueue`. The job's queue must store results."""
     members = getattr(result, "results", None)  # of a group of Celery
     if members is None:
         return (str(result.id),)

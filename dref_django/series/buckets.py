@@ -81,7 +81,7 @@ def all_merged(buckets: Iterable[Bucket | None]) -> Bucket | None:
 
 
 def growth(before: Bucket | None, after: Bucket) -> Bucket | None:
-    """Returns `after` minus `before` in count and sum, or None if it has no more values. Min and max are `after`'s."""
+    """Returns what was added to `before` to make `after`, with `after`'s min and max. None if nothing was added."""
     if before is None:
         return after
     if after[0] <= before[0]:

@@ -36,7 +36,7 @@ class Listed(NamedTuple):
 
 
 def series_for(name: str, using: str = conf.DEFAULT_ALIAS) -> Series:
-    """Returns the series that is declared as `name`, or else one that can only read what is stored."""
+    """Returns the series that is declared as `name`, or else a read-only `Series` for the data stored under it."""
     return known_series(name, using) or undeclared(name, using)
 
 

@@ -28,7 +28,7 @@ def is_copied_page(name: str) -> bool:
 def merge(series: str, row: Row, *, overwrite: bool) -> Flow[None]:
     """Merges `row`, one entry of a time series, into the backend that `dref copy` writes to.
 
-    With `overwrite`, a page that is copied for the first time replaces the target's whole page instead of adding to it.
+    With `overwrite`, the first copy of a page of buckets replaces the target's whole page instead of adding to it.
     """
     if (page := page_named(row.name)) is not None:
         yield from _merge_page(page, row, overwrite)

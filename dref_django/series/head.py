@@ -123,6 +123,6 @@ class Head:
 
 
 def _has_more(old: ListedResolution, wanted: list[ListedResolution], now: int) -> bool:
-    """Whether the resolution `old` must be kept, because no `wanted` resolution has values far enough back yet."""
+    """Whether the resolution `old` has past totals that are still needed, and that no `wanted` resolution covers."""
     needed = max(old.complete_from(now), now - max((each.keep for each in wanted), default=old.keep))
     return not any(each.is_filled and each.complete_from(now) <= needed for each in wanted)

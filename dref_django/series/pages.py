@@ -107,7 +107,10 @@ def packed(bucket: Bucket) -> list[Any]:
 
 
 def replacement(name: str, read: Reply, value: Any, ttl: int) -> Write:
-    """Returns a compare-and-set of the entry `name`, as seen in `read`. Its ttl is `ttl`, or the old one if longer."""
+    """Returns a compare-and-set that replaces the entry `name`, as seen in `read`, with `value`.
+
+    The entry expires after `ttl` seconds, or keeps its remaining time if that is longer.
+    """
     try:
         data: bytes = msgpack.packb(value)  # the codec would check each number first
     except OverflowError:

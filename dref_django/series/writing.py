@@ -27,7 +27,7 @@ PAGES_PER_READ: Final = 200
 
 
 class Unprovable(OutcomeUnknown):
-    """Raised if a write's reply was lost, and later writes have displaced the record that would prove its outcome."""
+    """Raised if the reply to a series write was lost, and later writes have displaced the `Receipt` that proves it."""
 
 
 @dataclass(slots=True)
@@ -127,9 +127,9 @@ def adopt(series: str, declared: Collection[Resolution], now: int) -> Flow[Head]
 def fill(page: SeriesPage, kept: ListedResolution, sources: Sequence[ListedResolution], now: int) -> Flow[None]:
     """Computes the buckets in one entry of a series (`page`) from the shorter buckets of `sources`.
 
-    It also extends the entry's ttl to the retention of its resolution, `kept`. Writers already add to this entry, too.
-    It is read before its sources, so if it is unchanged at the end, they had no value that was written later. Of two
-    versions of one bucket, the one with the higher count is complete.
+    It also extends the entry's ttl to the retention of its resolution, `kept`. Other processes may add to the entry
+    meanwhile. So the entry is read before the sources: if it is unchanged at the end, the sources had no value that was
+    written later. Of two versions of one bucket, the one with the higher count is complete.
     """
     ttl = page.end + kept.keep - now
     attempts = AttemptLimit(page.series)

@@ -14,8 +14,7 @@ DEFAULT_BUFFER: Final = 1000
 
 
 class Buffer:
-    """Queues changes for one reader. With `every`, it keeps the last `limit` changes, and the newest change of each
-    other ref. Without it, it keeps only the newest per ref."""
+    """Queues changes for one reader: each ref's newest change, and with `every=True` also the last `limit` changes."""
 
     def __init__(self, every: bool, limit: int, notify: Callable[[], None]) -> None:
         if limit < 1:

@@ -28,7 +28,7 @@ class NearValue(NamedTuple):
         return cls(version, data, None if left is None or data is None else now + left / 1e6, now)
 
     def data_at(self, now: float) -> Data | None:
-        """Returns the encoded value, or None if it has expired at the time `now`."""
+        """Returns the encoded value, or None if there is none or it has expired at the time `now`."""
         if self.expires is not None and self.expires <= now:
             return None
         return self.data

@@ -45,7 +45,7 @@ class Downtime:
 
     @contextmanager
     def reading(self, names: Collection[str]) -> Iterator[None]:
-        """Guards a read: in a known outage, raises `Unavailable` at once, except within `join_transaction()`."""
+        """Wraps a read, and raises `Unavailable` at once in a lasting outage, except within `join_transaction()`."""
         self._raise_if_down(names)
         began = clock()
         try:

@@ -48,8 +48,10 @@ class ShownValues:
             entry.is_pinned = True
 
     def released(self, name: str) -> Released | None:
-        """Returns the last copy of the ref `name` if it was evicted because no page showed it. Returns None if no such
-        copy is kept, or if the near cache has a value for the ref again."""
+        """Returns the copy of a ref's value that was kept when it left the near cache because no web page showed it.
+
+        Returns None if no such copy is kept, or if the near cache has a value for the ref again.
+        """
         released = self._cache.released.get(name)
         if released is None:
             return None
@@ -61,8 +63,10 @@ class ShownValues:
     # --- on the loop ----------------------------------------------------------------------------------------------
 
     def count_changes(self, notices: Sequence[Notice]) -> None:
-        """Counts how often each ref has changed since a page displayed it. After `MAX_CHANGES`, the ref may be evicted.
-        Call this after the notifications were applied, so that the last cached copy includes them all."""
+        """Counts each ref's changes since a page last displayed it. At `MAX_CHANGES`, it may leave the near cache.
+
+        Call this after the notifications were applied, so that the last cached copy includes them all.
+        """
         for notice in notices:
             entry = self._peeked.get(notice.name)
             if entry is not None and entry.is_shown:

@@ -55,7 +55,7 @@ class FeedSubscriptions:
     async def confirmed(self, topic: Topic) -> None:
         """Waits until the listener is subscribed to `topic`, a name or a prefix, or nobody wants it any more.
 
-        For a name, the feed may be disconnected: all names are read after the next connect. For a prefix, this also
+        For a name, the listener may be disconnected: all names are read after the next connect. For a prefix, this also
         waits for the connection, because the prefix is scanned right afterwards.
         """
         while topic in self._wanted and not (topic in self._confirmed and (self.is_up or not topic.is_prefix)):

@@ -24,7 +24,10 @@ def allow(context: Context, attributes: dict[str, Any]) -> None:
 
 
 def script(context: Context) -> str:
-    """Returns the `<script>` that lets refreshes keep other scripts' DOM changes, or "". At most once per `allow`."""
+    """Returns the `<script>` tag that records other scripts' DOM changes, so that a block's refresh can keep them.
+
+    Returns it at most once per call of `allow()`, and never in a cached fragment or for htmx. Otherwise returns "".
+    """
     pending = _pending(context)
     if not pending or is_in_cached_fragment():
         return ""

@@ -111,9 +111,9 @@ def _carried(chart: Chart, steps: str = "") -> dict[str, str]:
 
 
 def _in_one_step(charts: list[Chart]) -> tuple[list[Chart], list[dict[str, Any] | None]]:
-    """Makes a point cover the same number of seconds in all `charts`. Returns the new charts and their points.
+    """Gives all `charts` the same step, in seconds per point. Returns the new charts and their points.
 
-    A chart's step depends on what its series retains. It is fixed here, so that the steps stay equal in later updates.
+    A chart's step depends on what its series retains. Setting it explicitly keeps the steps equal in later updates.
     """
     values = [_value(chart) for chart in charts]
     steps = {value["step"] if value else _declared_step(chart) for chart, value in zip(charts, values, strict=True)}

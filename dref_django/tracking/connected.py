@@ -32,7 +32,7 @@ def wrap_all(wrapper: Callable[..., Any]) -> None:
 
 
 def known() -> list[BaseDatabaseWrapper]:
-    """Returns the connections of all threads."""
+    """Returns the Django database connections of all threads, as far as `remember` has recorded them."""
     found = (reference() for reference in _known.valuerefs())  # a copy: other threads may connect meanwhile
     return [connection for connection in found if connection is not None]
 

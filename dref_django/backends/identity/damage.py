@@ -90,8 +90,10 @@ def note(backend: Backend, cause: Cause) -> Cause:
 
 
 def noticed_at(backend: Backend) -> int:
-    """Returns a version that is newer than all changes that the store has lost. It is the time at which the store's id,
-    or a record of data loss, was last written."""
+    """Returns a version that is newer than all changes that the store has lost.
+
+    That is the version of the store id or of the record of data loss, whichever is newer; 0 if neither is stored.
+    """
     replies = backend.execute([Read(ID), Read(DAMAGE)])
     return max((reply.version for reply in replies if reply.data is not None), default=0)
 
@@ -122,7 +124,7 @@ def repair_listing(backend: Backend) -> None:
 def may_have_evicted_id(backend: Backend) -> bool:
     """Whether an eviction may be the reason why the store's id has changed. If so, records that in the store.
 
-    A server counts evictions since its start. Under `noeviction` they count as old, unless that record exists.
+    Redis counts evictions since its start, so under `noeviction` they are ignored, unless that record already exists.
     """
     if not backend.evictions():
         return False

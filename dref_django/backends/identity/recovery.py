@@ -38,7 +38,7 @@ class Recovery(NamedTuple):
 
 
 def from_replies(loss: Loss | None, record: Reply, damage: Reply) -> Recovery | None:
-    """Returns the recorded recovery from data loss. None if there is none, or `loss` is given and is another one.
+    """Returns the recorded recovery from data loss, or None. If `loss` is given, only a recovery from it counts.
 
     `record` and `damage` are the replies to `READS`.
     """

@@ -72,7 +72,10 @@ def continues(backend: Backend, own: int, former: int) -> bool:
 
 
 def note_replaced(backend: Backend, own: int, former: int) -> None:
-    """Records that store `own` took the place of `former`, so that later processes see the loss without a database."""
+    """Records that the store id `own` has replaced `former`, so that later processes detect the data loss.
+
+    That works even if no database remembers the former id.
+    """
     backend.execute([Write(REPLACED + label(own), former, ABSENT, op=secrets.token_bytes(OP_ID_SIZE))])
 
 

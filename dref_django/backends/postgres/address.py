@@ -20,7 +20,7 @@ ENGINE_VENDOR: Final = "postgresql"
 
 
 class Address:
-    """The database of one alias of DATABASES. Using it raises ImproperlyConfigured if missing or not PostgreSQL."""
+    """The database of one alias of DATABASES. An unknown or non-PostgreSQL alias raises ImproperlyConfigured on use."""
 
     def __init__(self, alias: str, listen_dsn: str, where: str) -> None:
         self.alias = alias
@@ -75,8 +75,8 @@ class Address:
     def overrides(self) -> list[dict[str, Any]]:
         """Returns how LISTEN_DSN changes libpq's parameters, as alternatives to try in order. None removes a parameter.
 
-        Another host may not have the pooler's port, and another user may have a password in .pgpass. So the second
-        alternative leaves these to libpq's defaults, as 0.1.0 did.
+        Another host may not have the pooler's port, and another user may have a password in .pgpass. So one of the
+        alternatives leaves these to libpq's defaults, as 0.1.0 did.
         """
         settings, named = self.settings(), dict[str, Any](self._direct)
         if self._is_test_name(name := settings["NAME"] or ""):

@@ -95,9 +95,9 @@ def _pack(notice: Notice, pack: Callable[[object], bytes]) -> bytes:
 
 
 def parse(payload: str) -> list[Item | Wake | int]:
-    """Parses a NOTIFY payload into notifications, lock wake-ups and integers. A negative integer stands for the
-    sender's schema; any other is a ping of a release up to 0.7.0.
+    """Parses a NOTIFY payload into notifications, lock wake-ups, integers, and None for lost notifications.
 
+    A negative integer stands for the sender's schema; any other is a ping of a release up to 0.7.0.
     Raises ValueError if the payload has another format.
     """
     owner, space, name = payload.partition(" ")

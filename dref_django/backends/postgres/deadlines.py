@@ -58,7 +58,10 @@ class AsyncConnection(psycopg.AsyncConnection[Any]):
     deadline = float("inf")
 
     async def wait(self, gen: PQGen[R], *_: Any, **__: Any) -> R:
-        """Runs `gen` until `deadline`. psycopg's version delays a cancellation for seconds if the server is silent."""
+        """Runs psycopg's I/O generator `gen`, and raises `Late` at `deadline`.
+
+        It replaces psycopg's method, which delays a cancellation for seconds if the server is silent.
+        """
         steps = _limited(gen, self.deadline)
         try:
             return await wait_async(steps, self.pgconn.socket, interval=INTERVAL)
@@ -84,7 +87,7 @@ class AsyncConnection(psycopg.AsyncConnection[Any]):
 
 
 def connect(alternatives: Sequence[Mapping[str, Any]], deadline: float) -> PGconn:
-    """Connects with the first parameters that work. psycopg's own timeout would be at least two seconds."""
+    """Tries each set of parameters until one connects. psycopg's own timeout would be at least two seconds."""
     attempts = [attempt for params in alternatives for attempt in _attempts(params)]
     errors: list[psycopg.Error] = []
     for number, attempt in enumerate(attempts):

@@ -96,8 +96,10 @@ class Liveness:
             logger.info(text, str(error).strip())
 
     def begin(self, number: int, epoch: str, connection: AsyncConnection) -> None:
-        """Records a new listener connection and its advisory lock key, `number`. Reports earlier leases as lost, unless
-        the disconnect was a restart of the same database."""
+        """Records a new listener connection and its advisory lock key, `number`.
+
+        Leases that depended on the previous connection are reported as lost, unless the same database has restarted.
+        """
         if self.awaits_restart and (epoch != self._epoch or _run_of(number) in (0, _run_of(self._latest))):
             self.lose("another server has taken over")
         self.awaits_restart = False

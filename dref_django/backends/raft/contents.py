@@ -42,8 +42,10 @@ TRIES: Final = 5
 
 
 class Changes:
-    """Collects the changes made while the whole store is scanned, up to a special write that sets the snapshot's point
-    in time. Its callbacks run on the Raft thread."""
+    """Collects the changes made during a scan of the whole store, so that the result can show one point in time.
+
+    A write to the name `marker` ends the collection and sets that time. The callbacks run on the Raft thread.
+    """
 
     def __init__(self) -> None:
         self.marker = grouped(secrets.token_hex(8), MARKERS)
@@ -72,7 +74,7 @@ class Changes:
                 self.by_name[event.name] = [event]
 
     def applied_to(self, scanned: Iterable[Row], scanned_at: int) -> Iterator[Row]:
-        """Yields the `scanned` entries, with the changes made meanwhile, so all are of one moment."""
+        """Applies the changes made during the scan to the `scanned` entries, and yields a snapshot as of `moment`."""
         changed = (Row(name, ABSENT, 0, None, None) for name in sorted(self.by_name))
         for name, rows in groupby(heapq.merge(scanned, changed, key=attrgetter("name")), attrgetter("name")):
             _, version, _, left, data = next(rows)  # the scanned one, if there is one
@@ -110,7 +112,7 @@ def read_contents(backend: RaftBackend) -> Iterator[Contents]:
 
 
 def _scan(backend: RaftBackend, now: int, file: IO[bytes]) -> Changes:
-    """Scans all entries into `file`, and returns the changes made meanwhile. Their `moment` is 0 if any may be lost."""
+    """Writes all entries to `file`. Returns the changes made meanwhile, with `moment` 0 if some may be missing."""
     changes, attachment, timeout = Changes(), backend.attach(), backend.params.timeout
     # Not a feed: after an overrun it may deliver later changes before it reports that it has dropped some.
     subscriber = Subscriber(backend.params.key_prefix, changes.marker, changes.up, changes.down, changes.receive)

@@ -10,7 +10,7 @@ from .connection import Address
 
 
 class Exchange(NamedTuple):
-    """A request to send packed commands to a node. Its result is a list of `replies` answers, including errors."""
+    """A request to send packed commands to a Redis node. `replies` is how many answers to read, including errors."""
 
     address: Address
     payload: bytes

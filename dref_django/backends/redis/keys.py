@@ -33,7 +33,10 @@ def escape_glob(text: str) -> str:
 
 
 def glob_for_any(starts: Sequence[bytes]) -> bytes:
-    """Returns a glob that matches all keys with one of these beginnings, and more: globs have "or" only per byte."""
+    """Returns a glob that matches all keys with one of these prefixes, and possibly other keys.
+
+    It cannot be exact, because a glob can list alternatives only for a single byte.
+    """
     choices = (b"".join(b"\\%c" % byte for byte in sorted(set(column))) for column in zip(*starts, strict=False))
     return b"".join(b"[%b]" % choice for choice in choices) + b"*"
 

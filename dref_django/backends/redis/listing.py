@@ -68,7 +68,7 @@ class Lister:
         self._names: list[bytes] = []
 
     def names(self) -> Operation[list[bytes]]:
-        """Lists the names on a cluster, and returns them sorted, as UTF-8."""
+        """Returns the names in a Redis Cluster that begin with one of the prefixes, sorted and encoded as UTF-8."""
         group, is_in_group, _ = self._prefixes[0].partition(GROUP_SEPARATOR)
         if not is_in_group:
             yield from self._list_all()
@@ -80,7 +80,7 @@ class Lister:
         return [name for name, _ in groupby(self._names)]  # a key may be found twice
 
     def scanned(self) -> Operation[list[bytes]]:
-        """Returns the names, in any order, from a Redis server that is not a cluster. Uses SCAN."""
+        """Lists the names that match the prefixes with SCAN, in any order, on a Redis server that is not a cluster."""
         yield from self._scan(None)
         return self._names
 
@@ -147,10 +147,10 @@ class Lister:
         return (yield from self._step(address, pack(b"EVAL", INDEX_SCRIPT, b"2", index, unused, *arguments), 1))[0]
 
     def _list_slot(self, unused: bytes, start: bytes) -> Operation[list[bytes]]:
-        """Collects the names in the Redis Cluster slot of the nonexistent key `unused`, even while the slot migrates.
+        """Adds the stored names in one Redis Cluster slot to the listing, even while that slot migrates.
 
-        Requests for that key are redirected, which shows where the slot went. Returns the keys that begin with `start`
-        on the slot's final node, or [] if that node had to be read with SCAN.
+        `unused` is a nonexistent key in the slot. Requests for it are redirected, which shows where the slot went.
+        Returns the keys that begin with `start` on the slot's final node, or [] if that node had to be read with SCAN.
         """
         slot = key_slot(unused)
         fetch = pack(b"EVAL", SLOT_SCRIPT, b"0", b"%d" % slot, start, b"%d" % SLOT_KEYS)

@@ -27,7 +27,7 @@ REDIRECTS: Final = 5
 
 
 class Nodes:
-    """The servers of one backend. The address None is the URL's server."""
+    """The Redis servers of one backend. As an address, None means the server in the configured URL."""
 
     def __init__(self, server: Server, keys: Keys, topology: Topology) -> None:
         self._where = server.where
@@ -74,7 +74,7 @@ class Nodes:
         return [topology.owner(slot) for slot in slots]
 
     def known_owner(self, slot: int) -> Address:
-        """Returns the node of a slot according to the last slot map. Does no I/O."""
+        """Returns the node of a slot according to the last slot map, or None if it lists none. Does no I/O."""
         return self._topology.known_owner(slot)
 
     def primaries(self, *, fresh: bool = False) -> Operation[list[Address]]:

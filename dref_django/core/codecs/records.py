@@ -107,7 +107,7 @@ def keep_fields(fields: Mapping[str, Converter], new: dict[str, Any], stored: di
 
 
 def fields_of(kind: type[Any]) -> Iterator[tuple[str, Any, bool]]:
-    """Yields (name, annotation, is required) for each field."""
+    """Yields (name, annotation, is required) for each field of a dataclass, named tuple or `TypedDict`."""
     try:
         hints = typing.get_type_hints(kind, include_extras=True)
     except Exception as error:  # whatever an annotation raises when it is evaluated

@@ -36,7 +36,7 @@ def guarded_enter(lock: Any) -> None:
 
 
 class _GuardedMutex:
-    """A mutex that a time limit cannot leave locked. It wraps an `RLock`, which knows whether this thread holds it."""
+    """A mutex that a task's time limit cannot leave locked. Its `RLock` knows whether this thread holds it."""
 
     def __init__(self) -> None:
         self._lock = threading.RLock()

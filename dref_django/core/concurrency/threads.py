@@ -146,7 +146,7 @@ def is_uwsgi_master() -> bool:
 
 
 def native_selector() -> selectors.BaseSelector:
-    """Returns a selector for an event loop on a native thread. gevent's selector would need a hub there."""
+    """Returns a selector for an event loop on a native thread. gevent's selector would need a gevent hub there."""
     gevent = patching_gevent()
     made: selectors.BaseSelector = (
         selectors.DefaultSelector() if gevent is None else gevent.get_original("selectors", "DefaultSelector")()

@@ -33,7 +33,7 @@ class SavepointOrder:
         return savepoints
 
     def is_current(self, savepoints: Savepoints) -> bool:
-        """Whether no savepoint was created or closed since the commit hook that stores `savepoints` was added."""
+        """Whether the same rollbacks are sure to cancel a new commit hook and the one that stores `savepoints`."""
         return self._read_count() == savepoints.number and savepoints == set(self._connection.savepoint_ids)
 
     def release(self, sid: str) -> None:

@@ -139,7 +139,7 @@ class PerBackend(Generic[T]):
         register(stage, after_fork=self._forget, at_exit=self._end, on_discard=self._discard)
 
     def __call__(self, *key: Any) -> T:
-        """Returns the cached result of `make(*key)`, and creates it at first use. `key[0]` is the backend."""
+        """Returns the object for the backend `key[0]`, and creates it at first use. Each distinct `key` has its own."""
         found = self._made.get(key)
         if found is None:
             with self._mutex:

@@ -93,9 +93,9 @@ def address(alias: str) -> str:
 
 
 def running_instance(alias: str) -> str | None:
-    """Returns an id of a PostgreSQL database that is the same at every address until a restart. No copy has it.
+    """Returns an id for a running PostgreSQL database; None for other databases, or if it does not answer.
 
-    None for other databases, and while this one does not answer.
+    The id is the same at every address of the database until its server restarts. A copy of the database has another.
     """
     if connections[alias].vendor != "postgresql":
         return None

@@ -18,7 +18,7 @@ TRIES: Final = 100
 
 
 class JsonRecord:
-    """A JSON value in the backend. It is not a `DRef`, whose first use would start project callbacks in `migrate`."""
+    """A JSON value in the backend. It is not a `DRef`, whose use would start `on_change` callbacks in `migrate`."""
 
     def __init__(self, backend: Backend, name: str, empty: Callable[[], Any]) -> None:
         self._backend = backend

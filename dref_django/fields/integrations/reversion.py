@@ -40,7 +40,7 @@ def _wrap(version_model: Any) -> None:
 def drop_old_values(row: models.Model, using: str) -> None:
     """Removes assigned ref values from an existing row while django-reversion reverts it. Call it before a raw save.
 
-    A deleted row that is recovered keeps the version's values, since its refs are gone.
+    A deleted row that is recovered keeps the values that django-reversion has saved, since its refs are gone.
     """
     staged = row_state.pending(row, row_state.Staged)
     if staged and _is_reverting.get() and type(row)._base_manager.using(using).filter(pk=row.pk).exists():

@@ -30,7 +30,10 @@ class DatabaseProbe:
         self._done: Waker | None = None
 
     def has_tables(self) -> bool:
-        """Whether the last check found mirrored tables. Starts a check unless one runs; only the first call waits."""
+        """Whether the database had tables with mirrored columns when it was last checked; False if that check failed.
+
+        Starts a new check unless one is running. Only the first call waits for the result.
+        """
         is_first = self._done is None
         if self._done is None or self._done.is_set():
             self._done = Waker()

@@ -22,7 +22,7 @@ TIMEOUT: Final = 0.25
 
 
 def check_query(columns: Columns) -> None:
-    """Warns a job that queries a field which it has changed, if no flusher runs. It checks at most once per field."""
+    """Warns if a queried mirrored column may lack this process's changes, as no flusher runs. Checks once per field."""
     if not columns.is_changed or columns.is_checked or conf.is_test_run():
         return
     from . import flusher, standby  # only now, because projects without a mirror load this module too

@@ -70,7 +70,7 @@ def stored_label(text: str) -> str:
 
 
 def _former(current: str, old: str, new: str) -> str | None:
-    """Returns the name that `current` had before `old` was renamed to `new`; None if that does not affect it."""
+    """Returns a field's or attribute's label before a rename, or None unless `new` names it, its class or its app."""
     new = stored_label(new)
     return stored_label(old) + current[len(new) :] if f"{current}.".startswith(f"{new}.") else None
 

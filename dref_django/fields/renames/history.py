@@ -113,7 +113,7 @@ class FieldHistory:
         return None
 
     def _origin(self, app: str, created: Any) -> Path:
-        """Returns the former (app, model) of a model that was moved by state-only operations; () without one match.
+        """Returns the former (app, model) of a model moved by state-only operations; () unless exactly one matches.
 
         It looks for a model that was deleted from the state with the same table, or else with the same name.
         """
@@ -148,7 +148,7 @@ def all_operations(operations: Sequence[Any]) -> Iterator[Any]:
 
 
 def _flat(operations: Sequence[Any], only_state: bool = False) -> Iterator[tuple[Any, bool]]:
-    """Yields each operation that changes the migration state, and whether it changes only the state."""
+    """Yields (operation, whether it changes only the migration state), with any `state_operations` flattened."""
     for operation in operations:
         if hasattr(operation, "state_operations"):  # SeparateDatabaseAndState, RunSQL
             yield from _flat(operation.state_operations, True)

@@ -160,7 +160,7 @@ class Search:
         self._shapes = [(shape, shape.regex(), fields) for shape, fields in shapes.items()]
 
     def names(self, *, sample: bool = False) -> Iterator[tuple[str, Unclaimed]]:
-        """Yields the name of each value that seems left behind by a rename, with what it may belong to now."""
+        """Yields the name of each stored value that a rename seems to have left behind, and its possible new names."""
         for stored, name in self._unknown(self._using, sample):
             if any(known_ref(name, other) is not None for other in conf.aliases() if other != self._using):
                 continue  # no rename; `left_in` reports it
@@ -176,7 +176,7 @@ class Search:
                 yield stored, values
 
     def left_in(self, other: str, *, sample: bool) -> Iterator[Unclaimed]:
-        """Yields a finding for each ref that belongs on this backend, but has a value only in the backend `other`."""
+        """Yields an `Unclaimed` for each ref that uses this backend, but has a value only in the backend `other`."""
         unknown = self._unknown(other, sample)
         ours = ((stored, ref) for stored, name in unknown if (ref := known_ref(name, self._using)) is not None)
         while page := list(islice(ours, PAGE)):
@@ -220,7 +220,10 @@ class Search:
 
     @cached_property
     def _ungrouped(self) -> list[tuple[str, re.Pattern[str], DRefField[Any]]]:
-        """Returns (database or tenant prefix, regex, field) tuples. The regex matches names without prefix or group."""
+        """(prefix, regex, field) for each ref field and each of its database or tenant prefixes.
+
+        The regex matches the names of the field's refs, without that prefix and without a group.
+        """
         return [
             (space, _Shape("", field.pattern.label.fill(field.pattern.template[0]), "").regex(), field)
             for field in self._fields
@@ -241,8 +244,10 @@ class Search:
                     after = skip_to(after, models[-1] + _LAST)
 
     def _as_field(self, name: str) -> Iterator[tuple[int, str, str]]:
-        """Yields each ref field that may have stored the value `name` before a rename, as a tuple: how many of app,
-        model and field were renamed, the former label, and the current one."""
+        """Yields the ref fields to which the ref name `name` may have belonged before a rename.
+
+        Each tuple has how many of app, model and field were renamed, the former label, and the current label.
+        """
         for shape, regex, fields in self._shapes:
             if (found := regex.fullmatch(name)) is None:
                 continue

@@ -28,7 +28,7 @@ def may_write(sql: object) -> bool:
 
 
 class PolicyWrites:
-    """Tells the access policy's SQL writes from those of the middleware, so that a rollback can spare the policy's.
+    """Tracks whether SQL writes come from the policy or from middleware, so that the policy's can survive a rollback.
 
     It covers the default database during one run of `MIDDLEWARE`. Use it only on the thread of that run.
     """
@@ -52,9 +52,10 @@ class PolicyWrites:
             yield
 
     def answers_to(self, calls: Sequence[Callable[[], Any]]) -> list[Any]:
-        """Runs policy `calls`, and returns their answers. Notes which calls have SQL writes that await a commit.
+        """Calls each of the policy's functions in `calls`, and returns their answers.
 
-        Call it from the view. Each call must return its exception instead of raising it.
+        It records in `lost` which calls have made SQL writes that are not committed yet. Call it from the view that the
+        middleware wraps. Each call must return its exception instead of raising it.
         """
         if not connection.in_atomic_block or connection.needs_rollback:
             return [call() for call in calls]

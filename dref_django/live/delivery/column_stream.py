@@ -77,7 +77,7 @@ class ColumnStream:
             self._has_news.set()
 
     def tell_staleness(self) -> None:
-        """Does nothing: only a page can mark its values as outdated. Logging and health checks report late reads."""
+        """Ignores a report that values may be late, since a `Change` cannot say so. Logging and health checks do."""
 
     def end(self) -> None:
         self.close()

@@ -42,7 +42,7 @@ class _Content:
         return self._events
 
     def close(self) -> None:
-        """Ends the generator, which nothing else does if the page left during a send. Django calls it in a thread."""
+        """Closes the body's generator, which a disconnect during a send leaves open. Django calls this in a thread."""
         _soon(self._loop, lambda: self._loop.create_task(self._end()))
 
     async def _end(self) -> None:

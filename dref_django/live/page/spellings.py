@@ -36,7 +36,7 @@ REASON: Final = (
 
 
 class _Target(NamedTuple):
-    """Identifies a value, or a field of one. A page may watch it under at most `limit` different names."""
+    """A value, a value's field or a time series, which a live page may watch under at most `limit` different names."""
 
     name: str
     path: str = ""
@@ -53,9 +53,9 @@ class Spellings:
         self._path_size = 0
 
     def admit(self, keys: Iterable[str], held: HeldRights, user: Any) -> list[str]:
-        """Counts new names against a web page's limits on parts and charts, and returns the rejected ones.
+        """Counts newly watched names against a live page's limits, and returns the names that it rejects.
 
-        The policy must have allowed them. A name with a watch token is never rejected.
+        The policy must have allowed them. A name with a watch token, even an expired one, is never rejected.
         """
         excess = []
         room = MAX_PATHS - self._path_size
@@ -92,9 +92,9 @@ def _path_size(key: str) -> int:
 
 
 def _targets_of(key: str) -> list[_Target]:
-    """Returns the values or fields against whose limits the watched name `key` counts.
+    """Returns the values or fields that watching `key` reads. A web page may watch each under only so many names.
 
-    The list is empty for a plain name, which has only one spelling.
+    The list is empty for a plain name, which can be written in only one way.
     """
     name = wire.split_key(key)[0]
     whole = whole_of(name)

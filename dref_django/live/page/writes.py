@@ -42,7 +42,7 @@ def code_of(error: DRefError) -> str:
 
 
 async def increment(name: str, alias: str, amount: int) -> dict[str, object]:
-    """Increments a counter for a page, and returns the fields of the answer. Raises what `aincrement` raises."""
+    """Increments a counter for a live page, and returns the fields of the reply. Raises what `aincrement` raises."""
     counter = counter_for(name, alias)
     if isinstance(counter, BufferedCounter):
         await counter.aincrement(amount)

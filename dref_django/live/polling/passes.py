@@ -22,7 +22,10 @@ def issue(request: HttpRequest, watched: WatchList) -> str:
 
 
 def redeem(request: HttpRequest, token: str, max_age: float) -> WatchList | None:
-    """Returns what a pass lets a page watch; None if it has expired or is for another user, session, host or tenant."""
+    """Returns what a pass lets a page watch, or None if the pass is not valid.
+
+    A pass is not valid after it has expired, or for another user, session, host or tenant.
+    """
     try:
         digest, *watched = _signer(request).unsign_object(token, max_age=max_age)
     except (signing.BadSignature, UnicodeError):
@@ -43,7 +46,7 @@ def _signer(request: HttpRequest) -> signing.TimestampSigner:
 
 
 def _user_digest(request: HttpRequest) -> str:
-    """Returns "session:" or "middleware:", whichever has set `request.user`, followed by a hash of that user."""
+    """Returns a hash of `request.user`, prefixed "session:" if Django's auth middleware set it, else "middleware:"."""
     user = getattr(request, "user", None)
     source = "session" if is_from_session(user) else "middleware"
     identity = f"{user.__class__.__name__} {getattr(user, 'pk', user)}"

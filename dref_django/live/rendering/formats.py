@@ -63,7 +63,7 @@ def formats_for(
 
 
 def labels_for(classes: Collection[type], choices: Iterable[tuple[Any, Any]]) -> list[tuple[Any, str]]:
-    """Returns (JSON value, label) pairs for a field's choices, and for the enums and booleans among `classes`."""
+    """Returns (JSON value, label) pairs for `choices`, and for labelled enums and translated booleans in `classes`."""
     members = [member for each in classes if issubclass(each, enum.Enum) for member in each]
     labelled = [*choices, *((member, _label(member)) for member in members)]
     if bool in classes:
@@ -121,7 +121,7 @@ def _words(character: str, language: str | None) -> tuple[str, ...]:
 
 
 def _zone(zone: tzinfo, *, is_named: bool) -> dict[str, Any]:
-    """Describes a time zone for the browser. `offset` is the fallback if it has no key, or an unknown one."""
+    """Describes a time zone for the browser: its IANA name, and as a fallback its current offset from UTC."""
     now = datetime.now(zone)
     described = {"key": getattr(zone, "key", None) or getattr(zone, "zone", None), "offset": _offset(now)}
     if is_named:  # browsers have other abbreviations

@@ -22,7 +22,7 @@ class Loaded:
 class DerivedValue:
     """Presents a value that this process computes, such as a chart's points, as the changes of a ref.
 
-    It counts its own versions. So it has an epoch of its own: those of another process are not comparable.
+    It has an epoch of its own, because it counts its own versions, which are not comparable with another process's.
     """
 
     def __init__(self, name: str, backend: Backend) -> None:
@@ -35,7 +35,7 @@ class DerivedValue:
         return self._change(self._codec.encode(value))
 
     def loaded(self, value: Any) -> RawChange:
-        """Wraps `value` as a change of the watched name. It is not encoded, so template filters get its Python type."""
+        """Returns a change whose new value is `value`, not encoded, so that template filters get its Python type."""
         return self._change(Loaded(value))
 
     def deletion(self) -> RawChange:

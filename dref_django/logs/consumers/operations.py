@@ -132,7 +132,8 @@ def forget(log: Log[Any], name: str, *, actor: str = "") -> bool:
     `actor` is the person whom the logged warning names as responsible.
 
     Raises ValueError if the consumer is still declared, is still running, or has dead-lettered events that no renamed
-    consumer has taken over. Returns False if the state was changed in the meantime.
+    consumer has taken over. Raises LookupError if the log has no such consumer. Returns False if the state was changed
+    in the meantime.
     """
     if any(name in each.names for each in consumers_of(log).values()):
         raise ValueError(f"the consumer {name!r} of {log.name!r} is still declared")
@@ -184,7 +185,10 @@ def _position_of(log: Log[Any], to: Position | str) -> Position:
 
 
 def _places(stored: Stored, positions: Iterable[Position | str] | None) -> set[Position]:
-    """Returns where waiting dead letters are in the dead-letter log, given their original `positions` (None: all)."""
+    """Returns the positions in the dead-letter log of a consumer's dead-lettered events.
+
+    `positions` selects events by their position in the original log. None selects all of them.
+    """
     if (checkpoint := stored.read()) is None:
         return set()
     if positions is None:

@@ -35,7 +35,7 @@ def stopped(label: str, why: str) -> None:
 
 
 def undeclared(log: Log[Any]) -> None:
-    """Reports the stored consumers that nobody runs and this process does not declare."""
+    """Logs a warning for each stored consumer of `log` that no process runs and this process does not declare."""
     try:
         names = [name for name in undeclared_names(log) if election_of(log, name).leader() is None]
     except DRefError as error:

@@ -56,7 +56,7 @@ class Client:
         return [row for row in self._rows(ScanLeases(prefix, "", limit), now) if isinstance(row, LeaseInfo)]
 
     def _rows(self, command: Scan | ScanLeases, now: int | None) -> Iterator[Row | LeaseInfo]:
-        """Yields the rows of every page of a scan."""
+        """Runs a scan to its end, and yields the rows of every reply."""
         while True:
             reply = self(command, now=now)
             assert len(reply.page) <= command.limit

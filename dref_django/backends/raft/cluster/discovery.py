@@ -37,9 +37,10 @@ async def look_up_places(options: RaftOptions) -> tuple[frozenset[str], dict[str
 
 
 def own_address(options: RaftOptions, port: int, places: Iterable[str] = ()) -> str:
-    """Returns the "host:port" at which others reach this node: ADVERTISE, BIND, or its own address towards `places`.
+    """Returns the "host:port" at which other nodes reach this Raft node, which listens on `port`.
 
-    `port` is the listening port. Only IP addresses in `places` are used; the last resort is this host's name.
+    It prefers ADVERTISE, then BIND unless that is a wildcard, then the source address of a route to one of `places`,
+    and last this host's name. Host names in `places` are skipped.
     """
     if options.advertise:
         return options.advertise

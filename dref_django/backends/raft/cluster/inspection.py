@@ -149,8 +149,10 @@ def _local(backend: RaftBackend, timeout: float) -> dict[str, NodeStatus]:
 
 
 def _read_folder(options: RaftOptions) -> NodeStatus | None:
-    """Returns a stopped node's status from its data folder, or None if that is missing, in use or unreadable. The
-    attachment's `trouble` then usually says why."""
+    """Reads a stopped node's status from its data folder. Returns None if the folder is missing, in use or unreadable.
+
+    `Attachment.trouble` then usually says why.
+    """
     try:
         if lacks_node(options) or (lock := HostLock.take(options.data_dir)) is None:
             return None

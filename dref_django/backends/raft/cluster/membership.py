@@ -112,7 +112,7 @@ class Situation:
         return self._demote_one_of(spare)
 
     def _hand_over(self) -> Change | None:
-        """Returns a demotion that keeps an exiting one-off command from taking the majority with it, or None.
+        """Returns a voter's demotion if the cluster would lose its quorum when a one-off command exits, or None.
 
         It prefers to demote a voter that is down. This may leave fewer voters than the usual minimum.
         """
@@ -125,7 +125,7 @@ class Situation:
         return next((Demote(node) for node in nodes if self._has_majority(self._voters - {node})), None)
 
     def _displaced(self) -> list[str]:
-        """Returns the voters that may be demoted in favour of those with ROLE = "voter", if there are too many."""
+        """Returns the voters that may be demoted if there are too many voters, so nodes with ROLE = "voter" stay."""
         living = self._voters & self._staying
         if len(living) > self._rules.voters and living & self._preferred:
             return self._leader_last(living - self._preferred)

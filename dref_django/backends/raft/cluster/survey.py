@@ -172,7 +172,7 @@ def _is_unknown(error: Exception | None) -> bool:
 
 
 async def answer_probe(channel: Channel, addresses: Mapping[str, str]) -> None:
-    """Sends a probing node the `addresses` of nodes by id, unless it runs 0.1.0. Waits until it disconnects."""
+    """Sends `addresses` (by node id) to a probing node, unless that node runs 0.1.0, and waits for it to disconnect."""
     channel.deliver_to(lambda frame: None)
     if Peer.of(channel.peer).life:
         channel.send(msgpack.packb(addresses))

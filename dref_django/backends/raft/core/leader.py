@@ -234,7 +234,7 @@ class LeaderRole:
         return self._replica.log.persisted if voter == self._replica.node_id else self.progress[voter].match
 
     def _resign(self) -> None:
-        """Steps down once this node's removal as a voter is committed. Sends the commit index; picks a successor."""
+        """Hands leadership to the most up-to-date voter, once this node's removal as a voter is committed."""
         replica = self._replica
         self.flush()
         successor = max(sorted(replica.members.voters), key=self._match)
@@ -257,7 +257,7 @@ class LeaderRole:
         return len({self._replica.node_id, peer} & voters) >= quorum(voters)
 
     def _confirm_reads(self) -> None:
-        """Confirms each read for which a quorum has answered its round of heartbeats, or a later round."""
+        """Confirms each waiting read once a quorum has answered the heartbeats sent for that read, or later ones."""
         voters = self._replica.members.voters
         answered = reached_by_quorum((self._answered_round(voter) for voter in voters), voters)
         while self._confirming and self._confirming[0][0] <= answered:

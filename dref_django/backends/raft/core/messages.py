@@ -100,7 +100,7 @@ class Message:
 
 @dataclass(frozen=True, slots=True)
 class PreVote(Message):
-    """Asks whether `to` would vote in `term`. Sent before a campaign, so that a cut-off node disturbs no one."""
+    """Asks a node whether it would vote for the sender in `term`, so that a cut-off node starts no election."""
 
     last_index: int
     last_term: int

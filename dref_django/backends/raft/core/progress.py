@@ -115,7 +115,10 @@ class Progress:
         replica.early.append(Heartbeat(replica.node_id, self._peer, replica.term, self._sent_commit, number))
 
     def _send_chunk(self, now: int) -> None:
-        """Sends the next snapshot chunk once the last is answered, or resends after a timeout; not to a silent peer."""
+        """Sends the next snapshot chunk once the follower has answered the previous one, or resends on a timeout.
+
+        It sends nothing to a follower that has not replied for an election timeout.
+        """
         replica, snapshot, offset = self._replica, self._snapshot, self._offset
         is_silent = now - self.replied_at >= replica.config.election_ticks
         if snapshot is None or is_silent or now < self._resend_at:
@@ -166,7 +169,7 @@ class Progress:
         self._last_match = self.match
 
     def chunk_answered(self, message: SnapshotReply) -> None:
-        """Continues the snapshot transfer at the offset in the follower's reply, which goes back after its restart."""
+        """Continues the snapshot transfer at the offset that the follower reports. A restart can lower that offset."""
         if self._snapshot is None or self._snapshot.index != message.index:
             return
         if message.offset != self._offset:  # ignore a duplicate reply: it would duplicate all later chunks

@@ -123,7 +123,7 @@ class Replica:
         self.outbox.append(VoteReply(self.node_id, message.sender, self.term, granted))
 
     def may_vote(self, candidate: str) -> bool:
-        """Whether `candidate` has this node's one vote of the term, or the vote is unused and no leader is known."""
+        """Whether this node has voted for `candidate` in this term, or has not voted yet and knows no leader."""
         return self.vote == candidate or (not self.vote and self.role.leader is None)
 
     # Changes of role

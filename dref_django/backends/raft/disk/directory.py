@@ -13,7 +13,10 @@ NODE_FILES: Final = "node.*"
 
 
 def make_directory(path: Path) -> None:
-    """Creates the data directory if missing. Under root, it gets the owner of its parent folder. Raises OSError."""
+    """Creates the data directory if it is missing. Raises OSError.
+
+    If the process runs as root, the new folders get the owner of the existing folder above them.
+    """
     missing = [folder for folder in (path, *path.parents) if not folder.exists()]
     try:
         path.mkdir(parents=True, mode=0o700)

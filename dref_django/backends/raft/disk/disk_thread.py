@@ -25,7 +25,7 @@ class Disk:
         start_native_thread(self._run, name)
 
     def run(self, function: Callable[..., T], *args: Any) -> asyncio.Future[T]:
-        """Returns a future of the running loop, which gets the result or the exception of `function`."""
+        """Runs `function` in the disk thread, and returns an asyncio future for its result or exception."""
         loop = asyncio.get_running_loop()
         future: asyncio.Future[T] = loop.create_future()
 

@@ -61,7 +61,7 @@ def create(connection: sqlite3.Connection) -> None:
 
 
 def check_layout(connection: sqlite3.Connection) -> None:
-    """Checks the file's application id and layout version, and runs SQLite's integrity check."""
+    """Checks the file's application id and layout version, and runs SQLite's `quick_check` for corruption."""
     (application,) = connection.execute("PRAGMA application_id").fetchone()
     (layout,) = connection.execute("PRAGMA user_version").fetchone()
     (verdict,) = connection.execute("PRAGMA quick_check(1)").fetchone()

@@ -48,9 +48,9 @@ def _shift() -> int:
 
 
 def _file_id(database: Path) -> str:
-    """Returns an id of the database file that differs in any copy, since a copy lacks later lease renewals.
+    """Returns an id of the database file. A copy gets another id, because it lacks the original's later lease renewals.
 
-    Inode numbers are reused, so this also has the change time of an empty file, which no copy can preserve.
+    Inode numbers are reused, so the id also has the change time of `STAMP_FILE`, which no copy can preserve.
     """
     stamp = database.with_name(STAMP_FILE)
     if not stamp.exists():

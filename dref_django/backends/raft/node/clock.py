@@ -97,7 +97,10 @@ class WallClocks:
         return ClockEstimate(monotonic() + (majority if own.ahead_of(majority) else own).low, is_agreed)
 
     def offsets(self, voters: frozenset[str], nodes: Collection[str]) -> tuple[dict[str, int], bool]:
-        """Returns how far each node's clock is ahead of the voters' time, and whether a majority agrees on it."""
+        """Returns how many microseconds each node's clock is ahead of the time that most voters' clocks have reached.
+
+        Also returns whether a majority of the voters agrees on that time. An offset within `TOLERANCE` counts as 0.
+        """
         readings = self._of({*nodes, self._node_id})
         majority, is_agreed = _majority(readings, voters)
         return {node: reading.ahead_of(majority) for node, reading in readings.items()}, is_agreed

@@ -70,7 +70,7 @@ class Downtime:
                 self._record = record
 
     def measure(self, machine: StateMachine, wall: int) -> int | None:
-        """Returns a lower bound for what the cluster's clock would show had the node never stopped; None if unknown."""
+        """Returns a lower bound for the cluster's time, counting the node's downtime; None if that is unknown."""
         reached = None
         step = 0  # how far the wall clock is known to have jumped forward
         if self._clock_id and self._clock_id == self._record.clock_id:

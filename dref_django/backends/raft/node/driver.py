@@ -162,10 +162,10 @@ class Driver:
         self._schedule()
 
     def collect(self) -> None:
-        """Makes a leader propose a Raft log entry that only advances the time, if garbage is due for collection, or a
-        lease from an earlier leader is still not renewed.
+        """Proposes a Raft log entry that only advances the time, if this node leads and such an entry is needed.
 
-        After another leader change, such a lease has aged only by the time that log entries have recorded.
+        It is needed to collect garbage, and while a lease from an earlier leader is not renewed: the next leader
+        counts only the time up to the last log entry against such a lease.
         """
         if self._leads:
             self._has_inherited = self._has_inherited and bool(self.machine.unrenewed())
@@ -441,7 +441,7 @@ class Driver:
         self._fail_on_error(task)
 
     async def finish_snapshot(self, timeout: float) -> None:
-        """Waits up to `timeout` for a sole node's running snapshot, which a short-lived process would never finish."""
+        """Waits for a snapshot in progress if this is the only node. Short-lived processes would never finish one."""
         if self._snapshotting is not None and self._is_alone():
             await asyncio.wait([self._snapshotting], timeout=timeout)
 

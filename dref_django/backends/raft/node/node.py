@@ -97,7 +97,7 @@ class Node:
             answered(Answer.LATER, self._health.stall.encode())
 
     def _lead(self, question: Question, answered: Answered, sender: str = "") -> None:
-        """Answers a question that needs the leader, from a client of this node or relayed by the node `sender`."""
+        """Answers a request that needs the Raft leader, from a client of this node or relayed by the node `sender`."""
         driver = self.driver
         if driver.role is not Role.LEADER:
             answered(Answer.LATER, b"")
@@ -226,7 +226,10 @@ class Node:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _tick(self) -> None:
-        """Ticks the node forever, once per wake-up however late: a delay here does not mean that peers have failed."""
+        """Advances this Raft node's timers at short intervals, until cancelled.
+
+        A late wake-up counts as only one tick, because a delay in this process does not mean that peers have failed.
+        """
         while True:
             seconds = TICK / SPEEDUP if self._should_tick_faster() else TICK
             await asyncio.sleep(seconds)
@@ -279,7 +282,7 @@ class Node:
             self._down = asyncio.get_running_loop().call_later(DOWN_AFTER, notifier.down, "there is no leader")
 
     async def hand_over(self) -> None:
-        """Asks to stop being a voter if the cluster can do without this one, then tries to transfer any leadership."""
+        """Prepares this node to stop: tries to give up its vote if the cluster can spare it, then its leadership."""
         await self._roster.leave()
         others = self.driver.raft.status().members.voters - {self.node_id}
         if self.driver.role is not Role.LEADER or not others:

@@ -31,7 +31,7 @@ class PendingRead:
 
 
 class Reads:
-    """The leader's pending reads. Each is answered once, even if the core confirms it after it has failed."""
+    """The leader's pending reads. Each is answered once, even if Raft confirms a read that has already failed."""
 
     def __init__(self, move_time: Callable[[Answered], None], downtime: Downtime | None) -> None:
         """Takes `move_time`, a function that proposes a Raft log entry which only advances the cluster's time."""

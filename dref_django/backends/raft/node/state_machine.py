@@ -247,9 +247,10 @@ class StateMachine:
     # --- called by the leader -----------------------------------------------------------------------------------
 
     def checked(self, encoded: bytes) -> tuple[list[Command], int]:
-        """Decodes a batch into its commands and the version of the store that the cluster must use before they run.
+        """Decodes a batch. Returns its commands, and the version of the command set that the cluster needs for them.
 
-        Raises ValueError if `encoded` is not a valid batch in any version. A later release's batch gives no commands.
+        For a command that this release does not know, it returns no commands and a version above `known_version`.
+        Raises ValueError if `encoded` is not a valid batch in any version.
         """
         try:
             commands = decode_commands(encoded)

@@ -80,7 +80,7 @@ def add_yes(parser: CommandParser) -> None:
 
 
 def confirm(question: str, options: dict[str, Any], stderr: OutputWrapper) -> None:
-    """Asks for confirmation at the terminal, and raises CommandError without it. A script needs `--yes`."""
+    """Asks for confirmation unless `--yes` was given. Raises CommandError if the user declines or has no terminal."""
     if not options["yes"] and not _ask(question, stderr):
         raise CommandError(f"{question} Add --yes to confirm. Nothing was changed.", returncode=exits.USAGE)
 

@@ -44,7 +44,7 @@ def is_prefix(text: str) -> bool:
 
 
 def refuse_prefix(options: dict[str, Any], advice: str) -> None:
-    """Raises CommandError with `advice` if the positional `prefix` was given, as options like `--pause` take none."""
+    """Raises CommandError with `advice` if a `prefix` argument was given. It applies to listings, not to actions."""
     if options["prefix"]:
         raise CommandError(f"Unexpected argument {options['prefix']!r}. {advice}", returncode=exits.USAGE)
 

@@ -101,7 +101,7 @@ class Watchdog:
         return min(max(moment - now(), 0.0), LONGEST_WAIT)
 
     def _receive(self) -> bool:
-        """Obeys "deadline", "signal" and "kill" lines from the parent process. Returns False once it has ended."""
+        """Obeys "deadline", "signal" and "kill" lines from the parent process. Returns False if the parent is gone."""
         received = os.read(0, 4096)
         *lines, self._buffer = (self._buffer + received).split(b"\n")
         for line in lines:

@@ -58,7 +58,10 @@ def _consumers(layout: Layout, log: Log[Any]) -> list[dict[str, Any]]:
 
 
 def one(layout: Layout, request: HttpRequest) -> HttpResponse:
-    """Shows a log's events in the admin, newest first, and reads only the ones shown. A POST clears the log."""
+    """Shows a log's events in the admin, newest first. A confirmed POST clears the log.
+
+    It reads only the log pages that it needs, not the whole log.
+    """
     rights.demand(rights.may_see_refs(request))
     log = log_in(layout, request)
     if request.method == "POST":
@@ -101,7 +104,7 @@ def _clear(layout: Layout, request: HttpRequest, log: Log[Any]) -> HttpResponse:
 
 
 def log_in(layout: Layout, request: HttpRequest) -> Log[Any]:
-    """Returns the log in `?name=`. Raises Http404 unless it is declared or stored, or still has stored consumers."""
+    """Returns the log that the URL names. Raises Http404 unless it is declared or stored, or has stored consumers."""
     try:
         log = catalog.log_for(request.GET.get("name", ""), layout.using)
     except InvalidName as error:

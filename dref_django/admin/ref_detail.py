@@ -36,9 +36,9 @@ LEAST_ROWS: Final = 4
 
 
 def one(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
-    """Shows one ref. Users with the change permission get the form of its type, or a text area of JSON.
+    """Shows the admin page of one ref. Users with the change permission can edit the value, in a form or as JSON.
 
-    A declared ref that was never set shows its default, and can be set here. A flag gets the page of a flag.
+    A declared ref that was never set shows its default, and can be set here. Flags have their own kind of admin page.
     """
     name = _permitted_name(layout, request, object_id)
     ref = _find(layout, name)

@@ -60,7 +60,7 @@ def form(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
 
 
 def _row(layout: Layout, request: HttpRequest, editor: Editor, last_change: LastChange | None) -> dict[str, Any]:
-    """Returns the template data for one setting of the form. A flag needs the permissions of flags.
+    """Returns the template data for one row of the settings form. For a flag, the admin's flag permissions apply too.
 
     A flag that is on for some visitors shows its state as text, because a checkbox would say "off".
     """

@@ -53,7 +53,7 @@ def keys_of(text: str, before: Iterable[str]) -> list[str]:
 
 
 def _entries(text: str) -> list[str]:
-    """Splits a typed list into its entries, also at the commas of Japanese and Chinese keyboards."""
+    """Splits a list that a user has typed into its items, also at the commas of Japanese and Chinese keyboards."""
     entries: list[str] = as_list(text.replace("\N{IDEOGRAPHIC COMMA}", ",").replace("\N{FULLWIDTH COMMA}", ","))
     return entries
 

@@ -72,7 +72,7 @@ class Registry(Generic[N]):
         return [] if group is None else _living(group)
 
     def all(self) -> list[N]:
-        """Returns all declared objects, of all backends. Among those with the same name, the oldest comes first."""
+        """Returns all declared objects, of all backends. For each backend and name, the oldest comes first."""
         return [declared for group in _living(self._groups) for declared in _living(group)]
 
 

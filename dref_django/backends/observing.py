@@ -10,7 +10,10 @@ from .base import Backend, Observer
 
 
 def add(observer: Observer) -> None:
-    """Calls `observer` with every backend's batches, except checks for data loss. Adding it again does nothing."""
+    """Registers `observer` to be called with every backend's batches, except checks for data loss.
+
+    Adding it again does nothing.
+    """
     if observer not in Backend.observers:
         Backend.observers = (*Backend.observers, observer)
 

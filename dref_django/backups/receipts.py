@@ -129,7 +129,7 @@ class Receipts:
 
 
 def end_move(target: Backend) -> None:
-    """Deletes the target's record of an earlier copy, if any. Call it before you replace the target's values."""
+    """Deletes the receipts of an earlier `dref copy` from `target`. Call it before you replace the target's values."""
     if target.execute([Read(MOVE)])[0].data is not None:
         forget(target)
 

@@ -116,7 +116,7 @@ class Write:
 class Add:
     """The command that adds to an integer, or to `initial` if none is stored, and returns the sum. Keeps the expiry.
 
-    OVERFLOW if the sum does not fit in 64 bits, WRONG_KIND if bytes are stored. Neither changes anything.
+    The reply is OVERFLOW if the sum does not fit in 64 bits, or WRONG_KIND if bytes are stored. Then nothing changes.
     """
 
     name: str
@@ -265,7 +265,7 @@ class Release:
 
 @dataclass(slots=True)
 class Inspect:
-    """The command that returns a lease's holder and waiters, as `Reply.lease`, or NOT_FOUND if it has neither."""
+    """The command that returns a lease's holder and waiters, as `Reply.lease`, or NOT_FOUND if the lease is unused."""
 
     name: str
 
@@ -375,7 +375,7 @@ class Reply(NamedTuple):
 
     @property
     def expected_version(self) -> int:
-        """The `expect` for a write that must succeed only if the entry has not changed since this reply."""
+        """The version to pass to a compare-and-set, so that it succeeds only if the entry is still as in this reply."""
         return ABSENT if self.data is None else self.version
 
 

@@ -7,16 +7,20 @@ from typing import NamedTuple, Self
 
 
 class Listing(NamedTuple):
-    """The names that a scan found when it began, as sorted UTF-8. `of` identifies the backend, prefix and kind."""
+    """The names that a scan found when it began, as sorted UTF-8.
+
+    `of` identifies the backend, the prefix, and whether these are the names of entries or of leases.
+    """
 
     of: object
     names: Sequence[bytes]
 
 
 class ListedCursor(str):
-    """A scan's cursor (the last name returned) that also carries all names, so the next page need not list them.
+    """A scan's cursor that also carries all names that the scan found, so that later calls need not list them again.
 
-    The listing lives as long as its scan, and no other scan sees it. The cursor's plain text works too, as from a URL.
+    Its text is the last name returned, and works as a cursor on its own too, as from a URL. The list of names lives as
+    long as its scan, and no other scan sees it.
     """
 
     listing: Listing

@@ -76,7 +76,7 @@ def prefixes_of(name: str, prefixes: Collection[str]) -> list[str]:
 def from_attribute(ref: object, attribute: tuple[type[Any], str] | None) -> str:
     """Returns the name of a ref that is a class attribute: "shop.site.visitors" for `Site.visitors`.
 
-    It begins with the label of the Django app, or with the top-level module outside of apps.
+    It begins with the label of the Django app, or with the top-level module outside of apps or before they are loaded.
     """
     from django.apps import apps
 

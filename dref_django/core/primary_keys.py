@@ -25,7 +25,7 @@ def key_fields(model: type[models.Model]) -> Sequence[models.Field[Any, Any]]:
 
 
 def pk_text(model: type[models.Model], pk: Any) -> str:
-    """Returns the canonical text of a key: the same for 7 and "7", or for a UUID and its hex string."""
+    """Returns a primary key's canonical text: the same for 7 and "7", or for a UUID and its hex string."""
     if type(pk) is int and isinstance(model._meta.pk, models.IntegerField):
         return str(pk)
     fields = model._meta.pk_fields

@@ -23,7 +23,7 @@ QUIET_READS: Final = 3
 def read_for_page(hub: Hub, name: str, released: Released) -> NearValue:
     """Reads a ref that this process no longer watches, with a short timeout, for a template.
 
-    Uses the cached copy `released` during an outage, or if the ref was just read and no lock was acquired since.
+    Uses the cached copy `released` during an outage, or if the ref was just read and the caller took no lock since.
     """
     grant = last_grant.get()
     is_recent = released.grant is grant and clock() - released.seen_at < MAX_AGE

@@ -30,7 +30,7 @@ class PlainValues:
         return Schema(self._name, self._type, get_codec(codec), sys.maxsize)  # the limit is on the stored form
 
     def to_plain(self, value: Any) -> Any:
-        """Returns the value as JSON data. What JSON cannot hold, such as a tuple, becomes base64 msgpack in a dict."""
+        """Returns the value as JSON data. If JSON cannot hold all of it, returns it as base64 msgpack in a dict."""
         try:
             data = self._schema("json").encode(value)
         except InvalidValue:
@@ -85,7 +85,7 @@ class PlainValues:
         return exact
 
     def read(self, given: Any) -> Any:
-        """Converts JSON text, JSON data, or the value itself to a value of the field's type. Raises one of `MISFIT`."""
+        """Converts JSON text, JSON data or a Python value to the field's type, or raises an error in `MISFIT`."""
         errors = []
         for plain in self._meanings(given):
             try:
@@ -99,7 +99,7 @@ class PlainValues:
         raise errors[0]
 
     def _meanings(self, given: Any) -> Iterator[Any]:
-        """Yields each piece of JSON data that the input may stand for, the most likely first."""
+        """Yields the possible interpretations of `given` as JSON data, the most likely first."""
         if isinstance(given, str) and (self._type is not str or given.startswith(f'{{"{STORED}": "')):
             with suppress(ValueError):
                 yield json.loads(given)

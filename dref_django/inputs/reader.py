@@ -137,7 +137,7 @@ def _example_of(type_: Any) -> str:
 
 
 def _decode(path: str, type_: Any, text: str) -> Any:
-    """Decodes JSON that fits `type_` exactly, and raises `InvalidValue` for any other."""
+    """Decodes JSON text as a value of `type_`. Raises `InvalidValue` if it does not fit that type exactly."""
     return Schema(path, type_, get_codec("json"), sys.maxsize).decode_input(text.encode(errors="surrogatepass"))
 
 

@@ -39,7 +39,10 @@ _EXAMPLES: Final = 'Write a whole number without separators, and a period: "1000
 
 
 def windows_of(rates: Iterable[Rate]) -> tuple[Window, ...]:
-    """Parses rates like "5/m" into (period, limit) pairs, the lowest per period, sorted. Raises ValueError."""
+    """Parses rates like "5/m" into (period, limit) pairs, shortest period first. Raises ValueError if invalid.
+
+    If several rates have the same period, only the lowest limit is kept.
+    """
     limits: dict[int, int] = {}
     for rate in rates:
         for period, limit in _of_text(rate) if isinstance(rate, str) else [_of_pair(rate)]:
@@ -56,7 +59,7 @@ def spelt(window: Window) -> str:
 
 
 def is_rate(text: str) -> bool:
-    """Whether `text` begins with a rate that has a unit. Without one, as in "7/3", it may well be a name."""
+    """Whether `text` begins with a rate in a supported unit. Text without a unit, such as "7/3", may well be a name."""
     match = _RATE.fullmatch(_BETWEEN.split(text)[0].strip())
     return match is not None and match["unit"].lower() in UNITS.keys() - _UNEVEN
 

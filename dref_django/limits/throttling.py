@@ -107,13 +107,16 @@ class SimpleRateThrottle(throttling.SimpleRateThrottle):
         return shortest
 
     def get_ident(self, request: Any) -> str:
-        """Returns the client's address. Unlike DRF, it reads proxy headers only with TRUSTED_PROXIES or NUM_PROXIES."""
+        """Returns the client's IPv4 address or IPv6 network.
+
+        Unlike DRF, it trusts proxy headers only with TRUSTED_PROXIES or NUM_PROXIES.
+        """
         return address_behind(request.META, configured().proxies or Proxies(nearest=api_settings.NUM_PROXIES or 0))
 
     def _limit_name(self) -> str:
-        """Returns the limit's name: "drf." plus the scope, or plus the dotted path of a class that sets only `rate`.
+        """Returns the name of this throttle's rate limit, normally "drf.<scope>".
 
-        Such a class thus shares its counts with no other.
+        A class that sets only `rate` gets "drf.<its dotted path>", so that it shares its counts with no other class.
         """
         nearest = next(each for each in type(self).__mro__ if vars(each).keys() & {"scope", "rate"})
         if "scope" in vars(self) or vars(nearest).get("scope"):

@@ -136,8 +136,8 @@ async def _allowed(caller: Any, refs: list[DRef[Any]]) -> list[DRef[Any]]:
 async def _visitor(request: HttpRequest, caller: Any) -> Visitor:
     """Returns the visitor to evaluate flags for: as the body describes if `caller` is a `Service`, else the request's.
 
-    Attributes that other callers send are ignored. An anonymous caller's `targetingKey` only decides its place in a
-    percentage rollout. It overrides the cookie, since a program that keeps cookies may ask for many visitors.
+    Attributes that other callers send are ignored. An anonymous caller's `targetingKey` only decides its variant and
+    its place in a percentage. It overrides the cookie, since a program that keeps cookies may ask for many visitors.
     """
     context = _context(request)
     key = context.pop("targetingKey", "")

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Counts(NamedTuple):
-    """Statistics of the live pages that this process serves for one backend. Custom Channels consumers are left out."""
+    """Statistics of this process's connected live pages on one backend, without custom Channels consumers."""
 
     sockets: int
     """Connected pages, over websockets or Server-Sent Events."""
@@ -33,7 +33,7 @@ class Counts(NamedTuple):
 
 @dataclass(eq=False, slots=True)
 class Tally:
-    """The running counts for one alias. Each field is changed and copied atomically, so threads need no lock."""
+    """Statistics of the live pages on one backend. Each field is changed and copied atomically, so needs no lock."""
 
     pages: set[PageConnection] = field(default_factory=set)
     dropped: Counter[str] = field(default_factory=Counter)
@@ -47,7 +47,10 @@ tallies: Final[defaultdict[str, Tally]] = defaultdict(Tally)
 
 
 def counts(alias: str) -> Counts:
-    """Returns statistics of this process's live pages on a backend. Does no I/O; takes microseconds per page."""
+    """Returns statistics of the live pages that are connected to this process, for one backend.
+
+    Pages that only poll are not counted. Does no I/O, and takes microseconds per page.
+    """
     tally = tallies[alias]
     pages = list(tally.pages)
     return Counts(

@@ -74,7 +74,7 @@ def _is_run_by_contextlib(frame: FrameType) -> bool:
 
 
 def location_of(function: Callable[..., Any]) -> Location | None:
-    """Returns where a function is defined, looking through its decorators. None if it is not written in Python."""
+    """Returns where a function is defined, looking through its decorators. None for other kinds of callable."""
     code = getattr(inspect.unwrap(function), "__code__", None)
     if code is None:
         return None

@@ -29,7 +29,7 @@ def is_method_partial(function: Any) -> bool:
 
 
 def instance_of(function: Callable[..., Any]) -> Any:
-    """Returns the `self` of a method that `method_decorator` has passed, even through other decorators, or None."""
+    """Returns the method's `self` if `function` comes from `method_decorator`, even via other decorators, else None."""
     inner = inspect.unwrap(function, stop=is_method_partial)
     if is_method_partial(inner) and inspect.ismethod(inner.func) and not inspect.ismethod(inner.__wrapped__):
         return inner.func.__self__
@@ -37,7 +37,10 @@ def instance_of(function: Callable[..., Any]) -> Any:
 
 
 def missing_arguments(function: Callable[..., Any], signature: inspect.Signature) -> tuple[Any, ...]:
-    """Returns `(instance,)` if `method_decorator` has bound a `self` that `signature` still lists, else `()`."""
+    """Returns the arguments that `signature` lists but a call does not pass: `(instance,)` or `()`.
+
+    Django's `method_decorator` passes a bound method whose signature still lists `self`.
+    """
     instance = instance_of(function)
     if instance is None:
         return ()

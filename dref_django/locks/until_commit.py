@@ -92,9 +92,9 @@ class KeptLocks:
     # --- turns ----------------------------------------------------------------------------------------------------
 
     def take_turn(self, scope: LockScope, key: Key, holders: int, deadline: float) -> Flow[None]:
-        """Queues for a lock among the async tasks that share a database transaction.
+        """Waits for the caller's turn at a lock, among the async tasks that share a database transaction.
 
-        Waits until other tasks have fewer than `holders` places ahead. Call `end_turn` afterwards, also on errors.
+        `holders` is how many may hold the lock at once. Call `end_turn` afterwards, also on errors.
         """
         ticket, (using, lease) = _Ticket(scope, key), key
         keys = [(using, rival) for rival in rivals(lease)]

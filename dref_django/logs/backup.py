@@ -67,7 +67,7 @@ def whole(execute: Execute, log: str, rows: Iterable[Row]) -> list[Row]:
 
 
 def _filed_pages(execute: Execute, log: str, entries: Entries) -> list[LogPage]:
-    """Returns a log's filed pages. Updates the dict `entries` from the backend, repeatedly if pages are missing."""
+    """Returns a log's filed pages. Updates `entries`, the backup's copy of the log, repeatedly if pages are missing."""
     checkpoints = [name for name in entries if name != open_name(log) and not is_filed(log, name)]
     for _ in range(ROUNDS):
         for names in (checkpoints, [open_name(log)]):  # in this order, no checkpoint is ahead of the events

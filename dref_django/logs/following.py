@@ -44,7 +44,7 @@ class Follower(Watcher[Event[T]]):
         self._read_at = 0.0
 
     def _open(self) -> Flow[None]:
-        """Starts watching and fixes the start position, so that no event after entering a `with` block is missed."""
+        """Subscribes to the log and sets the start position, so that no event after entering `with` is missed."""
         if self._find_backend().is_joined():
             raise DRefError(
                 f"the log {self._cursor.binding.name!r} cannot be followed within join_transaction(), where events "

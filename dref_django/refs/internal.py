@@ -38,7 +38,7 @@ def help_text_of(ref: BaseRef[Any]) -> str | Promise:
 
 
 def choices_of(ref: BaseRef[Any]) -> Iterable[tuple[Any, Any]]:
-    """Returns the ref's choices as (value, label) pairs. Only the ref of a model field has any."""
+    """Returns the ref's choices as (value, label) pairs. Only ref fields and live columns have any."""
     return ref._choices()
 
 

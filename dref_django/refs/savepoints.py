@@ -76,8 +76,10 @@ class UndoJournal:
         return any(step.scope.is_unfinished and not isinstance(step.effect, Read) for step in self._steps)
 
     def replay(self) -> tuple[TrackedValue, list[Savepoint]]:
-        """Replays a ref's changes without those of failed inner transactions. Returns two things: the resulting state,
-        and the other transactions that had read an undone change."""
+        """Replays a ref's changes without those of failed inner transactions.
+
+        Returns the resulting state, and the savepoints of the other `with` statements that had read an undone change.
+        """
         tracked, misled = self._start.copy(), []
         steps, self._steps = self._steps, []
         for step in steps:

@@ -72,7 +72,7 @@ class TrackedValue:
         return self.changed or not self.unread
 
     def is_current(self, reply: Reply) -> bool:
-        """Whether `reply`, from a later read, shows that the stored value is still the one that was read first."""
+        """Whether `reply`, from a later read, shows that the stored value is still the one this object began with."""
         return reply.version == self.seen.version or (not reply.existed and self.seen.data is None)
 
     def final_command(self) -> Command:

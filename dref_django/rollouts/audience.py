@@ -19,7 +19,10 @@ def _groups() -> Any:
 
 
 def with_group_names(rules: Any) -> Any:
-    """Returns the arguments of `roll_out()` with each group's primary key replaced by its name. Raises InvalidValue."""
+    """Returns the arguments of `roll_out()` with each group that is given as an integer replaced by its name.
+
+    An integer is tried as a name, then as a primary key. If no group matches, only an exclusion raises `InvalidValue`.
+    """
     lists = [rule for rule in GROUP_RULES if rule in rules and not isinstance(rules[rule], str)]
     return {**rules, **{rule: [_name_of(rule, group) for group in items_of(rules[rule])] for rule in lists}}
 

@@ -15,7 +15,7 @@ MEASURE_EVERY: Final = 60.0
 
 
 class BackendClock:
-    """Estimates the server's time from this host's monotonic clock and a regularly measured offset."""
+    """Estimates the backend's time from this host's monotonic clock and a regularly measured offset."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend

@@ -42,7 +42,7 @@ def loading_command() -> list[str]:
 
 
 def is_brief(command: list[str]) -> bool:
-    """Whether the command is known not to be a server or worker. True for `migrate` and `runserver`'s file watcher."""
+    """Whether a `manage.py` command is known not to be a server or worker, like `migrate` or `runserver`'s reloader."""
     name = command[0]
     if name == "runserver":
         return "--noreload" not in command and os.environ.get(DJANGO_AUTORELOAD_ENV) != "true"

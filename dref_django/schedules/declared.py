@@ -75,7 +75,10 @@ class Schedule:
 
     @property
     def follows_tasks(self) -> bool:
-        """Whether the job is a task with an explicit `overlap` of "skip" or "wait". Few queues report a task's end."""
+        """Whether the schedule asks to check that its previous queued task has ended before it enqueues another.
+
+        That needs an explicit `overlap` of "skip" or "wait", because most task queues do not report when a task ends.
+        """
         return self.overlap is not _SKIP and self.overlap != "allow" and self.is_task
 
 

@@ -174,10 +174,10 @@ def first_due(schedule: Schedule, state: ScheduleState) -> datetime | None:
 
 
 def replaced_at(schedule: Schedule, state: ScheduleState) -> datetime | None:
-    """Returns the upcoming time, as declared in code, of a run that has already taken place; otherwise None.
+    """Returns the time declared in code for the last occurrence, if an operator has moved it earlier; otherwise None.
 
-    That happens if an operator has moved the run to an earlier time. The schedule's state must then be advanced past
-    the result, or an older release, which ignores operators' timetables, would run the job again.
+    The schedule's state must be advanced to that time, or an older release, which ignores operators' timetables, would
+    run the job again. Once that is done, this returns None.
     """
     if schedule.declared is None or (last := schedule.timetable.last(state.after)) is None:
         return None
@@ -200,7 +200,7 @@ def _nearest(timetable: Timetable, moment: datetime) -> datetime | None:
 
 
 def wake_at(schedule: Schedule, state: ScheduleState) -> datetime | None:
-    """Returns when the schedule is next due. None: never, unless the state changes or a run is lost."""
+    """Returns when the schedule is next due, or None if it will not be due until its state changes or a run is lost."""
     if not state.timetable:
         return EPOCH  # it is new, or the backend has lost it
     planned = state.requests[0].planned if state.requests else first_due(schedule, state)
@@ -210,7 +210,7 @@ def wake_at(schedule: Schedule, state: ScheduleState) -> datetime | None:
 def _must_wait(schedule: Schedule, state: ScheduleState, planned: datetime) -> bool:
     """Whether the occurrence due at `planned` must wait for the schedule's current run to end.
 
-    If the schedule skips overlaps, only a manually requested occurrence waits, or one due before that run began.
+    If `_skips` is true, an occurrence waits only if it was requested manually, or was due before that run began.
     """
     if schedule.overlap == "allow" or not state.running:
         return False
@@ -335,7 +335,10 @@ def finish(
 
 
 def give_back(state: ScheduleState, run: Run) -> ScheduleState | None:
-    """Returns the schedule's state with the claimed but unstarted `run` due again; None if it is no longer claimed."""
+    """Returns the schedule's state with the claimed but unstarted `run` due again.
+
+    Returns None if the state does not have the run, or it has finished or been retried.
+    """
     if not any(each.key == run.key and each.outcome in (Outcome.RUNNING, Outcome.LOST) for each in state.runs):
         return None
     runs = tuple(each for each in state.runs if each.key != run.key)

@@ -25,7 +25,7 @@ def enqueuer(job: Any) -> Callable[[], Any] | None:
 
 
 def enqueue(job: Any) -> Any:
-    """Enqueues the task, and returns the queue's result object."""
+    """Sends `job` to its task queue, such as Celery, and returns the queue's result object."""
     if _is_signature(job):
         job = job.clone()  # Celery notes the ids of a chain's tasks in the signature, and would use them again
     return (enqueuer(job) or job)()
@@ -64,7 +64,10 @@ def tells_ends(job: Any) -> bool:
 
 
 def ids_of(result: Any) -> tuple[str, ...]:
-    """Returns the last `MOST_IDS` task ids in a result of `enqueue`. The job's queue must store results."""
+    """Returns the task ids in a result from a task queue, which must be a queue that stores results.
+
+    For a Celery group, it returns only the last `MOST_IDS`.
+    """
     members = getattr(result, "results", None)  # of a group of Celery
     if members is None:
         return (str(result.id),)
@@ -91,7 +94,7 @@ def _is_signature(job: Any) -> bool:
 
 
 def database_of(job: Any) -> str | None:
-    """Returns the alias of the database in which a django.tasks task is enqueued, or None for any other queue.
+    """Returns the alias of the database that queues `job`, or None unless it uses a database backend of django.tasks.
 
     A task backend counts as a database backend if it belongs to an installed app with models.
     """

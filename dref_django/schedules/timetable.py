@@ -62,10 +62,10 @@ def _in_words(period: timedelta) -> str:
 
 
 class Cron:
-    """A timetable for a cron expression of five or six fields. Raises ValueError, or ImportError without cronsim.
+    """A timetable for a cron expression of five or six fields.
 
+    Raises ValueError if the expression is invalid, and ImportError if cronsim is not installed.
     `both_days`: the day of the month and the day of the week must both match, as in Celery. In cron one is enough.
-
     cronsim gets only naive local times: it may loop forever in time zones whose clocks change by half an hour.
     """
 

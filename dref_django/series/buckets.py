@@ -121,7 +121,7 @@ def _in_floats(bucket: Bucket) -> Bucket:
 
 
 def _in_decimals(bucket: Bucket) -> Bucket:
-    """Converts a bucket's numbers to `Decimal`. A float becomes the number that it prints as."""
+    """Converts a bucket's sum, minimum and maximum to `Decimal`. A float becomes the number that it prints as."""
     count, total, least, most = bucket
     if type(total) is Decimal:
         return bucket

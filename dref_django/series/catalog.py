@@ -36,7 +36,7 @@ class Listed(NamedTuple):
 
 
 def series_for(name: str, using: str = conf.DEFAULT_ALIAS) -> Series:
-    """Returns the series that is declared as `name`, or else a read-only `Series` for the data stored under it."""
+    """Returns the series that is declared as `name`, or else an undeclared `Series` for reading the stored data."""
     return known_series(name, using) or undeclared(name, using)
 
 

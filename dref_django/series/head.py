@@ -22,7 +22,10 @@ MOST_RECEIPTS: Final = 512
 
 
 class ListedResolution(NamedTuple):
-    """A bucket length (`step`) and its retention (`keep`), as a series stores them. Times are seconds since 1970."""
+    """A bucket length (`step`) and its retention (`keep`) in seconds, as a series stores them.
+
+    `declared` and `since` are seconds since 1970.
+    """
 
     step: int
     keep: int
@@ -38,7 +41,7 @@ class ListedResolution(NamedTuple):
 
 
 class Receipt(NamedTuple):
-    """The record of a process's last write to a series. It proves that write if its reply was lost.
+    """The record of a process's last write to a series. If the reply is lost, it proves that the write was applied.
 
     Further writes by other processes leave it in place, as long as the head has room for it.
     """
@@ -123,6 +126,6 @@ class Head:
 
 
 def _has_more(old: ListedResolution, wanted: list[ListedResolution], now: int) -> bool:
-    """Whether the resolution `old` has past totals that are still needed, and that no `wanted` resolution covers."""
+    """Whether the resolution `old` has totals of a period that is still needed and that each `wanted` one lacks."""
     needed = max(old.complete_from(now), now - max((each.keep for each in wanted), default=old.keep))
     return not any(each.is_filled and each.complete_from(now) <= needed for each in wanted)

@@ -27,7 +27,10 @@ PAGES_PER_READ: Final = 200
 
 
 class Unprovable(OutcomeUnknown):
-    """Raised if the reply to a series write was lost, and later writes have displaced the `Receipt` that proves it."""
+    """Raised if the reply to a time series write was lost, and it is too late to tell whether the write was applied.
+
+    So many other processes have written since then that the series' head has dropped the record of that write.
+    """
 
 
 @dataclass(slots=True)

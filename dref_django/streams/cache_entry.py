@@ -69,8 +69,8 @@ class Recheck(NamedTuple):
 class CacheEntry:
     """The near cache's state for one watched name: its value, its version, and who watches it.
 
-    Only the background loop uses the fields, except `near`, `read_at` and those of `shown.py`, which `peek` and pages
-    use from any thread. `near`, the copy that `peek` returns, may be newer than `version` (after a write by this
+    Only the background loop uses the fields, except `near`, `noted`, `read_at` and those that `ShownValues` sets, which
+    any thread may use. `near`, the copy that `peek` returns, may be newer than `version` (after a write by this
     process whose notification has not arrived yet), but never older.
     """
 

@@ -24,7 +24,7 @@ FEW: Final = 100
 
 
 class ShownValues:
-    """Stops watching values that pages no longer show, by calling `stop` with their cache entries."""
+    """Stops watching values that web pages no longer show, by passing their cache entries to the callback `stop`."""
 
     def __init__(self, cache: NearCache, peeked: Mapping[str, CacheEntry], stop: Callable[[CacheEntry], None]) -> None:
         self._cache = cache
@@ -34,7 +34,7 @@ class ShownValues:
     # --- from any thread ------------------------------------------------------------------------------------------
 
     def note_shown(self, name: str) -> None:
-        """Records that a page has just shown the ref `name`, which restarts the countdown to no longer watching it."""
+        """Records that a web page has just shown the ref `name`, so that it stays in the near cache for longer."""
         entry = self._cache.entries.get(name)
         if entry is not None:
             entry.is_shown = True
@@ -63,7 +63,7 @@ class ShownValues:
     # --- on the loop ----------------------------------------------------------------------------------------------
 
     def count_changes(self, notices: Sequence[Notice]) -> None:
-        """Counts each ref's changes since a page last displayed it. At `MAX_CHANGES`, it may leave the near cache.
+        """Counts each ref's changes since a page last showed it. At `MAX_CHANGES`, the ref may leave the near cache.
 
         Call this after the notifications were applied, so that the last cached copy includes them all.
         """

@@ -60,7 +60,7 @@ class Watcher(ABC, Generic[T]):
         every: bool = False,
         buffer: int = 1,
     ) -> None:
-        """Prepares to watch the entry `name`, or else all entries whose names begin with `prefix`."""
+        """Prepares to watch the entry `name`, or else the entries that `prefix` covers (see `names.is_covered`)."""
         self._find_backend = backend
         self._timeout = math.inf if timeout is None else any_seconds("timeout", timeout)
         self._name = name
@@ -70,7 +70,7 @@ class Watcher(ABC, Generic[T]):
 
     @abstractmethod
     def _next_item(self) -> Flow[PollResult[T]]:
-        """Checks for a new item, using up buffered changes. Returns the item, or else how long to wait for one."""
+        """Returns this iterator's next item, or else how long to wait for one. It uses up the buffered changes."""
 
     def _next(self) -> Flow[tuple[T] | None]:
         """Waits for the next item, and returns it in a tuple. Returns None when the iteration is over."""

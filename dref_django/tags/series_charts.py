@@ -128,7 +128,10 @@ def _declared_step(chart: Chart) -> int:
 
 
 def _value(chart: Chart) -> dict[str, Any] | None:
-    """Reads a chart's data, even in an event loop. None if the backend fails or just failed, so pages still load."""
+    """Reads a chart's data, even in an event loop. Returns None if that fails, or the backend was down moments ago.
+
+    A web page must neither fail nor hang while the backend is down.
+    """
     backend = backends.get_backend(chart.series.using)
     if time.monotonic() - _failed_at.get(backend, -math.inf) < REST:
         return None

@@ -25,7 +25,7 @@ def _may_use_refs() -> bool:
 
 
 def pytest_collection_finish() -> None:
-    """Makes Django's test cases roll back refs, before the first test class is set up."""
+    """Patches Django's test cases to roll back refs if tests are isolated. Runs before any test class is set up."""
     if "django.test" in sys.modules and _may_use_refs():
         from .rollback import isolate_test_cases
 

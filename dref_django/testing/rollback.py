@@ -87,7 +87,7 @@ def _has_test_database(backend: Backend) -> bool:
 
 @contextmanager
 def _set_back(alias: str, outer: Backend) -> Iterator[None]:
-    """Undoes the `with` block's changes on a backend with a server, when the block ends.
+    """Undoes the changes that a `with` block makes on a raft, redis or postgres backend, when the block ends.
 
     The block gets a new backend object, so that nothing which this process has cached or buffered outlives it.
     """

@@ -27,7 +27,7 @@ POLL: Final = 0.02
 
 
 class Busy(Exception):
-    """Raised when the site is using the SQLite database, so that the check for data loss is postponed."""
+    """Raised when background work must be postponed, because the site is using the SQLite database."""
 
 
 @cache
@@ -89,8 +89,10 @@ def forget(using: str, alias: str, key_prefix: str) -> None:
 
 
 def add_labels(using: str, alias: str, labels: Sequence[str]) -> None:
-    """Records ref field labels, such as `shop.article.views`, in the database. They reuse the table that records store
-    ids, as rows under `alias`. Sends no model signal: a receiver for all models could fail `migrate`."""
+    """Records ref field labels, such as `shop.article.views`, in the table of store ids. `alias` marks these rows.
+
+    Sends no model signal, because a project's receiver for all models could make `migrate` fail.
+    """
     model = _model()
     rows = [model(alias=alias, key_prefix=label, store_id=0) for label in labels]
     model.objects.using(using).bulk_create(rows, ignore_conflicts=connections[using].features.supports_ignore_conflicts)

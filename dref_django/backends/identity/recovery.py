@@ -51,7 +51,10 @@ def from_replies(loss: Loss | None, record: Reply, damage: Reply) -> Recovery | 
 
 
 def find(backend: Backend, loss: Loss | None) -> Recovery | None:
-    """Returns the recovery from data loss that is under way, or else a new one if there is a `loss`. Writes nothing."""
+    """Returns the recovery from data loss that is under way, or else a new one if there is a `loss`. Writes nothing.
+
+    If `loss` is given, a recovery from a different loss does not count.
+    """
     record, damage = backend.execute(READS)
     recorded = from_replies(loss, record, damage)
     if recorded is not None or loss is None:
@@ -60,7 +63,10 @@ def find(backend: Backend, loss: Loss | None) -> Recovery | None:
 
 
 def begin(backend: Backend, recovery: Recovery) -> None:
-    """Records that a recovery from data loss has begun, with no expiry until `finish`: a retry may come late."""
+    """Records that a recovery from data loss has begun.
+
+    The record does not expire until `finish` is called, because an interrupted restore may be repeated much later.
+    """
     data = json.dumps(recovery._asdict()).encode()
     if backend.execute([Read(RECORD)])[0].data != data:
         backend.execute([Write(RECORD, data, op=new_idempotency_key())])

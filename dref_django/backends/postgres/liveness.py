@@ -120,8 +120,11 @@ class Liveness:
             self.lose(reason)
 
     async def confirm_shutdown(self) -> None:
-        """Pings PostgreSQL after a disconnect, and reports this process's leases as lost unless it is down or stopping.
-        A server that still accepts connections has ended only our session, and lets others take our leases."""
+        """Pings PostgreSQL after a disconnect, to decide whether this process's leases are lost.
+
+        They are kept only if the ping reports in time that the server is down or stopping. A server that still accepts
+        connections has ended only our database session, and lets others take our leases.
+        """
         reason, self._doubt = self._doubt, ""
         if not reason:
             return

@@ -74,7 +74,10 @@ class Changes:
                 self.by_name[event.name] = [event]
 
     def applied_to(self, scanned: Iterable[Row], scanned_at: int) -> Iterator[Row]:
-        """Applies the changes made during the scan to the `scanned` entries, and yields a snapshot as of `moment`."""
+        """Yields the entries from a scan of the store, updated with the changes that were made during that scan.
+
+        The result shows the store at one point in time, `self.moment`.
+        """
         changed = (Row(name, ABSENT, 0, None, None) for name in sorted(self.by_name))
         for name, rows in groupby(heapq.merge(scanned, changed, key=attrgetter("name")), attrgetter("name")):
             _, version, _, left, data = next(rows)  # the scanned one, if there is one
@@ -112,7 +115,10 @@ def read_contents(backend: RaftBackend) -> Iterator[Contents]:
 
 
 def _scan(backend: RaftBackend, now: int, file: IO[bytes]) -> Changes:
-    """Writes all entries to `file`. Returns the changes made meanwhile, with `moment` 0 if some may be missing."""
+    """Writes all entries to `file`, and returns the changes that were made meanwhile.
+
+    The result's `moment` attribute is 0 if some changes may be missing.
+    """
     changes, attachment, timeout = Changes(), backend.attach(), backend.params.timeout
     # Not a feed: after an overrun it may deliver later changes before it reports that it has dropped some.
     subscriber = Subscriber(backend.params.key_prefix, changes.marker, changes.up, changes.down, changes.receive)

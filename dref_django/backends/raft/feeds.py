@@ -89,7 +89,7 @@ class Notifier:
 
 
 class RaftFeed:
-    """The Raft backend's listener (see `base.Feed`). Runs on the background loop, its subscriber on the raft loop."""
+    """A listener (see `base.Feed`) that passes notifications from the Raft thread to the background loop."""
 
     def __init__(self, attach: Callable[[], Attachment], space: str, owner: str, sink: Sink) -> None:
         self._attach = attach

@@ -53,7 +53,7 @@ class Share(NamedTuple):
 
 
 class Lister:
-    """Lists, once, the names that begin with any of `prefixes`: those of entries, or of leases if `mark` is "!".
+    """A single listing of the entry names that begin with any of `prefixes`, or of the lease names if `mark` is "!".
 
     If a prefix selects names within one group, `prefixes` must contain no other.
     """
@@ -125,7 +125,7 @@ class Lister:
             yield from self._list_slot(self._keys.unused(group), self._start)
 
     def _fill_index(self, group: str, keys: list[bytes]) -> Operation[None]:
-        """Builds the index of the cluster slot that holds `group`. `keys` are all keys in that slot.
+        """Stores an index of all keys (`keys`) in the Redis Cluster slot of `group`, to speed up later listings.
 
         It does so only if the group is large and has at least half of `keys`. The group's own keys go last, because its
         writers add most of them anyway.
@@ -195,7 +195,10 @@ class Lister:
 
 
 def parse_share(answer: bytes) -> Share | None:
-    """Reads the node's own line of CLUSTER NODES: id, address, flags, primary, ping, pong, epoch, link, slots."""
+    """Returns the slots and epoch of the Redis node that answered CLUSTER NODES, or None if it does not list itself.
+
+    A line has these fields: id, address, flags, primary, ping, pong, epoch, link, slots.
+    """
     own = next((line.split() for line in answer.splitlines() if b"myself" in line), None)
     if own is None:
         return None

@@ -11,7 +11,7 @@ EOL: Final = b"\r\n"
 
 
 class _Heads(dict[int, bytes]):
-    """Maps the size of a bulk string to the line end and header before it. Small sizes are precomputed."""
+    """Maps a size to the bytes that precede a bulk string of that size: CRLF and header. Small ones are precomputed."""
 
     def __missing__(self, size: int) -> bytes:
         return b"\r\n$%d\r\n" % size

@@ -143,7 +143,7 @@ def parse_slots(answer: Iterable[Any], asked: Node) -> tuple[dict[int, Node], se
 
 
 def parse_shards(answer: Iterable[Any], asked: Node, tls: bool) -> set[Node]:
-    """Returns all nodes in a reply to CLUSTER SHARDS. Unlike CLUSTER SLOTS, it includes the nodes without slots."""
+    """Returns the known node addresses in a CLUSTER SHARDS reply. Unlike CLUSTER SLOTS, it lists slotless nodes too."""
     found = set()
     for shard in answer:
         for node in map(_fields, _fields(shard)[b"nodes"]):

@@ -16,7 +16,7 @@ _SHOWN_LENGTH = 60
 
 
 class Refused(InvalidValue):
-    """An `InvalidValue` with a `path`, such as ".items[3].price". The path is empty for the whole value."""
+    """An `InvalidValue` whose `path` names the invalid part, as in ".items[3].price". It is "" for the whole value."""
 
     def __init__(self, reason: str, path: str = "") -> None:
         super().__init__(f"{path or 'the value'}: {reason}")
@@ -24,7 +24,7 @@ class Refused(InvalidValue):
         self.path = path
 
     def under(self, step: str) -> Refused:
-        """Returns the same error with `step` prepended to its path."""
+        """Returns a copy of this error whose `path` begins with `step`, a field or index such as ".items" or "[3]"."""
         return Refused(self.reason, step + self.path)
 
 

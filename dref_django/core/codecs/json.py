@@ -11,7 +11,7 @@ from .exact import Gate
 
 
 class JsonCodec:
-    """Stores values as JSON. `encode` raises `InvalidValue`, with the path, for what would be read back changed."""
+    """Stores values as JSON. `encode` raises `InvalidValue` for any part that JSON would alter, with its path."""
 
     name = "json"
 

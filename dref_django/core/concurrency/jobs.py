@@ -17,7 +17,7 @@ _awaited: Final[dict[int, Awaitable[Any]]] = {}
 
 
 async def await_job(job: Awaitable[Any], clean_up: Callable[[], None] = connections.close_all) -> Any:
-    """Awaits `job`. Its `sync_to_async` calls, and then `clean_up`, run on one thread that no other job shares."""
+    """Awaits `job`. Its `sync_to_async` calls, then `clean_up`, run on one thread that no other job uses meanwhile."""
     async with ThreadSensitiveContext():
         _awaited[threading.get_ident()] = job
         try:

@@ -16,7 +16,7 @@ NEEDS_GUARD: Final = sys.version_info >= (3, 14)
 
 
 def new_mutex(*, reentrant: bool = False) -> threading.Lock:
-    """Returns a lock that a task's time limit cannot leave locked, for `with` blocks that a project's threads enter."""
+    """Returns a lock that a Celery time limit cannot leave locked, for `with` blocks that a project's threads enter."""
     if NEEDS_GUARD:
         return cast("threading.Lock", _GuardedMutex())
     return cast("threading.Lock", threading.RLock()) if reentrant else threading.Lock()
@@ -25,7 +25,7 @@ def new_mutex(*, reentrant: bool = False) -> threading.Lock:
 def guarded_enter(lock: Any) -> None:
     """Acquires an `RLock`, and releases it again if an exception, such as a task's time limit, interrupts that.
 
-    It serves as `__enter__`: no exception is raised between the end of a Python function and its caller.
+    It is safe as `__enter__`, because such an exception cannot arrive while a Python function returns to its caller.
     """
     try:
         lock.acquire()
@@ -36,7 +36,10 @@ def guarded_enter(lock: Any) -> None:
 
 
 class _GuardedMutex:
-    """A mutex that a task's time limit cannot leave locked. Its `RLock` knows whether this thread holds it."""
+    """A mutex that is not left locked when a task queue, such as Celery, interrupts a task at its time limit.
+
+    It always uses an `RLock`, because only that knows whether this thread holds it.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.RLock()

@@ -54,10 +54,10 @@ def _prepared(target: Callable[..., None], *args: Any) -> Callable[[], None]:
 
 
 def start_thread(target: Callable[..., None], name: str, *args: Any) -> threading.Thread | None:
-    """Runs `target` on a daemon thread. Returns None if the system cannot start a thread now.
+    """Runs `target` on a daemon thread. Returns None, and logs it, if the system cannot start a thread now.
 
-    The caller must not fail then, since its own change is already made: the job stays queued, and the next job tries
-    again. This is logged, except while the interpreter exits (Python 3.12.0 and 3.12.1 start no thread at exit).
+    A caller whose own change is already made must not fail then: it should leave its job queued for the next attempt.
+    Nothing is logged while the interpreter exits (Python 3.12.0 and 3.12.1 start no thread at exit).
     """
     thread = new_thread(target, name, *args)
     try:
@@ -100,7 +100,10 @@ def start_native_thread(target: Callable[[], None], name: str) -> threading.Even
 
 
 async def in_native_thread(function: Callable[[], T], name: str) -> T:
-    """Runs `function` like `asyncio.to_thread`, but in a new thread, so it never queues and works under gevent."""
+    """Runs `function` in a new thread, and returns its result.
+
+    Unlike `asyncio.to_thread`, it never queues, works under gevent, and does not pass on context variables.
+    """
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()
 

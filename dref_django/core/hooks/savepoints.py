@@ -26,14 +26,14 @@ class SavepointOrder:
         self._count = 0
 
     def add(self, kind: type[Savepoints] = Savepoints) -> Savepoints:
-        """Registers a new commit hook. Returns the ids of the open savepoints, which must be stored with the hook."""
+        """Records which savepoints are open for a new commit hook. The caller must store the result with the hook."""
         savepoints = kind(self._connection.savepoint_ids)
         savepoints.number = self._read_count()
         self.hooks.append(savepoints)
         return savepoints
 
     def is_current(self, savepoints: Savepoints) -> bool:
-        """Whether the same rollbacks are sure to cancel a new commit hook and the one that stores `savepoints`."""
+        """Whether a new commit hook would surely be cancelled by the same rollbacks as the hook with `savepoints`."""
         return self._read_count() == savepoints.number and savepoints == set(self._connection.savepoint_ids)
 
     def release(self, sid: str) -> None:

@@ -58,7 +58,10 @@ class _Hooks(NamedTuple):
 
 
 class _ProcessId:
-    """Detects a fork by comparing process ids, where memory cannot be wiped on fork. Each read is a system call."""
+    """Detects a fork by comparing process ids, which costs a system call for each check.
+
+    It is the fallback for `same_process` on systems that lack `MADV_WIPEONFORK`.
+    """
 
     def __init__(self) -> None:
         self._pid = os.getpid()
@@ -74,7 +77,7 @@ _WIPE_ON_FORK: Final = 18  # MADV_WIPEONFORK of Linux 4.14, which the module mma
 
 
 def _mark() -> mmap.mmap | _ProcessId:
-    """Returns an object whose item 0 is true in this process, and false in a forked child until the child sets it."""
+    """Returns an object that detects a fork: its item 0 is true here, and false in a child until the child sets it."""
     try:
         page = mmap.mmap(-1, mmap.PAGESIZE, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
         page.madvise(_WIPE_ON_FORK)

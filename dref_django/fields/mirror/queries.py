@@ -47,7 +47,10 @@ def _no_column(field: Any) -> FieldError:
 
 
 class _MissingColumn(Col):
-    """A column that raises FieldError only when the query runs, because `values()` would hide an earlier error."""
+    """Stands for a ref field that has no column, and raises FieldError when the query runs.
+
+    If the error came earlier, `values()` would replace it with a list of valid choices that includes this field.
+    """
 
     def as_sql(self, compiler: Any, connection: Any) -> Any:
         raise _no_column(self.target)

@@ -30,9 +30,9 @@ class DatabaseProbe:
         self._done: Waker | None = None
 
     def has_tables(self) -> bool:
-        """Whether the database had tables with mirrored columns when it was last checked; False if that check failed.
+        """Whether the last check found tables with mirrored columns. False if it failed, or none has finished yet.
 
-        Starts a new check unless one is running. Only the first call waits for the result.
+        Starts a new check unless one is running. Only the first call waits for the result, for up to `TIMEOUT`.
         """
         is_first = self._done is None
         if self._done is None or self._done.is_set():

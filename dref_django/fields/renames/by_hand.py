@@ -41,7 +41,7 @@ def field_move(field: DRefField[Any], alias: str, source: str, new: Label) -> Mo
 
 
 def moves(old: str, new: str, group: str | None = None) -> list[tuple[str, Move]]:
-    """Returns (backend alias, move) for each move that renaming `old` to `new` needs.
+    """Returns which stored values must move after a ref or ref field was renamed, as (backend alias, `Move`) pairs.
 
     `group` is the former group: "" for none, None if it has not changed. Raises `InvalidName` if no field or ref is
     called `new`, or `old` does not match it or is still in use; `CommandError` if another database owns the values.
@@ -70,7 +70,7 @@ def stored_label(text: str) -> str:
 
 
 def _former(current: str, old: str, new: str) -> str | None:
-    """Returns a field's or attribute's label before a rename, or None unless `new` names it, its class or its app."""
+    """Returns the dotted name `current` as it was before `old` was renamed to `new`, or None if it is unaffected."""
     new = stored_label(new)
     return stored_label(old) + current[len(new) :] if f"{current}.".startswith(f"{new}.") else None
 

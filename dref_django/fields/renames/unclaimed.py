@@ -51,7 +51,7 @@ _LAST: Final = "\U0010ffff"
 
 @dataclass
 class Unclaimed:
-    """Values that are still stored under a former name of a field or ref, and the names that they may belong to."""
+    """Values left behind after a field or ref has changed its name, group, backend or type of primary key."""
 
     old: str
     candidates: list[str]
@@ -176,7 +176,7 @@ class Search:
                 yield stored, values
 
     def left_in(self, other: str, *, sample: bool) -> Iterator[Unclaimed]:
-        """Yields an `Unclaimed` for each ref that uses this backend, but has a value only in the backend `other`."""
+        """Yields a report for each ref that has no value in its own backend, but has one in the backend `other`."""
         unknown = self._unknown(other, sample)
         ours = ((stored, ref) for stored, name in unknown if (ref := known_ref(name, self._using)) is not None)
         while page := list(islice(ours, PAGE)):

@@ -22,7 +22,10 @@ _FUNCTION: Final = re.compile(r"\s*SELECT\s+(\*\s+FROM\s+|(?!.*\bFROM\b))(?!SET_
 
 
 def may_write(sql: object) -> bool:
-    """Whether `sql` may change data. Anything not known to be a read counts, such as `SELECT cast_vote(7)`."""
+    """Whether `sql` may change data, judging by its text. Unknown kinds of statement count as writes.
+
+    So does a plain function call such as `SELECT cast_vote(7)`, but not a call within a query of a table.
+    """
     text = _QUOTES_AND_COMMENTS.sub("_", str(sql)).upper().lstrip("_ \n")
     return not _READ.match(text) or bool(_CHANGE.search(text) or _FUNCTION.match(text))
 
@@ -71,9 +74,9 @@ class PolicyWrites:
         return answers
 
     def roll_back_middleware(self) -> None:
-        """Rolls back the database writes that the project's `MIDDLEWARE` has made for a websocket or event stream.
+        """Rolls back what `MIDDLEWARE` has written to the default database for a websocket or event stream.
 
-        The policy's writes are rolled back too, unless they can be committed alone. Call it inside `watching`.
+        The policy's writes are rolled back too, unless they can be committed alone. Call it inside `with watching()`.
         """
         if self._has_middleware_written or not self.lost:
             transaction.set_rollback(True)

@@ -87,8 +87,8 @@ class Question:
     async def try_without_queries(self) -> list[Any] | None:
         """Calls the policy and returns its answers, or None if it starts a query, whose result may depend on a tenant.
 
-        The query is blocked, because the policy could cache its result. If a permission check for a write has queried
-        before, returns None without calling the policy. Queries inside `queries_allowed` run, and do not count.
+        The query is blocked, because the policy could cache its result. For a write action for which this policy has
+        queried before, returns None without calling it. Queries inside `queries_allowed` run, and do not count.
         """
         if self.write_rule in _querying_rules:
             return None

@@ -77,7 +77,7 @@ class ColumnStream:
             self._has_news.set()
 
     def tell_staleness(self) -> None:
-        """Ignores a report that values may be late, since a `Change` cannot say so. Logging and health checks do."""
+        """Does nothing, because a `Change` cannot say that it is late. Logging and health checks report delays."""
 
     def end(self) -> None:
         self.close()

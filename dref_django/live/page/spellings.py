@@ -36,7 +36,10 @@ REASON: Final = (
 
 
 class _Target(NamedTuple):
-    """A value, a value's field or a time series, which a live page may watch under at most `limit` different names."""
+    """A value, a value's field or a time series that a live page watches.
+
+    Without watch tokens, the page may watch it under at most `limit` differently written names.
+    """
 
     name: str
     path: str = ""
@@ -45,7 +48,7 @@ class _Target(NamedTuple):
 
 
 class Spellings:
-    """Limits how often one live page can watch the same value or series under differently written names."""
+    """Limits the number of different names under which one live page can watch the same value or time series."""
 
     def __init__(self) -> None:
         self._targets: dict[str, list[_Target]] = {}
@@ -55,7 +58,7 @@ class Spellings:
     def admit(self, keys: Iterable[str], held: HeldRights, user: Any) -> list[str]:
         """Counts newly watched names against a live page's limits, and returns the names that it rejects.
 
-        The policy must have allowed them. A name with a watch token, even an expired one, is never rejected.
+        The policy must have allowed all `keys`. A name with a watch token, even an expired one, is never rejected.
         """
         excess = []
         room = MAX_PATHS - self._path_size
@@ -92,9 +95,9 @@ def _path_size(key: str) -> int:
 
 
 def _targets_of(key: str) -> list[_Target]:
-    """Returns the values or fields that watching `key` reads. A web page may watch each under only so many names.
+    """Returns the values, fields or time series that a live page reads when it watches the name `key`.
 
-    The list is empty for a plain name, which can be written in only one way.
+    A page may watch each under a limited number of names. A plain name has only one spelling, so its list is empty.
     """
     name = wire.split_key(key)[0]
     whole = whole_of(name)

@@ -34,7 +34,7 @@ def to_json(view: object) -> str:
 
 
 def view_of(value: Any) -> Any:
-    """Converts a value to plain JSON data, its view. Raises `InvalidValue` if the value cannot be converted."""
+    """Converts a value to the plain JSON data that live pages show. Raises `InvalidValue` if it cannot."""
     kind = type(value)
     if kind in _PLAIN:
         return value

@@ -39,7 +39,7 @@ def visitor_of_scope(scope: Mapping[str, Any], user: Any) -> Visitor:
 
 
 class VisitorFlags:
-    """Evaluates the flags that one page watches for its visitor, and sends the results. Used on its event loop."""
+    """Evaluates a live page's watched flags for the visitor, and sends the results. Used on the page's event loop."""
 
     def __init__(
         self,

@@ -79,7 +79,7 @@ def listening(backend: Backend) -> Iterator[Listener]:
 
 
 class Contract:
-    """The base class of the suite's tests. It has all fixtures but `backend`, which the suite's user provides."""
+    """The base class of the backend conformance tests. It has all fixtures but `backend`, which you must provide."""
 
     @pytest.fixture
     def peer(self, backend: Backend) -> Backend:
@@ -88,7 +88,7 @@ class Contract:
 
     @pytest.fixture(params=["sync", "async"])
     def client(self, request: pytest.FixtureRequest, backend: Backend) -> Iterator[Client]:
-        """Yields a `Client` for the backend. Each test runs twice: through `execute`, and through `aexecute`."""
+        """Yields a `Client` for the backend. A test that uses it runs twice: through `execute` and `aexecute`."""
         if request.param == "sync":
             yield Client(backend, None)
         else:

@@ -43,7 +43,10 @@ ODD: Final = {
 
 
 def odd_endings(name: str) -> list[tuple[str, str]]:
-    """Returns a pair (stem, ending) for each unusual way to end a name. Each stem is unique and starts with `name`."""
+    """Returns (prefix, suffix) pairs for ref names that end in unusual characters.
+
+    Each prefix is `name` plus a label of its suffix, so that it is unique and a failure shows which case failed.
+    """
     return [(f"{name}.{label.replace(' ', '-')}", ending) for label, ending in ODD.items()]
 
 

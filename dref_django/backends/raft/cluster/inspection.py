@@ -126,7 +126,7 @@ async def _ask_node(options: RaftOptions, address: str, timeout: float) -> NodeS
 
 
 def status_through(attachment: Attachment, timeout: float, *, of_leader: bool = False) -> NodeStatus | None:
-    """Returns the status of the node that serves this process, or the leader's. Asks once; None if that fails."""
+    """Asks once for the status of the node that serves this process, or of the leader. Returns None if that fails."""
     try:
         answer, body = attachment.caller.put(Question(Ask.STATUS, ("leader",) if of_leader else ())).result(timeout)
     except (TimeoutError, RuntimeError):  # RuntimeError: the attachment has just stopped
@@ -136,9 +136,9 @@ def status_through(attachment: Attachment, timeout: float, *, of_leader: bool = 
 
 
 def _local(backend: RaftBackend, timeout: float) -> dict[str, NodeStatus]:
-    """Returns the status of this host's node, by its id, from the running node or else from its folder.
+    """Returns `{node id: status}` for this host's node, from the running node or else from its data folder.
 
-    Retries while a process has locked the folder and does not answer: its node is starting, or failing to start.
+    Retries while neither gives a status, as when the node is starting or failing to start. Returns {} after `timeout`.
     """
     deadline = time.monotonic() + timeout
     while time.monotonic() < deadline:

@@ -54,7 +54,8 @@ def is_extra(*, is_host: bool, listed: int, needed: int) -> bool:
 class Situation:
     """The leader's current view of the nodes, from which it derives the next membership change.
 
-    `reachable`: the connected nodes. `preferred`: nodes whose ROLE is "voter". `leaving`: nodes that are about to stop.
+    `reachable`: the connected nodes that know the version of the store's commands that the cluster uses.
+    `preferred`: nodes whose ROLE is "voter". `leaving`: nodes that are about to stop.
     `one_off`: nodes that run in a one-off command. The last three may include the leader.
     """
 
@@ -112,9 +113,10 @@ class Situation:
         return self._demote_one_of(spare)
 
     def _hand_over(self) -> Change | None:
-        """Returns a voter's demotion if the cluster would lose its quorum when a one-off command exits, or None.
+        """Returns a change that demotes a voter, so that the quorum survives the exit of a short-lived command.
 
-        It prefers to demote a voter that is down. This may leave fewer voters than the usual minimum.
+        Returns None if that is needless or impossible, or if no long-running voter stays. It prefers to demote a voter
+        that is down. This may leave fewer voters than the usual minimum.
         """
         living, ending = self._voters & self._staying, self._voters & self._leaving & self._one_off
         if ending and living - self._one_off and len(living) < quorum(self._voters):
@@ -125,7 +127,7 @@ class Situation:
         return next((Demote(node) for node in nodes if self._has_majority(self._voters - {node})), None)
 
     def _displaced(self) -> list[str]:
-        """Returns the voters that may be demoted if there are too many voters, so nodes with ROLE = "voter" stay."""
+        """Returns the voters that may be demoted in favor of a voter with ROLE = "voter", if there are too many."""
         living = self._voters & self._staying
         if len(living) > self._rules.voters and living & self._preferred:
             return self._leader_last(living - self._preferred)

@@ -67,8 +67,10 @@ class Survey:
         self._errors: dict[str, Exception] = {}  # of the last probe, by listed address
 
     def unanswered(self, heard: Collection[str]) -> dict[str, str]:
-        """Returns the addresses that prevent founding a new cluster, because one may exist there, each with the reason.
-        `heard` has the ids of the nodes that have told this node their state."""
+        """Returns {address: reason} for the addresses that may already have a cluster, and so prevent founding one.
+
+        `heard` has the ids of the nodes that have told this node their state.
+        """
         found = self._identity.found
         is_site = self._options.is_lasting() and not self._options.is_one_off
         may_be_empty = bool(self._listed) or is_site  # else the site is stopped, and has the values
@@ -107,7 +109,7 @@ class Survey:
         return options.bind != "::" and address.startswith("[") != (":" in options.bind)
 
     def include(self, address: str) -> None:
-        """Adds `address` to the probed addresses, for as long as a node answers there."""
+        """Adds `address` to the addresses that are checked for a Raft node, for as long as a node answers there."""
         self._told.add(address)
 
     async def run(self) -> None:

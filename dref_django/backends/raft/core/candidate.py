@@ -14,7 +14,10 @@ if TYPE_CHECKING:
 
 
 class CandidateRole:
-    """Campaigns in the replica's term. With `pre` it asks for pre-votes for the next term, and changes nothing yet."""
+    """The role of a Raft node that asks for votes to become leader in its current term.
+
+    With `pre` it asks for pre-votes for the next term, and changes nothing yet.
+    """
 
     leader: str | None = None
 

@@ -65,8 +65,10 @@ class Replica:
         return self.history.current
 
     def is_electable(self) -> bool:
-        """Whether this node may campaign: it is a voter, or its removal as a voter is not committed yet. The others may
-        lack that entry, and then cannot elect anyone else (section 4.2.2 of the dissertation)."""
+        """Whether this node may stand for election: it is a voter, or its removal as a voter is not committed yet.
+
+        Other nodes may lack the removal, and then cannot elect anyone else (section 4.2.2 of the Raft dissertation).
+        """
         if self.node_id in self.members.voters:
             return True
         return self.history.index > self.log.commit and self.node_id in self.history.as_of(self.log.commit).voters

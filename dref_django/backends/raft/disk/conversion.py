@@ -42,9 +42,9 @@ def is_needed(connection: sqlite3.Connection) -> bool:
 
 @contextmanager
 def converting(connection: sqlite3.Connection, path: Path) -> Iterator[None]:
-    """Converts the file in a transaction that commits unless the `with` block raises. Raises `rows.Damaged`.
+    """Converts a Raft node's file from the first 0.1.0 format, and commits that unless the `with` block raises.
 
-    After an error the caller must close the connection, which rolls the transaction back.
+    May raise `rows.Damaged`. After an error the caller must close the connection, which rolls the transaction back.
     """
     kept = path.with_name(path.name + KEPT_SUFFIX)
     unfinished = kept.with_name(kept.name + ".new")

@@ -30,7 +30,10 @@ def monotonic() -> int:
 
 
 class LeaderClock:
-    """The Raft leader's clock. It shows 0 while stopped; a log entry with time 0 gets the previous entry's time."""
+    """The Raft leader's clock, which gives log entries their time.
+
+    `now()` returns 0 while the clock is stopped. A log entry with time 0 gets the previous entry's time.
+    """
 
     def __init__(self) -> None:
         self._offset: int | None = None
@@ -69,7 +72,7 @@ class ClockEstimate(NamedTuple):
 
 
 class WallClocks:
-    """The members' wall clocks, as this node last read them. A reading is kept after the member's process has ended."""
+    """The Raft members' wall clocks, as this node last read them. A reading outlasts the member's process."""
 
     def __init__(self, node_id: str) -> None:
         self._node_id = node_id
@@ -112,8 +115,10 @@ class WallClocks:
 
 
 def _majority(readings: dict[str, ClockReading], voters: frozenset[str]) -> tuple[ClockReading, bool]:
-    """Returns the time that a majority of the voters' clocks have reached (with fewer readings, the earliest), and
-    whether a majority agrees with it."""
+    """Returns the time that a majority of the voters' clocks have reached, and whether a majority agrees with it.
+
+    If there are too few readings for a majority, it returns the earliest.
+    """
     counted = [readings[node] for node in voters if node in readings] or list(readings.values())
     place = min(quorum(voters), len(counted))
     majority = ClockReading(sorted(each.low for each in counted)[-place], sorted(each.high for each in counted)[-place])

@@ -128,7 +128,7 @@ class Downtime:
 
 
 def _holder(meta: str) -> dict[str, Any]:
-    """Decodes what a lock has stored about its holder. Other leases have no metadata."""
+    """Decodes what a lease's metadata says about its holder. Returns {} if the metadata is not a JSON object."""
     try:
         holder = json.loads(meta)
     except ValueError:

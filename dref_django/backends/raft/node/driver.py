@@ -143,7 +143,7 @@ class Driver:
             self._schedule()
 
     def transfer(self, to: str | None) -> None:
-        """Hands leadership over. Raises `RaftError`."""
+        """Starts to hand leadership to the node `to`, or else to the most up-to-date live voter. Raises `RaftError`."""
         self.raft.transfer(to)
         self._schedule()
 
@@ -152,8 +152,10 @@ class Driver:
         self._schedule()
 
     def tick(self) -> None:
-        """Advances the core's time by one tick. While a disk write is pending, only a leader does so: otherwise
-        elections on slow disks would keep interrupting each other."""
+        """Advances the clock of the Raft algorithm by one tick.
+
+        Only a leader ticks during a disk write, or elections on slow disks would keep interrupting each other.
+        """
         if self.saving is None or self.role is Role.LEADER:
             self.raft.tick()
         status = self.raft.status()
@@ -164,8 +166,8 @@ class Driver:
     def collect(self) -> None:
         """Proposes a Raft log entry that only advances the time, if this node leads and such an entry is needed.
 
-        It is needed to collect garbage, and while a lease from an earlier leader is not renewed: the next leader
-        counts only the time up to the last log entry against such a lease.
+        It is needed to collect garbage. It is also needed while a lease from an earlier leader has not been renewed:
+        the next leader deducts only the time up to the last log entry from what is left of such a lease.
         """
         if self._leads:
             self._has_inherited = self._has_inherited and bool(self.machine.unrenewed())
@@ -186,7 +188,10 @@ class Driver:
             self._schedule()
 
     def time_ahead(self) -> int:
-        """Returns how many microseconds this leader's clock is ahead of the voters' wall clocks; 0 on other nodes."""
+        """Returns how many microseconds this leader's clock is ahead of the voters' wall clocks.
+
+        Returns 0 if this node is not the leader, or too few voters have reported their time.
+        """
         now = self._clock.now()
         return now - verdict.now if self._leads and (verdict := self._verdict()) else 0
 
@@ -325,9 +330,9 @@ class Driver:
         self._pump()
 
     def _finish(self, ready: Ready) -> None:
-        """Applies the committed log entries in `ready` and answers its reads.
+        """Applies the Raft log entries that `ready` lists as committed, and answers the reads that it lists.
 
-        Call this once `ready` is saved. The caller must send its messages.
+        Call this once `ready` is saved. Sending the messages in `ready` is left to the caller.
         """
         for entry in ready.committed:
             self._apply(entry)
@@ -441,7 +446,7 @@ class Driver:
         self._fail_on_error(task)
 
     async def finish_snapshot(self, timeout: float) -> None:
-        """Waits for a snapshot in progress if this is the only node. Short-lived processes would never finish one."""
+        """Waits for a running snapshot if this is the only node, since a short-lived process would exit too early."""
         if self._snapshotting is not None and self._is_alone():
             await asyncio.wait([self._snapshotting], timeout=timeout)
 

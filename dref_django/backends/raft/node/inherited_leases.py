@@ -48,7 +48,10 @@ def first_entries(machine: StateMachine, index: int, now: int, reached: int | No
 
 
 def _renewals(spaces: dict[str, list[Lease]], index: int, now: int) -> list[bytes]:
-    """Returns Raft log entries, from `index` on, that renew these leases for the time they have left at `now`."""
+    """Returns Raft log entries that renew these leases for the time they have left at `now`.
+
+    The entries must be appended to the Raft log starting at `index`.
+    """
     entries: list[bytes] = []
     for space, leases in spaces.items():
         renewals = [Renew(each.name, each.owner, each.token, each.deadline - now) for each in leases]

@@ -88,8 +88,10 @@ class Roster:
         answered(Answer.LATER if self._situation().should_wait(node) else Answer.DONE, b"")
 
     async def leave(self) -> None:
-        """Asks the leader to demote this node before it stops, if the cluster can do without its vote. So several nodes
-        may stop at the same time."""
+        """Asks the leader to demote this node before it stops, if the cluster can do without its vote.
+
+        This lets several nodes stop at the same time.
+        """
         members = self._driver.raft.status().members
         is_one_off = self._node_id in self._network.one_off()
         if len(members.voters) <= self._rules.floor and not members.learners and not is_one_off:

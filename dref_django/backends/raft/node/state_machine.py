@@ -249,6 +249,7 @@ class StateMachine:
     def checked(self, encoded: bytes) -> tuple[list[Command], int]:
         """Decodes a batch. Returns its commands, and the version of the command set that the cluster needs for them.
 
+        If that exceeds `self.version`, the commands must not be proposed.
         For a command that this release does not know, it returns no commands and a version above `known_version`.
         Raises ValueError if `encoded` is not a valid batch in any version.
         """
@@ -287,7 +288,7 @@ class StateMachine:
         return {space: leases for space, leases in found.items() if leases}
 
     def is_due(self, now: int) -> bool:
-        """Whether a client session has expired, or old entries or leases may need removal, by the time `now`."""
+        """Whether a client session has expired, or old ref values or leases may need removal, by the time `now`."""
         ends = [self._sessions.next_end(), *(store.next_sweep() for store in self._spaces.values())]
         return any(end is not None and end <= now for end in ends)
 

@@ -33,7 +33,7 @@ class TransportError(DRefError):
 
 
 class FrameError(TransportError):
-    """The received bytes are not a valid frame, or not the peer's authentic next frame."""
+    """The received bytes are not a valid frame, or the frame is forged or out of order."""
 
 
 def plain(body: bytes) -> bytes:
@@ -41,7 +41,10 @@ def plain(body: bytes) -> bytes:
 
 
 def take_plain(buffer: bytearray, limit: int) -> bytes | None:
-    """Takes one plain frame out of the buffer; None when it is not complete. Raises `FrameError`."""
+    """Removes one handshake frame from `buffer` and returns its body, or None if it is incomplete.
+
+    Raises `FrameError` if the body is longer than `limit` bytes.
+    """
     if len(buffer) < _length.size:
         return None
     (size,) = _length.unpack_from(buffer)
@@ -84,7 +87,10 @@ class Opener:
         self._buffer = rest
 
     def open(self, data: bytes) -> Iterator[bytes]:
-        """Yields the bodies that `data` completes. A forged frame raises `FrameError`; the connection must then end."""
+        """Adds received bytes to the buffer, and yields the body of each frame that is now complete.
+
+        A forged frame raises `FrameError`; the connection must then end.
+        """
         buffer = self._buffer
         buffer += data
         start, end = 0, len(buffer)

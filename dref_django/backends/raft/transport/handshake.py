@@ -129,7 +129,7 @@ def dialer(secrets: Secrets, hello: Hello, nonce: bytes) -> Exchange:
 
 
 def acceptor(secrets: Secrets, hello: Hello, nonce: bytes) -> Exchange:
-    """Runs the accepting side of the handshake. Raises `HandshakeError`, whose reason `refusal` can encode."""
+    """Runs the accepting side of the handshake. Raises `HandshakeError`, whose reason may be sent to the peer."""
     own_hello = _packed(hello)
     opening = yield b""
     if len(opening) < 5 or not opening.startswith(MAGIC):

@@ -97,7 +97,7 @@ def _ask(question: str, stderr: OutputWrapper) -> bool:
 
 
 def duration_from(least: float) -> Callable[[str], float]:
-    """Returns an argparse `type=` that parses a number or text such as "1h30m" into at least `least` seconds."""
+    """Returns an argparse `type=` that parses a number or text such as "1h30m" as seconds; `least` is the minimum."""
 
     def parse(text: str) -> float:
         with suppress(ValueError):

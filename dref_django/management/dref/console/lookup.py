@@ -44,7 +44,7 @@ def is_prefix(text: str) -> bool:
 
 
 def refuse_prefix(options: dict[str, Any], advice: str) -> None:
-    """Raises CommandError with `advice` if a `prefix` argument was given. It applies to listings, not to actions."""
+    """Raises CommandError with `advice` if a `prefix` argument was given. Only listings take one, not actions."""
     if options["prefix"]:
         raise CommandError(f"Unexpected argument {options['prefix']!r}. {advice}", returncode=exits.USAGE)
 

@@ -38,7 +38,10 @@ def one_line(text: str) -> str:
 
 
 def printable(text: str) -> Printable:
-    """Escapes a message like `one_line`, but keeps its lines. It indents them, so none looks like a new message."""
+    """Escapes a message's control characters, except tabs and line feeds.
+
+    Lines after the first are indented, so that none looks like a new message.
+    """
     if isinstance(text, Printable):
         return text
     return Printable(re.sub(r"\n(?=[^\s])", "\n    ", _IN_PARAGRAPH.sub(_escape, text)))

@@ -28,7 +28,10 @@ END_TIMEOUT: Final = 5.0
 
 
 class Ended(NamedTuple):
-    """How the child command ended. `lost` means that it was stopped because its lease was lost or about to end."""
+    """How the child command ended.
+
+    `lost` means that it was stopped because its lease was lost or about to end, or because the watchdog process died.
+    """
 
     code: int
     lost: bool

@@ -95,4 +95,4 @@ class WrongKind(DRefError, TypeError):
 
 
 class CounterOverflow(DRefError, OverflowError):
-    """The result would not fit in a signed 64-bit integer. The counter keeps its value."""
+    """A value or an increment would not fit in a signed 64-bit integer. The counter or ref keeps its value."""

@@ -21,7 +21,7 @@ logger = logging.getLogger("dref_django")
 
 
 class NothingDone(Exception):
-    """Raised in a `with recorded(...)` block that has changed nothing, to roll back the admin's `LogEntry`."""
+    """Raised when an admin action changes nothing. In a `with recorded(...)` block, it rolls back the `LogEntry`."""
 
 
 @contextmanager

@@ -89,7 +89,10 @@ def one(layout: Layout, request: HttpRequest) -> HttpResponse:
 
 
 def _held_up(state: ConsumerState) -> dict[str, Any] | None:
-    """Returns template data for the event that a consumer fails or is stuck on; None if there is none or it is gone."""
+    """Returns template data for the event that a consumer fails or is stuck on; None if there is none or it is gone.
+
+    The retry of a dead-lettered event does not count.
+    """
     if state.failure is None and not (state.is_stuck and state.running and state.running.aside is None):
         return None
     return next((shown(each) for each in state.log.read(after=state.position, limit=1) if not each.gap), None)

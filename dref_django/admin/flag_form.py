@@ -80,7 +80,7 @@ def form_for(rollout: Rollout | None, posted: Mapping[str, Any] | None = None) -
 
 
 def _texts(rollout: Rollout) -> dict[str, str]:
-    """Returns the initial text of each input, exactly as a browser sends it back if it is not edited."""
+    """Returns the initial text of each text input, as a browser sends it back if unedited, apart from line endings."""
     rollout = with_names(rollout)
     lines = {
         "percent": repr(rollout.share).removesuffix(".0"),

@@ -115,7 +115,7 @@ def log_in(layout: Layout, request: HttpRequest) -> Log[Any]:
 
 
 def asking(layout: Layout, request: HttpRequest, question: str, consequence: str, back: str) -> HttpResponse:
-    """Renders a confirmation page, which posts the same form again with the field `sure` added."""
+    """Renders a confirmation page, whose form posts the request's `action` and `position` again, and adds `sure`."""
     fields = [(name, request.POST[name]) for name in ("action", "position") if name in request.POST]
     context = {"title": _("Are you sure?"), "question": question, "consequence": consequence}
     return layout.render("log_question.html", {**context, "fields": fields, "back": back})

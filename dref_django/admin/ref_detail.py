@@ -197,7 +197,7 @@ def _unchanged(layout: Layout, request: HttpRequest, name: str) -> HttpResponse:
 
 
 def remove(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:
-    """Confirms, then deletes a ref's value. If that resets it to a default, the change permission is what counts."""
+    """Deletes a ref's value after confirmation. A reset to a default needs only the change permission."""
     name = _permitted_name(layout, request, object_id)
     ref = _find(layout, name)
     resets = _has_default(layout, name)

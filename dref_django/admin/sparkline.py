@@ -52,7 +52,7 @@ def sparkline(records: Sequence[Record]) -> Sparkline | None:
 
 
 def line_of(values: Sequence[Any], text: str) -> Sparkline | None:
-    """Plots values that are equally far apart. None if there is only one, or none is a number."""
+    """Plots values at equal horizontal steps. Returns None if there are fewer than two, or none is a number."""
     heights = [_number(value) for value in values]
     numbers = [height for height in heights if height is not None]
     if len(values) < 2 or not numbers:

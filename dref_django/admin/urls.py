@@ -26,7 +26,7 @@ class EntryAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         return []
 
     def has_module_permission(self, request: HttpRequest) -> bool:
-        """Whether the admin's index lists this model. False if `Ref` is unregistered: `RefAdmin` serves its views."""
+        """Whether the user has a permission of this app, and `Ref` is registered: `RefAdmin` serves all the pages."""
         return self.admin_site.is_registered(Ref) and super().has_module_permission(request)
 
     def has_add_permission(self, request: HttpRequest, obj: Any = None) -> bool:

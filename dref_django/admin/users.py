@@ -20,7 +20,10 @@ KEY_MARK: Final = "#"
 
 
 def names_of(keys: Iterable[str]) -> dict[str, str]:
-    """Maps users' primary keys to usernames, or to the key as text if the name is unknown or would not parse back."""
+    """Maps users' primary keys to usernames, or to the key itself if the name is unknown or would not parse back.
+
+    Such a key begins with `KEY_MARK` if it could be mistaken for a username.
+    """
     found = {key: key if may_be_user_key(key) else KEY_MARK + key for key in keys}
     users = get_user_model()._default_manager.in_bulk([key for key in found if _fits_the_column(key)])
     names = {str(key): str(user.get_username()) for key, user in users.items()}
@@ -30,7 +33,7 @@ def names_of(keys: Iterable[str]) -> dict[str, str]:
 
 
 def _fits_the_column(key: str) -> bool:
-    """Whether `key` is a valid primary key of a user. SQLite raises an error if queried for a number beyond 64 bits."""
+    """Whether `key` could be a user's primary key. SQLite raises an error if queried for a number beyond 64 bits."""
     column = get_user_model()._meta.pk
     try:
         column.run_validators(column.to_python(key))

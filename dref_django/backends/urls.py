@@ -119,7 +119,10 @@ def _server(host: str, port: object) -> tuple[str, str]:
 
 
 def _is_named(database: Mapping[str, Any], name: str) -> bool:
-    """Whether this entry of DATABASES is the database `name`, also after the test runner has renamed it."""
+    """Whether this entry of DATABASES is the database `name`, also after the test runner has renamed it.
+
+    An entry that was renamed to its own TEST["NAME"] matches every `name`, because its original name is gone.
+    """
     in_tests = database.get("TEST", {}).get("NAME") or f"test_{name}"
     return (
         re.fullmatch(rf"{re.escape(name)}|{re.escape(str(in_tests))}(_(gw)?\d+)?", str(database.get("NAME")))

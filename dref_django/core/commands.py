@@ -127,9 +127,10 @@ class Add:
 
 @dataclass(slots=True)
 class Delete:
-    """The command that removes a value. If there is none, the reply is still APPLIED, and no notice is sent.
+    """The command that removes a value. `Reply.existed` says whether there was one.
 
-    With `expect`, only when the version is that one. `Reply.existed` says whether there was a value.
+    With `expect`, it requires that stored version. Without it, a missing value is not an error: the reply is APPLIED,
+    nothing changes and no notice is sent.
     """
 
     name: str
@@ -252,9 +253,9 @@ class Renew:
 class Release:
     """The command that frees a lease if `owner` holds it under `token` (0: any), and takes `owner` out of its queue.
 
-    Idempotent: always APPLIED; `existed` says whether it was held. The next waiter is woken, and the lease is reserved
-    for it for `RESERVATION`. With `keep` > 0 the lease has no owner any more, but is free only after that many
-    microseconds (`at_least=` of locks).
+    Idempotent: always APPLIED; `existed` says whether `owner` held it. If the lease is then free, the next waiter
+    is woken, and the lease is reserved for it for `RESERVATION`. With `keep` > 0 the lease has no owner any more, but
+    is free only after that many microseconds (`at_least=` of locks).
     """
 
     name: str
@@ -375,7 +376,10 @@ class Reply(NamedTuple):
 
     @property
     def expected_version(self) -> int:
-        """The version to pass to a compare-and-set, so that it succeeds only if the entry is still as in this reply."""
+        """The version to pass to a compare-and-set, so that it succeeds only if the entry is still as in this reply.
+
+        It is ABSENT whenever the reply has no data, so do not use it after an applied Write or an UNCHANGED Read.
+        """
         return ABSENT if self.data is None else self.version
 
 

@@ -19,8 +19,8 @@ class Listing(NamedTuple):
 class ListedCursor(str):
     """A scan's cursor that also carries all names that the scan found, so that later calls need not list them again.
 
-    Its text is the last name returned, and works as a cursor on its own too, as from a URL. The list of names lives as
-    long as its scan, and no other scan sees it.
+    Its text is the name after which the scan continues, and works as a cursor on its own too, as from a URL. The list
+    of names lives as long as its scan, and no other scan sees it.
     """
 
     listing: Listing

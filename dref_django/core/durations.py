@@ -24,7 +24,7 @@ _DURATION: Final = re.compile(rf"{_PART.pattern}(?:,?\s*{_PART.pattern})*")
 
 
 def microseconds_of(text: str) -> int | None:
-    """Parses a duration such as "1h30m" to microseconds. Returns None if invalid, as is "1M", which may be a month."""
+    """Parses a duration such as "1h30m" to microseconds, or returns None. "1M" gives None, as it may mean a month."""
     if not _DURATION.fullmatch(text):
         return None
     total = 0
@@ -37,7 +37,7 @@ def microseconds_of(text: str) -> int | None:
 
 
 def duration_text(microseconds: int) -> str:
-    """Formats a duration, in whole milliseconds, as a person would type it: "400ms", "1h 30m", "-2d"."""
+    """Formats microseconds as a person would type them: "400ms", "1h 30m", "-2d". Drops fractions of a millisecond."""
     rest = abs(microseconds)
     parts = []
     for unit in ("d", "h", "m", "s", "ms"):

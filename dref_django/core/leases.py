@@ -78,12 +78,15 @@ class Lease(NamedTuple):
         return [self.owner, *(waiter.owner for waiter in self.queue)]
 
     def last_use(self) -> int:
-        """Returns the time until which the lease is in use, by a holder or a waiter, for garbage collection. The
-        fencing token stands for the time of acquisition, since it is never lower than that time."""
+        """Returns the time from which the lease counts as unused, for garbage collection.
+
+        After a release that clears the deadline, the fencing token stands in: it is no lower than the time of
+        acquisition.
+        """
         return max(self.deadline, self.token, *(waiter.expires for waiter in self.queue))
 
     def is_forgotten(self, now: int) -> bool:
-        """Whether the lease has been unused for `RETENTION`, so that it may be removed.
+        """Whether `RETENTION` has passed since `last_use()`, so that the lease may be removed.
 
         The next fencing token is still higher, because it is based on the time.
         """

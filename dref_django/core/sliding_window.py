@@ -37,7 +37,7 @@ class WindowTally(NamedTuple):
 
 
 class Room(NamedTuple):
-    """How much of a rate limit is left in one window, or in the tightest of several."""
+    """How much of a rate limit is left in one window."""
 
     remaining: int
     wait: int

@@ -181,7 +181,7 @@ class Store:
     # --- for the replicated store of the raft backend --------------------------------------------------------------
 
     def expires_between(self, names: Iterable[str], since: int, now: int) -> bool:
-        """Whether one of these entries or leases expires after `since` and up to `now`."""
+        """Whether an entry, a lease or a lease's waiter under one of `names` expires after `since` and up to `now`."""
         for name in names:
             entry, lease = self._entries.get(name), self._leases.get(name)
             if entry is not None and entry.deadline is not None and since < entry.deadline <= now:

@@ -50,10 +50,10 @@ class _OldComparison(Comparison):
 
 
 def find_ahead(destination: Destination, rows: models.QuerySet[Any]) -> list[Pair]:
-    """Returns the rows whose mirrored column has changes that the store has lost. It marks them in the store, so they
-    are still found after `dref accept` has dismissed the loss.
+    """Returns the rows whose mirrored column has changes that the store has lost.
 
-    Returns none in a test run, or for a backend that lives only in this process.
+    It marks them in the store, so they are still found after `dref accept` has dismissed the loss. The list is empty in
+    a test run, and for a backend that lives only in this process.
     """
     backend = backends.get_backend(destination.field.ref_using)
     if backend.is_process_local or conf.is_test_run():
@@ -68,8 +68,10 @@ def find_ahead(destination: Destination, rows: models.QuerySet[Any]) -> list[Pai
 
 
 def save_ahead(migration: migrations.Migration, field: DRefField[Any], alias: str, ahead: list[Pair]) -> None:
-    """Recreates lost refs from their mirrored columns, before a migration drops those columns. Raises `CommandError` if
-    such a ref has a value already, or another database is the owner."""
+    """Recreates lost refs from their mirrored columns, before a migration drops those columns.
+
+    Raises `CommandError` if such a ref has a value already, or if another database is or may be the owner.
+    """
     backend = backends.get_backend(field.ref_using)
     stop = (
         f"{migration} was not started: it drops the mirrored column of {field}, which has the last copy of some values."

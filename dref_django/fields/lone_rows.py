@@ -50,7 +50,7 @@ def read_for_page(hub: Hub, name: str, released: Released) -> NearValue:
 def watch_for_peek(hub: Hub, name: str, released: Released, watching: Flow[NearValue]) -> Flow[NearValue]:
     """Runs the recipe `watching` to resume watching a ref, and returns the ref's cached value.
 
-    In an outage, it returns the copy in `released`, which dates from when this process stopped watching the ref.
+    In an outage, it returns the copy in `released`, which is the last value that this process has seen.
     """
     if not hub.has_given_up(name) or hub.copy_of(name):
         try:

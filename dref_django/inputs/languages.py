@@ -19,7 +19,10 @@ def language_of_formats() -> str | None:
 
 @contextmanager
 def messages_in(language: str | None) -> Iterator[None]:
-    """Activates a language for messages in a `with` block, but keeps the user's formats, such as a German "1,5"."""
+    """Activates a language in a `with` block. Our inputs keep the user's formats, such as a German "1,5".
+
+    Django's own formats do change. To keep the user's, activate `language_of_formats()`.
+    """
     token = _of_formats.set(language_of_formats())
     try:
         with translation.override(language):

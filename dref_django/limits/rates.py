@@ -59,7 +59,10 @@ def spelt(window: Window) -> str:
 
 
 def is_rate(text: str) -> bool:
-    """Whether `text` begins with a rate in a supported unit. Text without a unit, such as "7/3", may well be a name."""
+    """Whether `text` is a rate in a supported unit, or a list such as "5/m, 100/d" whose first item is one.
+
+    Text without a unit, such as "7/3", may well be a name.
+    """
     match = _RATE.fullmatch(_BETWEEN.split(text)[0].strip())
     return match is not None and match["unit"].lower() in UNITS.keys() - _UNEVEN
 

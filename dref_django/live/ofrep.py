@@ -86,7 +86,10 @@ async def evaluate(request: HttpRequest, key: str, using: str = conf.DEFAULT_ALI
 @csrf_exempt
 @require_http_methods(["GET", "POST"])
 async def evaluate_all(request: HttpRequest, using: str = conf.DEFAULT_ALIAS) -> HttpResponseBase:
-    """Evaluates the allowed flags and settings on POST. On GET (ASGI only), streams events that ask for a refetch."""
+    """Evaluates the flags that the caller may watch (POST), or streams events that ask for a refetch (GET, ASGI only).
+
+    It includes the allowed refs that are declared as one boolean, string or number, except counters.
+    """
     if (caller := await authenticate(request)) is None:
         return _unauthorized()
     refs = await _allowed(caller, [ref for ref in _declared(using) if isinstance(ref, Flag) or is_setting(ref)])
@@ -137,7 +140,8 @@ async def _visitor(request: HttpRequest, caller: Any) -> Visitor:
     """Returns the visitor to evaluate flags for: as the body describes if `caller` is a `Service`, else the request's.
 
     Attributes that other callers send are ignored. An anonymous caller's `targetingKey` only decides its variant and
-    its place in a percentage. It overrides the cookie, since a program that keeps cookies may ask for many visitors.
+    its place in a percentage. It overrides the visitor's id cookie, since a program that keeps cookies may ask for many
+    visitors.
     """
     context = _context(request)
     key = context.pop("targetingKey", "")
@@ -228,7 +232,7 @@ def _watching(refs: list[DRef[Any]], changed: asyncio.Event) -> Iterator[list[_W
 async def _refetches(refs: list[DRef[Any]]) -> AsyncIterator[str]:
     """Yields the Server-Sent Events of an OFREP stream: pings, and a "refetch" whenever `refs` have changed.
 
-    The first "refetch" comes at once, to cover changes since the client's request.
+    The first "refetch" covers changes since the client's request. It waits up to `PING` seconds for the subscriptions.
     """
     changed = asyncio.Event()
     watched = [*refs, *(ref.rollout for ref in refs if isinstance(ref, Flag))]

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Counts(NamedTuple):
-    """Statistics of this process's connected live pages on one backend, without custom Channels consumers."""
+    """Statistics of one backend's live pages in this process. A project's own Channels consumers are not counted."""
 
     sockets: int
     """Connected pages, over websockets or Server-Sent Events."""
@@ -49,7 +49,8 @@ tallies: Final[defaultdict[str, Tally]] = defaultdict(Tally)
 def counts(alias: str) -> Counts:
     """Returns statistics of the live pages that are connected to this process, for one backend.
 
-    Pages that only poll are not counted. Does no I/O, and takes microseconds per page.
+    A page counts only for the backend that its connection serves, even if it also watches others. Pages that only poll
+    are not counted. Does no I/O, and takes microseconds per page.
     """
     tally = tallies[alias]
     pages = list(tally.pages)

@@ -90,8 +90,8 @@ FencedManager = models.Manager.from_queryset(FencedQuerySet)
 class _Options(Options):  # type: ignore[type-arg]  # generic only in the stubs
     """A model's `_meta` whose default base manager checks fencing tokens.
 
-    Related managers change rows through the base manager, as in `shop.orders.add(order)`. A manager on `FencedModel`
-    would appear in every project's migrations; a metaclass would clash with other packages.
+    Related managers change rows through the base manager, as in `shop.orders.add(order)`. A base manager declared on
+    `FencedModel` would appear in every project's migrations; a metaclass would clash with other packages.
     """
 
     @cached_property

@@ -41,7 +41,7 @@ def this_holder() -> dict[str, Any]:
 
 
 def holder_json(location: Location, ttl: float) -> str:
-    """Returns JSON that describes a lease's holder: this host, process and thread, `location` in the code, `ttl`."""
+    """Returns JSON that describes this thread as a lease's holder, with the code's `location` and the lease's `ttl`."""
     return _encode(current_pid(), threading.current_thread().name, location, ttl)
 
 

@@ -67,7 +67,10 @@ def whole(execute: Execute, log: str, rows: Iterable[Row]) -> list[Row]:
 
 
 def _filed_pages(execute: Execute, log: str, entries: Entries) -> list[LogPage]:
-    """Returns a log's filed pages. Updates `entries`, the backup's copy of the log, repeatedly if pages are missing."""
+    """Brings `entries`, the backup's copy of a log, up to date, and returns the log's filed pages.
+
+    It tries up to `ROUNDS` times while pages are missing. After that, it omits those and all older ones.
+    """
     checkpoints = [name for name in entries if name != open_name(log) and not is_filed(log, name)]
     for _ in range(ROUNDS):
         for names in (checkpoints, [open_name(log)]):  # in this order, no checkpoint is ahead of the events
@@ -123,7 +126,7 @@ def _read_again(execute: Execute, names: list[str], entries: Entries) -> None:
 
 
 def _index(log: str, pages: list[LogPage], entries: Entries) -> Iterator[Row]:
-    """Yields index entries by which readers find a log's filed `pages`. Each expires with the last page it lists."""
+    """Yields index entries by which readers find a log's filed `pages`. Each expires only after all its pages have."""
     for part, together in groupby(pages, lambda page: page.last // index.SPAN):
         lives = [(page, entries[page_name(log, page.first)].left) for page in together]
         data = b"".join(index.Filed.of(page, left is not None).stored() for page, left in lives)

@@ -45,7 +45,7 @@ class Binding:
     def page_size_for(self, record: bytes) -> int:
         """Returns the size in bytes at which a log's open page counts as full when the event `record` is appended.
 
-        This only affects speed: pages of any size are valid.
+        This only affects speed: any size up to `page_size` is valid.
         """
         inline = self.backend.inline_size
         if EMPTY_SIZE + FEWEST_INLINE * len(record) <= inline:

@@ -42,7 +42,10 @@ def loading_command() -> list[str]:
 
 
 def is_brief(command: list[str]) -> bool:
-    """Whether a `manage.py` command is known not to be a server or worker, like `migrate` or `runserver`'s reloader."""
+    """Whether `start_schedules` must do nothing while this `manage.py` command, such as `migrate`, loads the project.
+
+    That applies to commands that are not expected to be servers or workers, to `dref`, and to `runserver`'s reloader.
+    """
     name = command[0]
     if name == "runserver":
         return "--noreload" not in command and os.environ.get(DJANGO_AUTORELOAD_ENV) != "true"

@@ -210,7 +210,7 @@ def wake_at(schedule: Schedule, state: ScheduleState) -> datetime | None:
 def _must_wait(schedule: Schedule, state: ScheduleState, planned: datetime) -> bool:
     """Whether the occurrence due at `planned` must wait for the schedule's current run to end.
 
-    If `_skips` is true, an occurrence waits only if it was requested manually, or was due before that run began.
+    If `_skips` is true, an occurrence waits only if it is a `RunRequest`, or was due before that run began.
     """
     if schedule.overlap == "allow" or not state.running:
         return False
@@ -348,7 +348,8 @@ def give_back(state: ScheduleState, run: Run) -> ScheduleState | None:
 def is_late(schedule: Schedule, state: ScheduleState, now: datetime) -> bool:
     """Whether a schedule is overdue by more than its `grace` period, or its coming occurrences will be delayed.
 
-    They are delayed if the server's clock was set too far ahead when the last run started.
+    They are delayed if the server's clock was set too far ahead when the last run started. A schedule is never late
+    while it is paused or waits for a run to end.
     """
     at = wake_at(schedule, state)
     return at is not None and (now - at > timedelta(seconds=schedule.grace) or state.after - now > CLOCK_ERROR)

@@ -49,7 +49,7 @@ def _causes(error: BaseException | None) -> Iterator[BaseException]:
 
 
 def tells_ends(job: Any) -> bool:
-    """Whether the job's task queue stores results, so that every host can ask whether one of its tasks has ended."""
+    """Whether any host can ask if a task of `job` has ended. That needs Celery or django.tasks with stored results."""
     if hasattr(job, "get_backend"):
         return bool(job.get_backend().supports_get_result)
     if not _is_celery(job):

@@ -42,7 +42,7 @@ class UndeclaredSchedule:
 
 
 def find(using: str) -> list[UndeclaredSchedule]:
-    """Returns the schedules that are stored on the backend but not declared in this process, sorted by name."""
+    """Returns the schedules stored on the backend that this process does not declare for it, sorted by name."""
     known = {GROUP, TIMES, RECENT, *(name for schedule in schedules(using) for name in schedule.names)}
     stored = pages(backends.get_backend(using), Scan(PREFIX, limit=PAGE, values=False))
     names = {row.name.removeprefix(PREFIX) for page in stored for row in page}

@@ -49,7 +49,7 @@ class Delta:
 def write(series: str, declared: Collection[Resolution], delta: Delta, now: int, most: int) -> Flow[Head]:
     """Adds a batch of totals (`delta`) to the series, in up to `most` attempts, and returns the series' head.
 
-    After an error, call it again with the same delta. It is not added twice.
+    After an error other than `Unprovable`, call it again with the same delta. It is not added twice.
     """
     steps = dict(sorted(declared))
     attempts = AttemptLimit(series, most)

@@ -69,9 +69,9 @@ class Recheck(NamedTuple):
 class CacheEntry:
     """The near cache's state for one watched name: its value, its version, and who watches it.
 
-    Only the background loop uses the fields, except `near`, `noted`, `read_at` and those that `ShownValues` sets, which
-    any thread may use. `near`, the copy that `peek` returns, may be newer than `version` (after a write by this
-    process whose notification has not arrived yet), but never older.
+    Any thread may read `version`, and use `near`, `noted`, `read_at` and the fields that `ShownValues` sets. Only the
+    background loop uses the others. `near`, the copy that `peek` returns, may be newer than `version` (if this process
+    has read or written a change whose notification has not arrived yet), but never older.
     """
 
     name: str

@@ -59,7 +59,7 @@ class Change(Generic[T]):
     - `version`: a number that increases with each change. It can go down after a failover that lost writes.
     - `deleted`: True if no value is stored, because it was deleted, has expired, or was never set.
     - `gap`: True if earlier changes may have been missed, for example after a lost connection or a full buffer. `value`
-      is still up to date.
+      is still the correct value for this `version`.
     """
 
     __slots__ = ("_data", "_decode", "_value", "deleted", "gap", "name", "version")

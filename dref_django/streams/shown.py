@@ -34,7 +34,10 @@ class ShownValues:
     # --- from any thread ------------------------------------------------------------------------------------------
 
     def note_shown(self, name: str) -> None:
-        """Records that a web page has just shown the ref `name`, so that it stays in the near cache for longer."""
+        """Records that a web page has just shown the ref `name`.
+
+        From then on, the ref may leave the near cache when pages stop showing it. Each call restarts that countdown.
+        """
         entry = self._cache.entries.get(name)
         if entry is not None:
             entry.is_shown = True
@@ -42,7 +45,10 @@ class ShownValues:
             entry.heartbeats_unshown = 0
 
     def pin(self, name: str) -> None:
-        """Keeps a ref watched even when no page shows it any more, because other code relies on its cached copy."""
+        """Keeps a ref watched even when no page shows it any more, because other code relies on its cached copy.
+
+        A full near cache may still evict it.
+        """
         entry = self._cache.entries.get(name)
         if entry is not None:
             entry.is_pinned = True

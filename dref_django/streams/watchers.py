@@ -70,7 +70,7 @@ class Watcher(ABC, Generic[T]):
 
     @abstractmethod
     def _next_item(self) -> Flow[PollResult[T]]:
-        """Returns this iterator's next item, or else how long to wait for one. It uses up the buffered changes."""
+        """Returns this iterator's next item, or else how long to wait for one. It takes changes out of the buffer."""
 
     def _next(self) -> Flow[tuple[T] | None]:
         """Waits for the next item, and returns it in a tuple. Returns None when the iteration is over."""
@@ -143,7 +143,7 @@ class Watcher(ABC, Generic[T]):
     def _catch_up(self) -> Flow[None]:
         """Waits until the watched name's cached value includes this process's writes.
 
-        A prefix needs no wait, because its values are read again anyway.
+        It does not wait for a prefix: that is scanned anyway, and outdated cached values then follow as changes.
         """
         if self._name is not None and (catching_up := get_hub(self._find_backend()).catch_up(self._name)):
             yield Await(catching_up, f"{self._name!r} cannot be watched: reading its value")

@@ -128,9 +128,10 @@ def _declared_step(chart: Chart) -> int:
 
 
 def _value(chart: Chart) -> dict[str, Any] | None:
-    """Reads a chart's data, even in an event loop. Returns None if that fails, or the backend was down moments ago.
+    """Reads a chart's data, even in an event loop. Raises ValueError if the series cannot show that window or step.
 
-    A web page must neither fail nor hang while the backend is down.
+    Returns None after a `DRefError` or a timeout, or if the backend was down moments ago. A web page must neither fail
+    nor hang while the backend is down.
     """
     backend = backends.get_backend(chart.series.using)
     if time.monotonic() - _failed_at.get(backend, -math.inf) < REST:

@@ -43,7 +43,8 @@ class isolate(ContextDecorator):  # noqa: N801 -- reads as a verb wherever it is
       with a unique key prefix, and deletes the test's data afterwards.
     - `clock`: a `ManualClock`, to expire values and locks without sleeping. By default, real time is used.
 
-    Settings such as `TIMEOUT` and `CODEC` still apply. Registered callbacks keep working, but open streams end.
+    Settings such as `TIMEOUT` and `CODEC` still apply, unless `backend` is a dict. Registered callbacks keep working,
+    but open streams end.
 
     Isolation applies to the whole process, so parallel tests need separate processes, not threads. On a `TestCase`, it
     wraps each test with its `setUp` and `tearDown`, but not `setUpClass` or `setUpTestData`.

@@ -40,7 +40,10 @@ def is_wanted() -> bool:
 
 @contextmanager
 def rolled_back() -> Iterator[None]:
-    """Undoes the `with` block's changes to refs and locks if tests are isolated, except in a non-test SQL database."""
+    """Undoes the `with` block's changes to refs and locks when it ends, if test isolation is on.
+
+    It skips a postgres backend whose database is not a test database.
+    """
     if not is_wanted():
         yield
         return

@@ -73,7 +73,7 @@ def find(backend: Backend, seen: int, *, evictions: bool = True) -> Cause | None
 
 
 def has_lost(backend: Backend, change: AcknowledgedChange) -> bool:
-    """Whether the store has provably lost this acknowledged change, and no operator has accepted a loss since."""
+    """Whether the store has provably lost this acknowledged change, and `damage.accept` was not called since."""
     (reply,) = backend.execute([Read(change.name, known=change.version)])
     if reply.version >= change.version:
         return False
@@ -90,7 +90,7 @@ def note(backend: Backend, cause: Cause) -> Cause:
 
 
 def noticed_at(backend: Backend) -> int:
-    """Returns a version that is newer than all changes that the store has lost.
+    """Returns the version at which data loss was noticed. All changes that the store had lost by then are older.
 
     That is the version of the store id or of the record of data loss, whichever is newer; 0 if neither is stored.
     """

@@ -51,7 +51,7 @@ def from_replies(loss: Loss | None, record: Reply, damage: Reply) -> Recovery | 
 
 
 def find(backend: Backend, loss: Loss | None) -> Recovery | None:
-    """Returns the recovery from data loss that is under way, or else a new one if there is a `loss`. Writes nothing.
+    """Returns the recorded recovery from data loss, or else a new one if there is a `loss`. Writes nothing.
 
     If `loss` is given, a recovery from a different loss does not count.
     """

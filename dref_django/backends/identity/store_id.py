@@ -59,7 +59,7 @@ def lineage(backend: Backend) -> list[int]:
 
 
 def inherit(backend: Backend, ids: Iterable[int]) -> None:
-    """Records that this store replaces the stores `ids`, and makes running processes re-read their cached values."""
+    """Records that this store replaces the stores `ids` on purpose. Makes running processes re-read cached values."""
     own = identify(backend).id
     for former in set(ids) - {own}:
         backend.execute([Write(CONTINUES + label(former), own, op=secrets.token_bytes(OP_ID_SIZE))])
@@ -80,7 +80,7 @@ def note_replaced(backend: Backend, own: int, former: int) -> None:
 
 
 def replaced(backend: Backend, own: int) -> int | None:
-    """Returns the id of the store that the store `own` has replaced, if a process has recorded that, or None."""
+    """Returns the id of the lost store that the store `own` has replaced, if `note_replaced` recorded it, or None."""
     (reply,) = backend.execute([Read(REPLACED + label(own))])
     return reply.data if isinstance(reply.data, int) else None
 

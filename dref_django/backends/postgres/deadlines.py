@@ -71,8 +71,10 @@ class AsyncConnection(psycopg.AsyncConnection[Any]):
             raise
 
     async def _abort(self, steps: PQGen[Any]) -> None:
-        """Cancels the running statement, so that it is not applied after the caller's next one; or closes the
-        connection."""
+        """Cancels the running statement, so that it is not applied after the caller's next one.
+
+        Closes the connection if the statement does not end in time.
+        """
         try:
             with suppress(psycopg.Error, TimeoutError):
                 async with asyncio.timeout(AFTER_CANCELLATION):

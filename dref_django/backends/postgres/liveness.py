@@ -58,8 +58,11 @@ KNOWS_RUNS: Final = "SELECT to_regprocedure('dref_run()') IS NOT NULL"
 
 
 class Liveness:
-    """Holds the advisory lock that shows this process to be alive. Tells lease holders when it is lost, unless LOCKS is
-    "lease". It runs on the background loop; any thread may read `number`."""
+    """Holds the advisory lock that shows this process to be alive.
+
+    If that lock is lost, it reports the leases as lost, except in an orderly server restart or if LOCKS is "lease".
+    It runs on the background loop; any thread may read `number`.
+    """
 
     def __init__(self, backend: PostgresBackend) -> None:
         self._backend = backend
@@ -120,7 +123,7 @@ class Liveness:
             self.lose(reason)
 
     async def confirm_shutdown(self) -> None:
-        """Pings PostgreSQL after a disconnect, to decide whether this process's leases are lost.
+        """Pings PostgreSQL if a disconnect may have been a shutdown, to decide whether this process's leases are lost.
 
         They are kept only if the ping reports in time that the server is down or stopping. A server that still accepts
         connections has ended only our database session, and lets others take our leases.

@@ -53,7 +53,7 @@ class ThreadKeepAlive:
 class LoopKeepAlive:
     """Calls `ping` periodically on the running loop, until `KEEP_SECONDS` after the last `note_call`.
 
-    It waits with a timer, because a sleeping task would be pending at shutdown.
+    It never pings on the background loop. It waits with a timer, because a sleeping task would be pending at shutdown.
     """
 
     def __init__(self, ping: Callable[[], Coroutine[Any, Any, None]]) -> None:

@@ -68,15 +68,17 @@ class Keys:
         return self.channels + name.encode()
 
     def shard_channel(self, name: str) -> bytes:
-        """Returns the Redis Cluster channel for changes of `name`. Channel names must match announce_sharded.lua."""
+        """Returns the SHARDED_NOTICES channel in the slot of `name`. Channel names must match announce_sharded.lua."""
         return self.channels + self.entry(name)
 
     def name_beacon(self, name: str) -> bytes:
         return self._beacons + b"name:" + name.encode()
 
     def prefix_beacon(self, prefix: str) -> bytes:
-        """Returns the channel to which watchers of `prefix` subscribe, so that Lua scripts can tell that it is watched.
-        The prefix is cut at its last separator, so that a script has few such channels to check."""
+        """Returns the channel whose subscribers show a Lua script that `prefix` is watched (SHARDED_NOTICES only).
+
+        The prefix is cut at its last separator, so that a script has few such channels to check.
+        """
         return self._beacons + b"prefix:" + LAST_SEGMENT.sub(b"", prefix.encode())
 
     def _key(self, name: str, mark: str) -> bytes:

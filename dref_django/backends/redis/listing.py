@@ -125,10 +125,10 @@ class Lister:
             yield from self._list_slot(self._keys.unused(group), self._start)
 
     def _fill_index(self, group: str, keys: list[bytes]) -> Operation[None]:
-        """Stores an index of all keys (`keys`) in the Redis Cluster slot of `group`, to speed up later listings.
+        """Fills an index of the keys (`keys`) in the Redis Cluster slot of `group`, to speed up later listings.
 
-        It does so only if the group is large and has at least half of `keys`. The group's own keys go last, because its
-        writers add most of them anyway.
+        It does so only if the group is large and has at least half of `keys`. It stops once the index is complete, so
+        the group's own keys go last: its writers add most of them anyway.
         """
         tag = self._keys.entry(group + GROUP_SEPARATOR)
         own, others = [key for key in keys if key.startswith(tag)], [key for key in keys if not key.startswith(tag)]
@@ -147,9 +147,9 @@ class Lister:
         return (yield from self._step(address, pack(b"EVAL", INDEX_SCRIPT, b"2", index, unused, *arguments), 1))[0]
 
     def _list_slot(self, unused: bytes, start: bytes) -> Operation[list[bytes]]:
-        """Adds the stored names in one Redis Cluster slot to the listing, even while that slot migrates.
+        """Adds the matching names in one Redis Cluster slot to the listing, even while that slot migrates.
 
-        `unused` is a nonexistent key in the slot. Requests for it are redirected, which shows where the slot went.
+        `unused` is a nonexistent key in the slot. If the slot moves, a request for it is redirected to the new node.
         Returns the keys that begin with `start` on the slot's final node, or [] if that node had to be read with SCAN.
         """
         slot = key_slot(unused)

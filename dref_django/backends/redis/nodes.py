@@ -27,7 +27,7 @@ REDIRECTS: Final = 5
 
 
 class Nodes:
-    """The Redis servers of one backend. The address None stands for the server in the configured URL."""
+    """The Redis servers of one backend. The address None stands for the URL's server, or the Sentinels' primary."""
 
     def __init__(self, server: Server, keys: Keys, topology: Topology) -> None:
         self._where = server.where

@@ -105,7 +105,7 @@ def _converted(pairs: Iterable[Any], key_of: Conversion, item_of: Conversion) ->
 
 
 def _keep_items(item: Converter, encode: Callable[[object], bytes], *, positional: bool) -> Keep:
-    """Returns a function that preserves the unknown fields of a list's items when the stored list is overwritten.
+    """Returns a function that preserves the unknown fields of a list's items when the stored list is updated.
 
     A new item matches the stored item with equal known fields, at any index. With `positional` and an unchanged
     length, a changed item matches the stored item at its index, unless that moved.

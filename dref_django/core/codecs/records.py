@@ -128,7 +128,7 @@ def fields_of(kind: type[Any]) -> Iterator[tuple[str, Any, bool]]:
 
 
 def _is_required(hint: Any, required: bool) -> bool:
-    """Whether a TypedDict's field is required. Reads the hint, since postponed annotations hide it from the class."""
+    """Whether a TypedDict's field is required. With postponed annotations, only the hint shows `NotRequired`."""
     while get_args(hint) and (mark := getattr(get_origin(hint), "_name", None)):  # also inside Annotated and ReadOnly
         if mark in ("Required", "NotRequired"):
             return bool(mark == "Required")

@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class _Condition(_thread.RLock):  # type: ignore[misc]  # only the stubs call it final
-    """A `threading.Condition` for one notification, which an interrupting exception cannot leave locked."""
+    """A `threading.Condition` that an interrupting exception cannot leave locked. Once notified, it stays notified."""
 
     if NEEDS_GUARD:
         __enter__: Any = guarded_enter

@@ -37,7 +37,10 @@ def text_of(error: BaseException) -> str:
 
 
 def place_of(thread: int) -> str:
-    """Returns the stack of a thread, or of the suspended coroutine that it runs, for a log line; "" if unknown."""
+    """Returns a thread's stack as a string to append to a log message, or "" if it is unknown.
+
+    If the thread runs a coroutine through `await_job`, and that is suspended, the stack is the coroutine's.
+    """
     frame = sys._current_frames().get(thread)  # none under gevent
     lines = traceback.StackSummary.extract(_waiting_frames(_awaited.get(thread))).format()
     if not lines and frame is not None:

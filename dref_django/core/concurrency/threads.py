@@ -40,9 +40,9 @@ def new_thread(target: Callable[..., None], name: str, *args: Any) -> threading.
 
 
 def _prepared(target: Callable[..., None], *args: Any) -> Callable[[], None]:
-    """Wraps `target` to run on a new thread in an empty context. In a `multiprocessing` child, also handles SIGTERM.
+    """Returns the function for a new thread to run, which calls `target` without inherited context variables.
 
-    A process that has one of our threads needs its exit hooks to run.
+    Also installs our SIGTERM handler in a `multiprocessing` child, since a process with our threads needs exit hooks.
     """
     termination.handle_in_child()
 

@@ -17,7 +17,7 @@ class Savepoints(set[str]):
 
 
 class SavepointOrder:
-    """Records which savepoints precede each commit hook of one connection, so that a rollback can cancel the hook."""
+    """Records which savepoints precede our own commit hooks on one connection, so that a rollback can cancel them."""
 
     def __init__(self, connection: BaseDatabaseWrapper) -> None:
         self.hooks: list[Savepoints] = []
@@ -42,7 +42,7 @@ class SavepointOrder:
             savepoints.number = _number(sid) - 1
 
     def include(self, sid: str) -> None:
-        """Makes a rollback to the savepoint `sid` cancel the commit hooks that were registered after that savepoint."""
+        """Makes a rollback to the savepoint `sid` cancel the commit hooks that `add` has recorded after it."""
         for savepoints in self._since(sid):
             savepoints.add(sid)
             self.hooks.pop()

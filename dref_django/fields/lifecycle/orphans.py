@@ -38,7 +38,10 @@ class Orphan(NamedTuple):
 
 
 def fields_with_tables(labels: list[str] | None = None) -> list[DRefField[Any]]:
-    """Returns the ref fields of managed models, or only of `labels` ("shop", "blog.Article"). May raise LookupError."""
+    """Returns the ref fields that managed models declare.
+
+    `labels` limits them to apps or models, as in `["shop", "blog.Article"]`. An unknown label raises LookupError.
+    """
     chosen: list[type[models.Model]] = []
     for label in labels or []:
         chosen += [apps.get_model(label)] if "." in label else apps.get_app_config(label).get_models()
@@ -48,7 +51,7 @@ def fields_with_tables(labels: list[str] | None = None) -> list[DRefField[Any]]:
 def databases_of(field: DRefField[Any], chosen: list[str] | None = None) -> list[list[str]]:
     """Returns the databases that have the field's table. Those whose ref names have the same prefix share a list.
 
-    Each database counts once, and a replica never: it cannot be written, and may lack the newest rows.
+    Each database counts once. A known replica is left out: it cannot be written, and may lack the newest rows.
     """
     found: dict[str, list[str]] = {}
     tables: set[object] = {None}

@@ -22,7 +22,10 @@ TIMEOUT: Final = 0.25
 
 
 def check_query(columns: Columns) -> None:
-    """Warns if a queried mirrored column may lack this process's changes, as no flusher runs. Checks once per field."""
+    """Warns if a query uses a mirrored column that may lack this process's changes, because no flusher runs.
+
+    It checks once per field. It does not check in tests, in a web process, or after `start_mirrors` or `stop_mirrors`.
+    """
     if not columns.is_changed or columns.is_checked or conf.is_test_run():
         return
     from . import flusher, standby  # only now, because projects without a mirror load this module too

@@ -43,8 +43,9 @@ def field_move(field: DRefField[Any], alias: str, source: str, new: Label) -> Mo
 def moves(old: str, new: str, group: str | None = None) -> list[tuple[str, Move]]:
     """Returns which stored values must move after a ref or ref field was renamed, as (backend alias, `Move`) pairs.
 
-    `group` is the former group: "" for none, None if it has not changed. Raises `InvalidName` if no field or ref is
-    called `new`, or `old` does not match it or is still in use; `CommandError` if another database owns the values.
+    `old` and `new` may also name a model, app or class. `group` is the former group: "" for none, None if it has not
+    changed. Raises `InvalidName` if `new` matches no ref field or ref, or `old` does not match `new` or is still in
+    use; `CommandError` if another database owns the values.
     """
     found = list(dict.fromkeys([*_of_fields(old, new, group), *_of_refs(old, new, group)]))
     if not found:

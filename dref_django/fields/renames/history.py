@@ -63,7 +63,7 @@ class FieldHistory:
         return self._operations[: self._position(operation)[1]]
 
     def later_renames(self, label: Label, operation: Any) -> list[Rename]:
-        """Returns the renames after `operation` of the field that has this label at that point, oldest first."""
+        """Returns a field's renames after `operation`, oldest first. `label` is its label at that operation."""
         found: list[Rename] = []
         for position, (migration, old, new) in list(enumerate(self._events))[self._position(operation)[0] :]:
             if old and _begins(label, old):
@@ -148,7 +148,7 @@ def all_operations(operations: Sequence[Any]) -> Iterator[Any]:
 
 
 def _flat(operations: Sequence[Any], only_state: bool = False) -> Iterator[tuple[Any, bool]]:
-    """Yields (operation, whether it changes only the migration state), with any `state_operations` flattened."""
+    """Yields the operations that apply to the migration state, each with whether it comes from `state_operations`."""
     for operation in operations:
         if hasattr(operation, "state_operations"):  # SeparateDatabaseAndState, RunSQL
             yield from _flat(operation.state_operations, True)

@@ -187,7 +187,7 @@ class Search:
                     yield Unclaimed(what, [what], using=(other, self._using))
 
     def _unknown(self, using: str, sample: bool) -> Iterator[tuple[str, str]]:
-        """Yields (stored name, ref name) for values in the backend `using` that belong to no field or declared ref."""
+        """Yields (stored name, ref name) for values in the backend `using` that match no known ref of that backend."""
         prefixes = {shape.space for shape, _, _ in self._shapes}
         if self._attributes:  # a tenant's search does not read the rows of all other tenants
             prefixes |= {ROLLOUTS, *(name.partition(".")[0] + "." for name in self._attributes)} if prefixes else {""}
@@ -244,9 +244,9 @@ class Search:
                     after = skip_to(after, models[-1] + _LAST)
 
     def _as_field(self, name: str) -> Iterator[tuple[int, str, str]]:
-        """Yields the ref fields to which the ref name `name` may have belonged before a rename.
+        """Yields (distance, former label, current label) for each ref field that may once have had the ref `name`.
 
-        Each tuple has how many of app, model and field were renamed, the former label, and the current label.
+        The distance is how many of app, model and field differ from the closest label that the field has or had.
         """
         for shape, regex, fields in self._shapes:
             if (found := regex.fullmatch(name)) is None:

@@ -30,8 +30,9 @@ def request_of(scope: Mapping[str, Any]) -> ASGIRequest:
 def refusal(request: HttpRequest, origins: Iterable[str]) -> str:
     """Returns why the request's origin or host may not connect and what to do about it, or "" if it may.
 
-    The allowed origins are the site's own (with a host in ALLOWED_HOSTS), CSRF_TRUSTED_ORIGINS and `origins`. Browsers
-    always send an Origin header; a client without one is rejected.
+    The allowed origins are the site's own (with a host in ALLOWED_HOSTS), CSRF_TRUSTED_ORIGINS and `origins`. A request
+    without an Origin header is rejected. Browsers always send one for websockets, but not for all HTTP requests, so
+    views call this only if the header is present.
     """
     try:
         host = request.get_host().lower()

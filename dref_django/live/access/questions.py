@@ -70,7 +70,7 @@ class Question:
         return await in_thread(self._call_each)
 
     async def ask_about_copy_of_user(self) -> list[Any]:
-        """Calls the policy with a copy of the user, so that nothing it caches on the user affects later calls.
+        """Calls the policy with a copy of the user, so that what it caches on the user does not affect later questions.
 
         A cached permission may have been revoked since, and a cached result may have been found without a tenant.
         """

@@ -43,7 +43,7 @@ class Client:
         return reply
 
     def owner(self, number: int) -> str:
-        """Returns a lease owner's id: this process's id, so that wake-ups reach it, plus a distinguishing `number`."""
+        """Returns a lease owner's name. It starts with the backend's `node_id()`, so wake-ups reach this process."""
         return f"{self.backend.node_id()}/{number}"
 
     def data(self, name: str, *, now: int | None = NOW) -> Data | None:

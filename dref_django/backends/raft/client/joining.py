@@ -13,8 +13,10 @@ logger = logging.getLogger("dref_django")
 
 
 def join(alias: str) -> None:
-    """Starts the Raft node of `alias` in the background, if it has other hosts to vote with. Not in tests, nor with the
-    role `client`. Errors are only logged, so that the server still starts."""
+    """Starts or connects to this host's Raft node for `alias`, in the background.
+
+    Does nothing in tests, on a single host, or with the role `client`. Errors are only logged, so the server starts.
+    """
     if conf.is_test_run():
         return
     try:

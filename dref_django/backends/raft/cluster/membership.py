@@ -78,8 +78,11 @@ class Situation:
         self._ready = {node for node, peer in status.peers.items() if peer.caught_up} & self._learners & self._staying
 
     def next_change(self) -> Change | None:
-        """Returns the next membership change to propose, or None. Demotions come before promotions: with a dead voter,
-        one more voter only raises the majority that is needed."""
+        """Returns the next membership change to propose, or None.
+
+        While there are more voters than the usual minimum, demotions come before promotions: with a dead voter, one
+        more voter only raises the majority that is needed.
+        """
         status = self._status
         if status.role is not Role.LEADER or status.pending_change or status.transferring_to is not None:
             return None
@@ -94,7 +97,8 @@ class Situation:
     def settled(self) -> frozenset[str]:
         """Returns the members whose role is final: the voters, and the caught-up learners that will not be promoted.
 
-        The set is empty while the voters are about to change or one may be down: a deploy must not stop one then.
+        The set is empty while the voters are about to change, or while it is unclear whether a voter is down: a deploy
+        must not stop one then. A voter that is known to be down stays in the set if it cannot be demoted or replaced.
         """
         peers = [peer for node, peer in self._status.peers.items() if node in self._voters & self._present]
         may_be_away = any(not peer.match or peer.silent_ticks > self._rules.away_ticks // 4 for peer in peers)

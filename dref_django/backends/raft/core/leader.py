@@ -132,7 +132,7 @@ class LeaderRole:
             raise NotLeader(None)
 
     def _hand_over(self) -> None:
-        """Asks the node that is to take over leadership, if any, to start an election once it has the whole log."""
+        """Tells the target of a leadership transfer to start an election now, if it already has the whole log."""
         replica, to = self._replica, self.transfer_to
         if to is not None and self.progress[to].match == replica.log.last_index:
             replica.early.append(TimeoutNow(replica.node_id, to, replica.term))
@@ -234,7 +234,7 @@ class LeaderRole:
         return self._replica.log.persisted if voter == self._replica.node_id else self.progress[voter].match
 
     def _resign(self) -> None:
-        """Hands leadership to the most up-to-date voter, once this node's removal as a voter is committed."""
+        """Steps down after this node's removal as a voter commits, and tells the most up-to-date voter to campaign."""
         replica = self._replica
         self.flush()
         successor = max(sorted(replica.members.voters), key=self._match)

@@ -13,8 +13,8 @@ ENTRY_OVERHEAD = 16
 class RaftLog:
     """The Raft log in memory: entries `base + 1 ... last_index`. Only one batch at a time is being written to disk.
 
-    Invariants: base <= applied <= commit <= last_index (during the restoration of a snapshot applied lags behind
-    base); persisted <= offered <= last_index; what is committed is never truncated.
+    Invariants: base <= applied <= commit <= last_index; persisted <= offered <= last_index; what is committed is never
+    truncated. After `restore`, the state machine lags behind `base` until the driver has loaded the snapshot.
     """
 
     def __init__(self, snapshot: Snapshot | None, entries: Sequence[LogEntry], commit: int) -> None:
@@ -47,7 +47,7 @@ class RaftLog:
         return self.entries[-1].term if self.entries else self.base_term
 
     def term_at(self, index: int) -> int | None:
-        """Returns the term of the entry at `index`, or None if that is neither in the log nor the last compacted."""
+        """Returns the term at `index`, or None if the log lacks that entry. The last compacted entry's term is kept."""
         at = index - self.base
         if at > 0:
             return self.entries[at - 1].term if at <= len(self.entries) else None

@@ -66,7 +66,7 @@ class MembershipHistory:
 
     @property
     def index(self) -> int:
-        """The index of the Raft log entry that set the current members."""
+        """The index of the Raft log entry or snapshot that set the current members, or 0 if there are no members."""
         return self._entries[-1][0]
 
     def as_of(self, index: int) -> Members:

@@ -144,7 +144,7 @@ class AppendEntriesReply(Message):
     With `success`, all entries up to `index` are on the sender's disk and match the log of the leader of `term`.
 
     Otherwise `index` is the refused prev_index, and (hint_index, hint_term) is the last entry of the sender's log at
-    which the two logs might still agree (hint_term 0: unknown).
+    which the two logs might still agree (hint_term 0: unknown). In the reply to an outdated leader, all three are 0.
     """
 
     success: bool

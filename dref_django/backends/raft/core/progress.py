@@ -25,7 +25,7 @@ class ReplicationState(Enum):
 class Progress:
     """The replication state of one follower, kept by the leader for one term.
 
-    Invariants: match < next; match never goes back; outside REPLICATE nothing is in flight but the one probe.
+    Invariants: match < next; match never goes back; outside REPLICATE at most one probe or snapshot chunk is in flight.
     """
 
     def __init__(self, replica: Replica, peer: str, now: int) -> None:

@@ -125,7 +125,10 @@ class Replica:
         self.outbox.append(VoteReply(self.node_id, message.sender, self.term, granted))
 
     def may_vote(self, candidate: str) -> bool:
-        """Whether this node has voted for `candidate` in this term, or has not voted yet and knows no leader."""
+        """Whether this node may give `candidate` its one vote of this term.
+
+        It repeats that vote if the same candidate asks again, but casts no new one while it knows a leader.
+        """
         return self.vote == candidate or (not self.vote and self.role.leader is None)
 
     # Changes of role

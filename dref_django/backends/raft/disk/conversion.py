@@ -44,7 +44,8 @@ def is_needed(connection: sqlite3.Connection) -> bool:
 def converting(connection: sqlite3.Connection, path: Path) -> Iterator[None]:
     """Converts a Raft node's file from the first 0.1.0 format, and commits that unless the `with` block raises.
 
-    May raise `rows.Damaged`. After an error the caller must close the connection, which rolls the transaction back.
+    The block sees the new format. May raise `rows.Damaged`. After an error the caller must close the connection, which
+    rolls the transaction back.
     """
     kept = path.with_name(path.name + KEPT_SUFFIX)
     unfinished = kept.with_name(kept.name + ".new")

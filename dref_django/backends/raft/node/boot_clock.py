@@ -19,7 +19,7 @@ PROC: Final = Path("/proc")
 
 
 def clock_id(database: Path) -> str:
-    """Returns an id that differs for another monotonic clock, or for a copy of the file `database`; "" if unknown."""
+    """Returns an id of this process's monotonic clock and of the file `database`, or "" if the system cannot tell."""
     boot = boot_id()
     if not boot:
         return ""
@@ -48,7 +48,7 @@ def _shift() -> int:
 
 
 def _file_id(database: Path) -> str:
-    """Returns an id of the database file. A copy gets another id, because it lacks the original's later lease renewals.
+    """Returns an id of the database file. A copy needs another id, as it lacks the original's later lease renewals.
 
     Inode numbers are reused, so the id also has the change time of `STAMP_FILE`, which no copy can preserve.
     """

@@ -166,8 +166,8 @@ class Driver:
     def collect(self) -> None:
         """Proposes a Raft log entry that only advances the time, if this node leads and such an entry is needed.
 
-        It is needed to collect garbage. It is also needed while a lease from an earlier leader has not been renewed:
-        the next leader deducts only the time up to the last log entry from what is left of such a lease.
+        It is needed to collect garbage. Unless the downtime was measured, it is also needed while leases that
+        `first_entries` shortened run down: the next leader deducts only the time up to the last log entry from them.
         """
         if self._leads:
             self._has_inherited = self._has_inherited and bool(self.machine.unrenewed())
@@ -258,7 +258,10 @@ class Driver:
             self._reads.submit(self.raft)
 
     def _is_ready(self) -> bool:
-        """Whether requests may be handled. A new leader must first propose its initial log entries; this tries to."""
+        """Whether the queued proposals may be passed to the consensus logic, which rejects them unless this node leads.
+
+        A new leader must first propose its initial log entries, and this method tries to do that.
+        """
         status = self.raft.status()
         if status.role is not Role.LEADER:
             return True

@@ -31,7 +31,10 @@ LEAVE_RETRY: Final = 0.02
 
 
 class Roster:
-    """Keeps the cluster's members up to date. Runs on the node's loop. `tick` is the seconds per tick of the core."""
+    """Proposes changes to the cluster's membership, and lets this node join and leave safely.
+
+    It runs on the node's loop. `tick` is the length of one Raft tick, in seconds.
+    """
 
     def __init__(self, driver: Driver, network: Network, options: RaftOptions, tick: float) -> None:
         self.ask: Callable[[Question, Answered], None] = lambda question, answered: answered(Answer.REFUSED, b"")

@@ -282,8 +282,10 @@ class StateMachine:
         return [(space, lease) for space, lease in self.leases_in_use() if lease.owner and lease.deadline > self.now]
 
     def unrenewed(self) -> dict[str, list[Lease]]:
-        """Returns the held leases that were not renewed since the latest leader took over, by key prefix. If this
-        state was restored from a snapshot after that, the snapshot's time counts instead."""
+        """Returns the held leases that were not acquired or renewed since the latest leader took over, by key prefix.
+
+        If this state was restored from a snapshot after that, the snapshot's time counts instead.
+        """
         found = {space: store.unrenewed(self._led_at, self.now) for space, store in self._spaces.items()}
         return {space: leases for space, leases in found.items() if leases}
 

@@ -33,7 +33,8 @@ async def dial(
     """Connects to a Unix socket (a Path) or to "host:port", and authenticates both ends.
 
     The name is looked up now; its addresses are tried one after the other. `timeout` is in seconds. Raises OSError
-    (including `TimeoutError`) if no peer answers, and `TransportError` if the peer fails the handshake.
+    (including `TimeoutError`) if no peer answers, TLS fails, or the peer hangs up during the handshake. Raises
+    `TransportError` if the handshake fails otherwise, as with a wrong secret.
     """
     try:
         async with asyncio.timeout(timeout):

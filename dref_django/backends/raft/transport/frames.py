@@ -29,7 +29,7 @@ LONG: Final = 255
 
 
 class TransportError(DRefError):
-    """A connection between nodes cannot be made, or the other side did not keep to the protocol."""
+    """This node cannot listen, or a peer was rejected or broke the protocol. An unreachable peer raises OSError."""
 
 
 class FrameError(TransportError):
@@ -59,7 +59,7 @@ def take_plain(buffer: bytearray, limit: int) -> bytes | None:
 
 
 def sealed_length(size: int) -> bytes:
-    """Encodes a payload's size for the header of an authenticated frame: one byte below 255, and otherwise five."""
+    """Encodes a payload's size for an authenticated frame's header. Sizes below 255 take one byte, others five."""
     return bytes((size,)) if size < LONG else b"\xff" + _length.pack(size)
 
 

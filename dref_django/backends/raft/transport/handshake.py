@@ -68,7 +68,7 @@ _MEANING: Final = {
 
 
 class HandshakeError(TransportError):
-    """The handshake failed, so the peer is not authenticated."""
+    """The handshake failed, or this node has too many connections to accept another. `reason` says why."""
 
     def __init__(self, reason: RefusalReason, by: str = "") -> None:
         super().__init__(by + _MEANING.get(reason, reason.name.lower()))

@@ -56,7 +56,7 @@ def known_name(options: dict[str, Any]) -> str:
 
 
 def confirmed_name(options: dict[str, Any], stderr: OutputWrapper) -> str:
-    """Returns the ref's stored name. If it is unknown, asks for confirmation, or warns if there is no terminal."""
+    """Returns the ref's stored name. Without `--new`, an unknown name must be confirmed; scripts get only a warning."""
     doubt = doubt_about_name(options)
     if doubt and not _ask(f"{doubt} Create it?", stderr):
         stderr.write(f"Warning: {doubt} It is treated as a new ref; --new hides this warning.")

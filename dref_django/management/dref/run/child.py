@@ -57,7 +57,7 @@ class ChildProcess:
         self._signals: list[int] = []
 
     def run(self) -> Ended:
-        """Returns when the command and the rest of its process group have ended. Forwards signals."""
+        """Runs the command and forwards signals to it. When it ends, the rest of its process group is killed."""
         status, theirs = os.pipe()
         with handling(FORWARDED, self._forward):
             try:

@@ -122,7 +122,7 @@ class Watchdog:
             self._end(self._deadline)
 
     def _end(self, deadline: float) -> None:
-        """Sends SIGTERM to the command's process group now, and sets the deadline for SIGKILL."""
+        """Sends SIGTERM to the command's process group, only once. SIGKILL follows at `deadline` at the latest."""
         self._deadline = min(self._deadline, deadline)
         if not self._ending:
             self._ending = True

@@ -26,7 +26,10 @@ class EntryAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         return []
 
     def has_module_permission(self, request: HttpRequest) -> bool:
-        """Whether the user has a permission of this app, and `Ref` is registered: `RefAdmin` serves all the pages."""
+        """Whether the user has a permission of this app, and the `Ref` model is registered in the admin site.
+
+        Without `Ref`, none of this app's admin pages exist, because `RefAdmin` serves them all.
+        """
         return self.admin_site.is_registered(Ref) and super().has_module_permission(request)
 
     def has_add_permission(self, request: HttpRequest, obj: Any = None) -> bool:

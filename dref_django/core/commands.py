@@ -253,9 +253,9 @@ class Renew:
 class Release:
     """The command that frees a lease if `owner` holds it under `token` (0: any), and takes `owner` out of its queue.
 
-    Idempotent: always APPLIED; `existed` says whether `owner` held it. If the lease is then free, the next waiter
-    is woken, and the lease is reserved for it for `RESERVATION`. With `keep` > 0 the lease has no owner any more, but
-    is free only after that many microseconds (`at_least=` of locks).
+    Idempotent: always APPLIED; `existed` says whether `owner` held it. If `owner` held it or waited for it, and it is
+    now free, the next waiter is woken, and the lease is reserved for that waiter for `RESERVATION`. With `keep` > 0 the
+    lease has no owner any more, but is free only after that many microseconds (`at_least=` of locks).
     """
 
     name: str

@@ -80,8 +80,7 @@ class Lease(NamedTuple):
     def last_use(self) -> int:
         """Returns the time from which the lease counts as unused, for garbage collection.
 
-        After a release that clears the deadline, the fencing token stands in: it is no lower than the time of
-        acquisition.
+        If a release has cleared the deadline, it uses the fencing token, which is no lower than the acquisition time.
         """
         return max(self.deadline, self.token, *(waiter.expires for waiter in self.queue))
 

@@ -85,7 +85,7 @@ class PlainValues:
         return exact
 
     def read(self, given: Any) -> Any:
-        """Converts JSON text, JSON data or a Python value to the field's type, or raises an error in `MISFIT`."""
+        """Converts JSON text, JSON data or a Python value to the field's type. `MISFIT` lists the possible errors."""
         errors = []
         for plain in self._meanings(given):
             try:

@@ -19,9 +19,9 @@ def language_of_formats() -> str | None:
 
 @contextmanager
 def messages_in(language: str | None) -> Iterator[None]:
-    """Activates a language in a `with` block. Our inputs keep the user's formats, such as a German "1,5".
+    """Activates a language in a `with` block, while our form inputs keep the user's number and date formats.
 
-    Django's own formats do change. To keep the user's, activate `language_of_formats()`.
+    Django's own formats do change. To keep a German "1,5" there too, activate `language_of_formats()`.
     """
     token = _of_formats.set(language_of_formats())
     try:

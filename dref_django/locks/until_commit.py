@@ -27,7 +27,7 @@ from .scope import Key, LockScope, refuse_commit_if_lost
 def rivals(lease: str) -> tuple[str, ...]:
     """Returns the names of the leases whose holders block a caller that wants the lease named `lease`.
 
-    A read lock is blocked only by its write lock. Here one name stands for all readers: the writer's plus a separator.
+    A read lock is blocked only by its write lock. Here, all readers share the write lock's name plus `GROUP_SEPARATOR`.
     """
     shared = lease.endswith(GROUP_SEPARATOR)
     return (lease.removesuffix(GROUP_SEPARATOR),) if shared else (lease, lease + GROUP_SEPARATOR)

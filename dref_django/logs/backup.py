@@ -69,7 +69,8 @@ def whole(execute: Execute, log: str, rows: Iterable[Row]) -> list[Row]:
 def _filed_pages(execute: Execute, log: str, entries: Entries) -> list[LogPage]:
     """Brings `entries`, the backup's copy of a log, up to date, and returns the log's filed pages.
 
-    It tries up to `ROUNDS` times while pages are missing. After that, it omits those and all older ones.
+    If missing pages have expired, it returns all that remain. Otherwise it tries up to `ROUNDS` times, and then omits
+    the missing pages and all older ones.
     """
     checkpoints = [name for name in entries if name != open_name(log) and not is_filed(log, name)]
     for _ in range(ROUNDS):

@@ -62,7 +62,7 @@ class Terms(NamedTuple):
         return reduce(Bounds.widened, self.in_force).ttl
 
     def under(self, declared: Bounds | None, now: int) -> Terms:
-        """Returns the retention limits to store for a writer. If it declares none, the current limits stay."""
+        """Returns the retention limits to store when a writer declares `declared`. None keeps the current limits."""
         bounds = declared or self.bounds
         earlier = self.in_force if now < self.until else [self.bounds]
         wider = [each for each in earlier if not bounds.covers(each)]

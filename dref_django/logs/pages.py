@@ -90,9 +90,10 @@ def key_of_start(time: int) -> bytes:
 
 
 def may_have_expired(ttl: int, earlier: bytes, later: bytes) -> bool:
-    """Whether a log can have been created and have expired completely, unnoticed, between two `key_of_start` times.
+    """Whether a log can have been created and have expired completely, unnoticed, between two times.
 
-    `earlier` is from the reader's position. `later` is when the current log was created, or now if there is none.
+    Both are encoded by `key_of_start`. `earlier` is from the reader's position. `later` is when the current log was
+    created, or now if there is none.
     """
     minutes = int.from_bytes(later) - int.from_bytes(earlier)
     return earlier != NO_KEY and 0 < 2 * ttl < minutes * MARGIN - MARGIN

@@ -78,7 +78,7 @@ class UndoJournal:
     def replay(self) -> tuple[TrackedValue, list[Savepoint]]:
         """Replays a ref's changes without those of failed inner transactions.
 
-        Returns the resulting state, and the savepoints of the other `with` statements that had read an undone change.
+        Returns the resulting state, and the savepoints of the remaining transactions that had read an undone change.
         """
         tracked, misled = self._start.copy(), []
         steps, self._steps = self._steps, []

@@ -44,7 +44,7 @@ def loading_command() -> list[str]:
 def is_brief(command: list[str]) -> bool:
     """Whether `start_schedules` must do nothing while this `manage.py` command, such as `migrate`, loads the project.
 
-    That applies to commands that are not expected to be servers or workers, to `dref`, and to `runserver`'s reloader.
+    That applies to the commands of `django.core` and in `BRIEF`, but for `runserver` only to its reloader process.
     """
     name = command[0]
     if name == "runserver":

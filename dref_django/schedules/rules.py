@@ -210,7 +210,7 @@ def wake_at(schedule: Schedule, state: ScheduleState) -> datetime | None:
 def _must_wait(schedule: Schedule, state: ScheduleState, planned: datetime) -> bool:
     """Whether the occurrence due at `planned` must wait for the schedule's current run to end.
 
-    If `_skips` is true, an occurrence waits only if it is a `RunRequest`, or was due before that run began.
+    If the schedule skips overlapping runs, it waits only if it was requested, is a retry, or was due before that run.
     """
     if schedule.overlap == "allow" or not state.running:
         return False

@@ -22,9 +22,9 @@ MOST_RECEIPTS: Final = 512
 
 
 class ListedResolution(NamedTuple):
-    """A bucket length (`step`) and its retention (`keep`) in seconds, as a series stores them.
+    """One resolution as a time series stores it: a bucket length (`step`) and its retention (`keep`), in seconds.
 
-    `declared` and `since` are seconds since 1970.
+    The timestamps `declared` and `since` are in seconds since 1970.
     """
 
     step: int
@@ -126,6 +126,9 @@ class Head:
 
 
 def _has_more(old: ListedResolution, wanted: list[ListedResolution], now: int) -> bool:
-    """Whether the resolution `old` has totals of a period that is still needed and that each `wanted` one lacks."""
+    """Whether the resolution `old` is still needed, because it has older totals than all the `wanted` resolutions.
+
+    Totals count only within the longest retention in `wanted`. A wanted resolution counts only once it is backfilled.
+    """
     needed = max(old.complete_from(now), now - max((each.keep for each in wanted), default=old.keep))
     return not any(each.is_filled and each.complete_from(now) <= needed for each in wanted)

@@ -60,7 +60,7 @@ class Watcher(ABC, Generic[T]):
         every: bool = False,
         buffer: int = 1,
     ) -> None:
-        """Prepares to watch the entry `name`, or else the entries that `prefix` covers (see `names.is_covered`)."""
+        """Prepares to watch the entry `name`. Without a name, it watches a `prefix` (see `names.is_covered`)."""
         self._find_backend = backend
         self._timeout = math.inf if timeout is None else any_seconds("timeout", timeout)
         self._name = name
@@ -70,7 +70,7 @@ class Watcher(ABC, Generic[T]):
 
     @abstractmethod
     def _next_item(self) -> Flow[PollResult[T]]:
-        """Returns this iterator's next item, or else how long to wait for one. It takes changes out of the buffer."""
+        """Takes changes out of the buffer, and returns this iterator's next item or the time until the next check."""
 
     def _next(self) -> Flow[tuple[T] | None]:
         """Waits for the next item, and returns it in a tuple. Returns None when the iteration is over."""
@@ -143,7 +143,7 @@ class Watcher(ABC, Generic[T]):
     def _catch_up(self) -> Flow[None]:
         """Waits until the watched name's cached value includes this process's writes.
 
-        It does not wait for a prefix: that is scanned anyway, and outdated cached values then follow as changes.
+        A watcher of a prefix does not wait: it scans the prefix anyway, and gets any newer values as changes.
         """
         if self._name is not None and (catching_up := get_hub(self._find_backend()).catch_up(self._name)):
             yield Await(catching_up, f"{self._name!r} cannot be watched: reading its value")

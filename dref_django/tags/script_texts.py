@@ -22,7 +22,7 @@ TEXTS: Final = (
 
 
 def script_texts() -> dict[str, str]:
-    """Returns an HTML attribute with our JavaScript's messages in the active language, or `{}` if untranslated."""
+    """Returns `{HTML attribute: JSON}` with our JavaScript's messages in the active language; `{}` if untranslated."""
     texts = {text: gettext(text) for text in TEXTS}
     texts["connecting"] = pgettext("dref status", "connecting")
     texts["live"] = pgettext("dref status", "live")

@@ -80,7 +80,7 @@ def note_replaced(backend: Backend, own: int, former: int) -> None:
 
 
 def replaced(backend: Backend, own: int) -> int | None:
-    """Returns the id of the lost store that the store `own` has replaced, if `note_replaced` recorded it, or None."""
+    """Returns the id of the lost store that the store with id `own` has replaced, or None if none is recorded."""
     (reply,) = backend.execute([Read(REPLACED + label(own))])
     return reply.data if isinstance(reply.data, int) else None
 

@@ -75,9 +75,9 @@ class Keys:
         return self._beacons + b"name:" + name.encode()
 
     def prefix_beacon(self, prefix: str) -> bytes:
-        """Returns the channel whose subscribers show a Lua script that `prefix` is watched (SHARDED_NOTICES only).
+        """Returns the channel that a process subscribes to, so that Lua scripts can see that it watches `prefix`.
 
-        The prefix is cut at its last separator, so that a script has few such channels to check.
+        For SHARDED_NOTICES only. The prefix is cut at its last separator, so that a script has few channels to check.
         """
         return self._beacons + b"prefix:" + LAST_SEGMENT.sub(b"", prefix.encode())
 

@@ -55,7 +55,7 @@ class Share(NamedTuple):
 class Lister:
     """A single listing of the entry names that begin with any of `prefixes`, or of the lease names if `mark` is "!".
 
-    If a prefix selects names within one group, `prefixes` must contain no other.
+    A prefix that selects names within one group must be the only item of `prefixes`.
     """
 
     def __init__(self, nodes: Nodes, keys: Keys, prefixes: Sequence[str], mark: str) -> None:
@@ -125,10 +125,10 @@ class Lister:
             yield from self._list_slot(self._keys.unused(group), self._start)
 
     def _fill_index(self, group: str, keys: list[bytes]) -> Operation[None]:
-        """Fills an index of the keys (`keys`) in the Redis Cluster slot of `group`, to speed up later listings.
+        """Adds `keys`, all keys in the Redis Cluster slot of `group`, to an index that speeds up listing the group.
 
-        It does so only if the group is large and has at least half of `keys`. It stops once the index is complete, so
-        the group's own keys go last: its writers add most of them anyway.
+        It does nothing unless the group is large and has at least half of `keys`. It stops once the index is complete.
+        The group's own keys go last, because its writers add most of them anyway.
         """
         tag = self._keys.entry(group + GROUP_SEPARATOR)
         own, others = [key for key in keys if key.startswith(tag)], [key for key in keys if not key.startswith(tag)]
@@ -195,9 +195,9 @@ class Lister:
 
 
 def parse_share(answer: bytes) -> Share | None:
-    """Returns the slots and epoch of the Redis node that answered CLUSTER NODES, or None if it does not list itself.
+    """Parses a Redis node's own line of a CLUSTER NODES reply into a `Share`. Returns None if there is no such line.
 
-    A line has these fields: id, address, flags, primary, ping, pong, epoch, link, slots.
+    A line has these fields: id, address, flags, primary, ping, pong, configuration epoch, link, slots.
     """
     own = next((line.split() for line in answer.splitlines() if b"myself" in line), None)
     if own is None:

@@ -49,7 +49,7 @@ def fields_with_tables(labels: list[str] | None = None) -> list[DRefField[Any]]:
 
 
 def databases_of(field: DRefField[Any], chosen: list[str] | None = None) -> list[list[str]]:
-    """Returns the databases that have the field's table. Those whose ref names have the same prefix share a list.
+    """Returns the aliases of the databases that have the field's table, grouped by the prefix of their ref names.
 
     Each database counts once. A known replica is left out: it cannot be written, and may lack the newest rows.
     """

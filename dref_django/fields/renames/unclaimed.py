@@ -176,7 +176,10 @@ class Search:
                 yield stored, values
 
     def left_in(self, other: str, *, sample: bool) -> Iterator[Unclaimed]:
-        """Yields a report for each ref that has no value in its own backend, but has one in the backend `other`."""
+        """Yields reports of refs that have no value in this backend, but seem to have left one in the backend `other`.
+
+        It looks for ref fields and refs named after class attributes. With `sample`, it scans only part of `other`.
+        """
         unknown = self._unknown(other, sample)
         ours = ((stored, ref) for stored, name in unknown if (ref := known_ref(name, self._using)) is not None)
         while page := list(islice(ours, PAGE)):
@@ -187,7 +190,10 @@ class Search:
                     yield Unclaimed(what, [what], using=(other, self._using))
 
     def _unknown(self, using: str, sample: bool) -> Iterator[tuple[str, str]]:
-        """Yields (stored name, ref name) for values in the backend `using` that match no known ref of that backend."""
+        """Yields (stored name, ref name) for values in the backend `using` that match no known ref of that backend.
+
+        It scans only the name prefixes where a rename may have left values. With `sample`, it reads only a part.
+        """
         prefixes = {shape.space for shape, _, _ in self._shapes}
         if self._attributes:  # a tenant's search does not read the rows of all other tenants
             prefixes |= {ROLLOUTS, *(name.partition(".")[0] + "." for name in self._attributes)} if prefixes else {""}

@@ -85,7 +85,7 @@ class Question:
             return async_to_sync(one._await_each)()[0]
 
     async def try_without_queries(self) -> list[Any] | None:
-        """Calls the policy and returns its answers, or None if it starts a query, whose result may depend on a tenant.
+        """Calls the policy and returns its answers, or None if the policy starts a query, which may depend on a tenant.
 
         The query is blocked, because the policy could cache its result. For a write action for which this policy has
         queried before, returns None without calling it. Queries inside `queries_allowed` run, and do not count.

@@ -95,9 +95,9 @@ def _path_size(key: str) -> int:
 
 
 def _targets_of(key: str) -> list[_Target]:
-    """Returns the values, fields or time series that a live page reads when it watches the name `key`.
+    """Returns the values, fields or time series for which `key` is one of several possible names.
 
-    A page may watch each under a limited number of names. A plain name has only one spelling, so its list is empty.
+    A live page may watch each of them under a limited number of names. For a ref's plain name, the list is empty.
     """
     name = wire.split_key(key)[0]
     whole = whole_of(name)

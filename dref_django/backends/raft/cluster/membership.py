@@ -80,8 +80,8 @@ class Situation:
     def next_change(self) -> Change | None:
         """Returns the next membership change to propose, or None.
 
-        While there are more voters than the usual minimum, demotions come before promotions: with a dead voter, one
-        more voter only raises the majority that is needed.
+        While there are more voters than the minimum, which is normally three, demotions come before promotions: with a
+        dead voter, one more voter only raises the majority that is needed.
         """
         status = self._status
         if status.role is not Role.LEADER or status.pending_change or status.transferring_to is not None:

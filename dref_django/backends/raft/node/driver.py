@@ -166,8 +166,8 @@ class Driver:
     def collect(self) -> None:
         """Proposes a Raft log entry that only advances the time, if this node leads and such an entry is needed.
 
-        It is needed to collect garbage. Unless the downtime was measured, it is also needed while leases that
-        `first_entries` shortened run down: the next leader deducts only the time up to the last log entry from them.
+        It is needed to collect garbage. It is also needed while leases inherited from the previous leader run down,
+        unless the cluster's downtime was measured: the next leader counts their time only up to the last log entry.
         """
         if self._leads:
             self._has_inherited = self._has_inherited and bool(self.machine.unrenewed())
@@ -449,7 +449,10 @@ class Driver:
         self._fail_on_error(task)
 
     async def finish_snapshot(self, timeout: float) -> None:
-        """Waits for a running snapshot if this is the only node, since a short-lived process would exit too early."""
+        """Waits up to `timeout` seconds for a snapshot that is being written, if this is the cluster's only node.
+
+        A node that runs only in short-lived processes would otherwise never complete a snapshot.
+        """
         if self._snapshotting is not None and self._is_alone():
             await asyncio.wait([self._snapshotting], timeout=timeout)
 

@@ -94,7 +94,7 @@ def _act(layout: Layout, request: HttpRequest) -> HttpResponse:
         raise Http404("there is no such action")
     try:
         with recorded(request, f"schedule {name}", action.trace):
-            if not action.act(name, request.user.get_username()):
+            if not action.act(name, str(request.user.get_username())):
                 raise NothingDone
         messages.success(request, _(action.done) % {"name": name})
         if action.act is records.run_now and (run := records.holding_up(name)) is not None:

@@ -44,6 +44,12 @@ def superuser(client_of: ClientOf) -> Client:
     return client_of("superuser")
 
 
+@pytest.fixture
+def numeric_usernames(monkeypatch):
+    monkeypatch.setattr(User, "USERNAME_FIELD", "id")
+    monkeypatch.setattr(User, "__str__", lambda user: user.username)  # Django's own needs a string, too
+
+
 def change_url(name: str) -> str:
     return f"{ROOT}{quote(name)}/change/"
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from django.contrib.admin.models import LogEntry
+from django.contrib.auth.models import User
 from django.test import Client
 from django.utils import translation
 
@@ -51,6 +52,13 @@ def test_rolls_out_and_says_who_did(client_of: ClientOf) -> None:
     assert checkout.on(7)
     assert checkout.rollout.history()[0].actor == "changer"
     assert LogEntry.objects.get().object_id == "new-checkout"
+
+
+def test_user_whose_username_is_a_number_can_change_a_flag(superuser, numeric_usernames):
+    checkout = Flag("new-checkout")
+    page = superuser.get(change_url("new-checkout"))
+    superuser.post(change_url("new-checkout"), form(page, **FORM))
+    assert checkout.rollout.history()[0].actor == str(User.objects.get().id)
 
 
 def test_keeps_the_rules_that_the_form_does_not_show(superuser: Client) -> None:

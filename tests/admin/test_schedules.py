@@ -8,6 +8,7 @@ from contextlib import contextmanager
 
 import pytest
 from django.contrib.admin.models import LogEntry
+from django.contrib.auth.models import User
 from django.test import Client
 
 from dref_django import schedule
@@ -156,6 +157,12 @@ class TestTimes:
     def test_what_is_not_saved(self, superuser: Client, change: dict[str, str], text: str) -> None:
         assert text in text_of(superuser.post(FORM, self.previewed(superuser, "@daily") | change))
         assert (records.statuses()[0].times, LogEntry.objects.exists()) == (None, False)
+
+    def test_user_whose_username_is_a_number_can_change_them_and_pause(self, superuser, numeric_usernames):
+        number = User.objects.get().id
+        page = superuser.post(FORM, self.previewed(superuser, "30 5 * * *"), follow=True)
+        assert f"changed by {number}" in text_of(page)
+        assert f"paused by {number}" in press(superuser, "billing", "pause")
 
     def test_it_needs_the_permission_to_change(self, client_of: ClientOf) -> None:
         viewer, fields = client_of("viewer"), self.previewed(client_of("changer"), "@daily")

@@ -42,10 +42,10 @@ def fields_with_tables(labels: list[str] | None = None) -> list[DRefField[Any]]:
 
     `labels` limits them to apps or models, as in `["shop", "blog.Article"]`. An unknown label raises LookupError.
     """
-    chosen: list[type[models.Model]] = []
+    chosen: list[type[models.Model]] = [] if labels else list(apps.get_models())
     for label in labels or []:
         chosen += [apps.get_model(label)] if "." in label else apps.get_app_config(label).get_models()
-    return [field for field in declared_fields(tuple(chosen or apps.get_models())) if field.owner._meta.managed]
+    return [field for field in declared_fields(tuple(chosen)) if field.owner._meta.managed]
 
 
 def databases_of(field: DRefField[Any], chosen: list[str] | None = None) -> list[list[str]]:

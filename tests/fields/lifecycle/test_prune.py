@@ -71,6 +71,12 @@ class TestPrune:
         assert names("shop.Topic", "--older-than=0", database=database) == []
         assert len(names("shop", "--older-than=0", database=database)) == 2
 
+    def test_app_without_models_does_not_stand_for_all_apps(self, database, settings):
+        leave_orphans(database)
+        settings.INSTALLED_APPS = ["dref_django", "tests.fields.shop", "django.contrib.humanize"]
+        dref("prune", "humanize", "--older-than=0", "--delete", f"--database={database}")
+        assert len(names("--older-than=0", database=database)) == 2
+
     def test_does_not_delete_what_changes_meanwhile(self, database: str, backend: Backend) -> None:
         from dref_django.fields.lifecycle import orphans
 

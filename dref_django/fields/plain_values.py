@@ -99,7 +99,10 @@ class PlainValues:
         raise errors[0]
 
     def _meanings(self, given: Any) -> Iterator[Any]:
-        """Yields the possible interpretations of `given` as JSON data, the most likely first."""
+        """Yields the values that an input may stand for, the most likely first.
+
+        A string may be JSON text or the value itself, for example.
+        """
         if isinstance(given, str) and (self._type is not str or given.startswith(f'{{"{STORED}": "')):
             with suppress(ValueError):
                 yield json.loads(given)

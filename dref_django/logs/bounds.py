@@ -53,7 +53,7 @@ class Terms(NamedTuple):
     def in_force(self) -> list[Bounds]:
         """The log's current retention limits, and its former ones if still stored, even after their grace period.
 
-        An event is removed only if it is outside both.
+        Trimming removes an event only if it is outside both.
         """
         return [self.bounds, self.former] if self.until else [self.bounds]
 

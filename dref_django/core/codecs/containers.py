@@ -55,7 +55,10 @@ def fixed_tuple_converter(title: str, items: list[Converter]) -> Converter:
 
 
 def dict_converter(title: str, keys: Converter, items: Converter, any_keys: bool) -> Converter:
-    """Returns the converter for a dict. If the codec's maps cannot have such keys, it stores [key, value] pairs."""
+    """Returns the object that converts a dict to and from the form in which it is stored.
+
+    If the dict declares a key type that the codec's maps do not support, it is stored as [key, value] pairs.
+    """
     stored_keys = keys.lift.by_type.keys()
     fits = stored_keys.isdisjoint({list, dict}) if any_keys else stored_keys <= {str}
     if keys is not ANY and not fits:

@@ -39,6 +39,6 @@ def append_step(migration: migrations.Migration, function: Callable[[ProjectStat
 
 
 def runs_own_code(operation: Operation) -> bool:
-    """Whether the operation may run Python code of the project or of another package. Ignores nested operations."""
+    """Whether the operation is a `RunPython`, or of a class that is neither Django's nor ours. Ignores nested ones."""
     is_known = type(operation).__module__.startswith(("django.", "dref_django."))
     return isinstance(operation, migrations.RunPython) or not is_known

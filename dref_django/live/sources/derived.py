@@ -35,7 +35,7 @@ class DerivedValue:
         return self._change(self._codec.encode(value))
 
     def loaded(self, value: Any) -> RawChange:
-        """Returns a change whose new value is `value`, not encoded, so that template filters get its Python type."""
+        """Builds an update for live pages that holds `value` unencoded, so template filters get its Python type."""
         return self._change(Loaded(value))
 
     def deletion(self) -> RawChange:

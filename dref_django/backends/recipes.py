@@ -62,7 +62,7 @@ class Pause(NamedTuple):
 class Await(NamedTuple):
     future: Future[Any]
     what: str
-    """Named in the error when it takes too long."""
+    """A description of the awaited work, for the error message if it takes too long."""
     seconds: float | None = None
     """The time limit in seconds; None for the backend's."""
 

@@ -1,4 +1,4 @@
-"""Asks a backend's server whether it knows a command. `Backend.supports` speaks only for this process."""
+"""Asks a backend's server whether it knows a command. `Backend.supports` answers only for this process."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rejects values that the target of a restore or copy would read with another codec than wrote them.
+"""Rejects values that the target of a restore or copy would read with a different codec than the one that wrote them.
 
 They are not converted: stored bytes name neither their type nor their codec, and a command does not know every ref.
 """

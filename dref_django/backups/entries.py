@@ -29,7 +29,7 @@ Progress: TypeAlias = Callable[[str, int], None]
 """A callback that gets what is being done (such as "saved") and the number of entries so far. It is called often."""
 
 BATCH: Final = 250
-"""The number of changes per request. The server does nothing else meanwhile, or keeps their rows locked."""
+"""Maximum changes per request. The server does nothing else meanwhile, or keeps their rows locked."""
 _OWNERS: Final = grouped("owner/", FIELDS)
 """The prefix of the entries that record which database owns this store's ref field values."""
 RECEIPT_SUFFIX: Final = GROUP_SEPARATOR + MARKERS + COPIED_SUFFIX

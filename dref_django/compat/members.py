@@ -1,4 +1,4 @@
-"""Methods, properties and functions of earlier releases. A class names each of its own as an `OldMember`."""
+"""Methods, properties and functions of earlier releases. A class declares each one that it had as an `OldMember`."""
 
 from __future__ import annotations
 

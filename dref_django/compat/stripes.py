@@ -1,4 +1,4 @@
-"""Adds the stripes of a counter into it, exactly once.
+"""Merges the stripes (partial sums) of an old counter into its main entry, exactly once.
 
 `Counter("views", stripes=16)` once stored its value as the sum of `views` and `views#1` to `views#15`. One atomic step
 deletes the stripes and adds their sum.

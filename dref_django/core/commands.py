@@ -39,10 +39,10 @@ RESERVATION: Final = 1_000_000
 NUMBER_SIZE: Final = 8
 """The size in bytes of the number at the start of a value that `Append` writes to."""
 MAX_NUMBER: Final = 2**53
-"""The highest number that `Append` gives out. Like the next two bounds, it keeps the doubles of Lua exact."""
+"""The highest number that `Append` gives out. Like the next two bounds, it keeps Lua's floating-point numbers exact."""
 MAX_LIMIT: Final = 10**15 - 1
 MAX_PERIOD: Final = 3660 * 86_400_000_000
-"""Microseconds of the longest window (ten years)."""
+"""The longest period of a rate limit's window, in microseconds (ten years)."""
 
 ABSENT: Final = 0
 """The value of `expect` that requires that no value is stored."""

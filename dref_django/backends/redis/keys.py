@@ -56,7 +56,7 @@ class Keys:
         self.probe_channels = f"{prefix}@{database}!probe:".encode()
         self._beacons = f"{prefix}@{database}!".encode()
         self.acl = f"~{self.opening}* &* +@all -@dangerous +info"
-        """The rules for the server's user. `&prefix@*` is enough only where no prefix is watched: Redis compares the
+        """The ACL rules for the Redis user. `&prefix@*` is enough only where no prefix is watched: Redis compares the
         pattern of a subscription with the rules letter by letter."""
         # A plain dict would need a bound, too. Most projects use a few ref names again and again.
         self.entry = lru_cache(KEYS_REMEMBERED)(partial(self._key, mark=""))

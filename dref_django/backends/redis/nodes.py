@@ -39,7 +39,7 @@ class Nodes:
         self.has_map = server.cluster
         """Whether requests go to the addresses of the slot map."""
         self.writes_index = not server.cluster
-        """A cluster of one shard can still keep the index of names, which earlier releases read there."""
+        """Whether changes update the index of names. A one-shard cluster can keep it for earlier releases to read."""
         self.node_timeout = topology.node_timeout
 
     def detect(self) -> Operation[None]:

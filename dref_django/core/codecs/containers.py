@@ -12,7 +12,7 @@ from .converter import ANY, Conversion, Converter, Keep, converter_of, unchanged
 from .errors import Refused, describe, key_step
 
 _ARRAYS: Final = (list, tuple, set, frozenset)
-"""Stored types that can be read as a tuple or set. The last three were written while the ref was untyped."""
+"""Stored types that can be read as a tuple or set. All but `list` come from writes while the ref was untyped."""
 
 
 def array_converter(title: str, kind: Any, item: Converter, encode: Callable[[object], bytes]) -> Converter:

@@ -9,7 +9,7 @@ from .errors import Refused, a_kind
 from .scalars import TEXT
 
 PROTOCOL: Final = 5
-"""Fixed, so that processes on different Python versions write the same bytes."""
+"""The pickle protocol. It is fixed, so that processes on different Python versions write the same bytes."""
 
 
 class PickleCodec:

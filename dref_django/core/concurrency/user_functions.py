@@ -1,4 +1,4 @@
-"""Refuses functions of a project whose body would not run when they are called.
+"""Rejects a project's function if calling it would not run its body.
 
 Calling a generator or an async function only makes an object. Its body runs later, when the lock is released, or never.
 """

@@ -1,4 +1,4 @@
-"""Makes the error with which we refuse a commit a `DatabaseError` as well.
+"""Turns the error with which we reject a commit into one that is also a `DatabaseError`.
 
 Packages that wrap `atomic()` know a failed commit by that class alone. After any other error, django-cacheops would
 treat the transaction as open, and never invalidate its cache from this thread again.

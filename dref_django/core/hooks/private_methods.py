@@ -1,4 +1,4 @@
-"""Stops the start if Django no longer has an undocumented method that we wrap, override or call.
+"""Raises ImproperlyConfigured at startup if Django lacks an undocumented method that we wrap, override or call.
 
 Django would not call our wrapper of a method that it has renamed. A row would then be saved without its values, or a
 transaction committed without its lock, and nothing would report it.

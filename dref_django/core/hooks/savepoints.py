@@ -13,7 +13,7 @@ class Savepoints(set[str]):
     """The set of open `atomic()` savepoints that Django stores with a commit hook."""
 
     number = 0
-    """A rollback to a savepoint with this number, or a lower one, cancels the hook."""
+    """The highest savepoint number that precedes the hook. A rollback to it, or to a lower one, cancels the hook."""
 
 
 class SavepointOrder:

@@ -16,9 +16,9 @@ from dref_django.backends.raft.core.membership import quorum
 from dref_django.core.clock import microseconds
 
 TOLERANCE: Final = 1_000_000
-"""Clocks agree if they differ by no more than this."""
+"""The largest difference, in microseconds, at which two clocks still agree."""
 GRACE: Final = 1_000_000
-"""How long a new leader waits for further clocks, if those that it knows disagree."""
+"""Microseconds that a new leader waits for further clocks, if those that it knows disagree."""
 
 
 def wall() -> int:

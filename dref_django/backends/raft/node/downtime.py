@@ -36,7 +36,7 @@ MAX_WARNINGS: Final = 20
 """Maximum warnings about overdue leases per start of the node."""
 
 Key: TypeAlias = tuple[str, str]
-"""The space and the name of a lease."""
+"""The space (key prefix) and the name of a lease."""
 
 
 class Record(NamedTuple):

@@ -1,4 +1,4 @@
-"""Drives the consensus core: saves, sends, applies and answers what it decides, in that order.
+"""Drives the consensus core: does the saving, sending, applying and answering that it decides on.
 
 In each turn the driver takes a `Ready` from the core, sends the early messages, and saves on the disk thread if needed.
 Then it applies entries, answers clients, and sends the other messages. The loop keeps running during the write: new
@@ -45,10 +45,11 @@ SNAPSHOT_BYTES: Final = 64 << 20
 request counts once per change that it makes, because a node that starts applies them all again."""
 SNAPSHOT_REQUESTS_ALONE: Final = 1000
 SNAPSHOT_BYTES_PER_REQUEST: Final = 2000
-"""A single node makes snapshots sooner, because all calls wait while its next process applies the log. It waits for one
-request per so many bytes of the last snapshot, so that large values are not written over and over."""
+"""A single node's snapshot is due after this many requests, but at least one per this many bytes of the last snapshot,
+so that large values are not written over and over. That is sooner than in a larger cluster, because all calls wait
+while the node's next process applies the log."""
 SNAPSHOT_SHARE: Final = 10
-"""A large store waits for more requests: one per SNAPSHOT_SHARE of its refs."""
+"""Stored entries and leases per request needed for a snapshot: a large store waits longer, up to the byte limit."""
 KEPT_SHARE: Final = 4
 """A snapshot leaves 1/KEPT_SHARE of the new entries in the log, so that a briefly absent follower needs no snapshot."""
 SNAPSHOT_REST: Final = 0.001

@@ -24,7 +24,7 @@ class Proposal(NamedTuple):
     commands: Sequence[Command] = ()
     """The request's decoded commands."""
     entry: bytes = b""
-    """Set instead of `request`: an encoded entry, which is never grouped."""
+    """An encoded log entry, set instead of `request`. It is never grouped."""
 
     @property
     def size(self) -> int:

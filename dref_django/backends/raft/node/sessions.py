@@ -24,14 +24,14 @@ RESULT_LIMIT: Final = 512
 SESSION_TTL: Final = 3_600_000_000
 """Microseconds after which an unused session expires."""
 MAX_SESSIONS: Final = 10_000
-"""Above this number, the least recently used session ends."""
+"""Maximum number of sessions. Above it, the least recently used session ends."""
 
 
 @dataclass(slots=True)
 class ClientSession:
     last_use: int
     floor: int = 0
-    """The client no longer needs the results of requests with a lower number."""
+    """The lowest request number whose result the client may still need."""
     results: dict[int, bytes | None] = field(default_factory=dict)
     holders: set[tuple[str, str]] = field(default_factory=set)
     """(space, owner prefix) of the leases of the session's process."""

@@ -41,7 +41,7 @@ from dref_django.exceptions import DRefError
 from .sessions import Sessions
 
 SWEEP: Final = 1000
-"""Maximum deleted and expired rows that one TIME entry checks per space."""
+"""Maximum names that the garbage collection of one TIME entry checks per space (key prefix)."""
 PIECE: Final = 256 << 10
 """Approximate bytes of a snapshot that are encoded in one step."""
 BOOKKEEPING: Final = tuple(
@@ -153,7 +153,7 @@ class StateMachine:
         self.version = 1
         """The version of commands and rules in effect; the same on all nodes."""
         self.now = 0
-        """Microseconds: the latest stamp of an entry."""
+        """The state machine's time in microseconds: the latest timestamp of an entry."""
         self.cluster_id = ""
         self.has_values = False
         """Whether a value was stored since the last restore, or was in that snapshot. Not replicated."""

@@ -25,7 +25,7 @@ CODE_SIZE: Final = 16
 _length = struct.Struct(">I")
 _number = struct.Struct(">Q")
 LONG: Final = 255
-"""A length byte with this value means that the length follows in 4 bytes."""
+"""The value of the length byte which means that the length follows in 4 bytes."""
 
 
 class TransportError(DRefError):

@@ -23,7 +23,7 @@ class Counts(NamedTuple):
     rooms: int
     """Rooms that they are in, counted for each page."""
     slow: int
-    """Pages that have not acknowledged a whole WINDOW: until they do, only the newest values are kept for them."""
+    """Pages with a whole WINDOW of unacknowledged data. Until they catch up, only their newest values are kept."""
     dropped: Mapping[str, int]
     """Pages that the server has disconnected since the process started, by the protocol's error code."""
     lag: float | None

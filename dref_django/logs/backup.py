@@ -23,7 +23,7 @@ Entries: TypeAlias = dict[str, Row]
 ROUNDS: Final = 10
 """How often a backup tries to catch up with the writers. After that, it omits the pages that they have removed."""
 AT_ONCE: Final = 250
-"""Entries per request."""
+"""The most entries that one request reads."""
 
 
 def by_log(rows: Iterable[Row]) -> Iterator[tuple[str | None, Iterator[Row]]]:

@@ -28,7 +28,7 @@ class Binding:
         self.bounds = bounds
         """The declared retention limits, or None if the stored limits apply."""
         self.lives_until = float("-inf")
-        """Up to this monotonic time, the open page is known to outlive an event that is appended to it."""
+        """The monotonic time up to which the open page is known to outlive an event that is appended to it."""
 
         most = self.backend.params.max_value_size
         self.schema = Schema(name, type_, get_codec(codec or self.backend.params.codec), most)

@@ -23,7 +23,7 @@ class Bounds(NamedTuple):
     keep: int = 0
     max_bytes: int = 0
     ttl: int = 0
-    """Microseconds."""
+    """How long events are kept, in microseconds. 0 means no limit."""
 
     def __str__(self) -> str:
         shown = {"keep": self.keep, "max_bytes": self.max_bytes, "ttl": self.ttl / SECOND}
@@ -47,7 +47,7 @@ class Terms(NamedTuple):
     """The limits of the latest declaration."""
     former: Bounds = Bounds()
     until: int = 0
-    """The time up to which the events within `former` stay stored, too. 0: there are no former bounds."""
+    """The time, in microseconds since 1970, up to which events within `former` stay stored too. 0: no former limits."""
 
     @property
     def in_force(self) -> list[Bounds]:

@@ -30,9 +30,9 @@ class Filed(NamedTuple):
     last: int
     offset: int
     size: int
-    """The bytes of its records."""
+    """The size of the page's records in bytes."""
     newest: int
-    """The latest time among its events."""
+    """The latest time among the page's events, in microseconds since 1970."""
     expires: bool
     """Whether its entry has a time to live."""
 

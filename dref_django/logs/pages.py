@@ -17,9 +17,9 @@ from dref_django.exceptions import InvalidValue
 from .bounds import MARGIN, Bounds, Terms
 
 PREFIX: Final = LOGS + ":"
-"""Followed by a log's name, this is the group of that log's entries."""
+"""The prefix that, with a log's name, forms the group of that log's entries."""
 REGISTER: Final = LOGS + "s" + GROUP_SEPARATOR
-"""Followed by a log's name, this names an entry that marks the log as existing. Listing these reads no pages."""
+"""The prefix that, with a log's name, names the entry that marks the log as existing. Listing these reads no pages."""
 FORMAT: Final = 1
 PAGE_SIZE: Final = 8192
 """The most bytes of a page, unless it has only one event."""
@@ -115,7 +115,7 @@ class LogPage(NamedTuple):
     previous: int = 0
     """The first number of the page before this one; 0 if there is none."""
     oldest: int = 1
-    """The pages before this number are removed."""
+    """The event number before which all pages are removed."""
     cleared: int = 0
     """The last event that `clear()` has removed. Its page may still wait for deletion."""
     offset: int = 0

@@ -28,9 +28,9 @@ from dref_django.logs.log import Log, known_log
 from .watches import Watches
 
 LONGEST_PIECE: Final = 64 * 1024
-"""Characters of the events in one message, and at most a quarter of the window."""
+"""The most characters in a message's events, unless it has only one. A quarter of the window applies if less."""
 LONGEST_PAUSE: Final = 5.0
-"""Seconds between two tries to read a log."""
+"""The longest pause, in seconds, between two attempts to read a log."""
 
 
 class _Followed(NamedTuple):

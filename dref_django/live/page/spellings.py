@@ -23,11 +23,11 @@ from dref_django.live.sources.rooms import room_of
 MAX_SPELLINGS: Final = 32
 """The most spellings of one value, or of one part of it."""
 MAX_CHARTS: Final = 100
-"""Charts and totals of one series. A dashboard may have one for each window and statistic."""
+"""The most charts and totals of one series on a page. A dashboard may have one for each window and statistic."""
 MAX_PATHS: Final = 400_000
-"""Characters in the paths of all parts of a page."""
+"""The most characters in the paths of all parts that one page watches."""
 EXTRA_PATH: Final = 100
-"""Characters that are added for each path of a name after its first."""
+"""Extra characters that count against `MAX_PATHS` for each path of a name after its first."""
 
 REASON: Final = (
     f"without watch tokens, a page may watch at most {MAX_SPELLINGS} spellings of one value, "

@@ -19,12 +19,12 @@ from dref_django.exceptions import InvalidValue
 
 MAX_SAFE_INTEGER: Final = 2**53 - 1
 MAX_INTEGER_BITS: Final = 2**16
-"""About 20,000 digits. The time to write an integer grows with the square of its length."""
+"""The most bits of an integer that is shown (about 20,000 digits). Formatting time is quadratic in the length."""
 
 _PLAIN: Final = frozenset({str, bool, type(None)})
 _SCALARS: Final = (datetime, date, time, timedelta, Decimal, UUID, bytes)  # datetime is a date, so it comes first
 _BASES: Final[tuple[Any, ...]] = (int, float, dict, list, tuple)
-"""Only the pickle codec stores subclasses of these types."""
+"""The types whose subclasses are shown like the type itself. Only the pickle codec stores such subclasses."""
 _ENCODER: Final = json.JSONEncoder(ensure_ascii=True, allow_nan=False, check_circular=False, separators=(",", ":"))
 
 

@@ -1,4 +1,4 @@
-"""Values that this process makes for its pages, such as a room's members or a chart's points, as changes of a ref."""
+"""Sends values that this process computes, such as a room's members or a chart's points, to pages like ref changes."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ GRACE: Final = 60.0
 TIME_LIMIT: Final = 300.0
 BACKOFF: Final = 1.0
 LONGEST_PAUSE: Final = 60.0
-"""Seconds between two tries of an event, unless `backoff` is longer."""
+"""The longest pause, in seconds, between two attempts at an event, unless `backoff` is longer."""
 TTL: Final = 10.0
 """Seconds after which another host takes over from one that has died or is frozen."""
 _NAME: Final = re.compile(r"\w[\w.-]{0,59}")

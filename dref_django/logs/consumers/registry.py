@@ -1,4 +1,4 @@
-"""Lists the logs that have consumers, so that the health check finds a renamed log's without reading every log."""
+"""Lists the logs that have consumers, so the health check finds a renamed log's consumers without reading all logs."""
 
 from __future__ import annotations
 

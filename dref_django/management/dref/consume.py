@@ -22,7 +22,7 @@ from .console.signals import run_until_ended
 from .console.terminal import show_log
 
 EXIT_WITHIN: Final = 10.0
-"""Seconds that Python has to exit while a handler still runs."""
+"""Seconds after which the process is forced to exit if a handler still runs."""
 
 
 class ConsumeCommand(BaseCommand):

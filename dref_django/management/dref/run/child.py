@@ -19,7 +19,7 @@ from .watchdog import FORWARDED
 
 WATCHDOG: Final = Path(__file__).with_name("watchdog.py")
 MARGIN: Final = 0.05
-"""How long before this process stops trusting the lease SIGKILL is sent, as a fraction of the lease."""
+"""The time between SIGKILL and the moment when this process stops trusting the lease, as a fraction of the lease."""
 CHECKS: Final = 20
 """How often per lease period the deadline is checked, and sent to the watchdog if it has moved."""
 ASK_TO_END: Final = frozenset({signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT})

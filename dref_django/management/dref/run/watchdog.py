@@ -29,7 +29,7 @@ import time
 CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 """The clock of leases, see dref_django/core/clock.py."""
 LONGEST_WAIT = 1.0
-"""The longest wait between clock readings. The clock advances during system sleep; `select`'s timeout does not."""
+"""The most seconds between clock readings. The clock advances during system sleep; `select`'s timeout does not."""
 FORWARDED = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
 PR_SET_PDEATHSIG = 1
 LIBC = ctypes.CDLL(None) if sys.platform == "linux" else None

@@ -1,4 +1,4 @@
-"""The `dref_changed` signal."""
+"""The Django signal `dref_changed`, which is sent after any process has changed a ref."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Health, metrics, tracing and system checks. Begin with `probes.py`, the table of what can be wrong."""
+"""Health, metrics, tracing and system checks. Begin with `probes.py`, the table of health probes."""

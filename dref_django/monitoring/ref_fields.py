@@ -1,4 +1,4 @@
-"""What health checks, the admin and `migrate` need from ref fields, without importing them into a site with none.
+"""Gives health checks, the admin and `migrate` access to ref fields, and imports `fields` only if the site has any.
 
 A model with a ref field has imported `fields` at start-up, so no requests race to import it here.
 """

@@ -27,7 +27,7 @@ _first: Refs = weakref.WeakValueDictionary()
 _others: Refs = weakref.WeakValueDictionary()
 """Later refs with the same name, by (mark, id). They may outlive the first one."""
 _marks: weakref.WeakValueDictionary[tuple[str, str], _Mark] = weakref.WeakValueDictionary()
-"""The mark of each (backend alias, name) that has refs in `_others`. The keys of `_others` keep it alive."""
+"""A key object (mark) for each (backend alias, name) with refs in `_others`. The keys of `_others` keep it alive."""
 _attributes: Refs = weakref.WeakValueDictionary()
 """Refs that are class attributes and have no name yet, because that needs Django's app registry. Keyed by id."""
 _classes: weakref.WeakValueDictionary[str, type[Any]] = weakref.WeakValueDictionary()

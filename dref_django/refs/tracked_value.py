@@ -1,4 +1,4 @@
-"""A ref's value while changes to it are only buffered."""
+"""Tracks a ref's value while changes to it are buffered and not yet written, as in a transaction."""
 
 from __future__ import annotations
 

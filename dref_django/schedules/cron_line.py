@@ -58,7 +58,7 @@ class Line(NamedTuple):
     zone: str | None = None
     """The time zone that `CRON_TZ=` names, if any."""
     every: float | None = None
-    """The seconds of `@every`."""
+    """The interval of `@every` in seconds; None for other expressions."""
 
 
 def read_line(typed: str) -> Line:

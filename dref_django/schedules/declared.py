@@ -24,7 +24,7 @@ Missed = Literal["once", "skip", "all"]
 Overlap = Literal["skip", "wait", "allow"]
 
 GRACE: Final = 60.0
-"""Seconds after which an occurrence that was not started counts as late."""
+"""The default `grace`: seconds after which an occurrence that was not started counts as late."""
 
 
 class _Default(str):
@@ -34,7 +34,7 @@ class _Default(str):
 _SKIP: Final = cast("Overlap", _Default("skip"))
 
 schedule_declared = Signal()
-"""Tells running schedulers of a new schedule, which is the sender."""
+"""The signal that tells running schedulers of a new schedule. The sender is that schedule."""
 
 
 @dataclass(frozen=True, eq=False)

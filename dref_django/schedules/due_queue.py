@@ -14,7 +14,7 @@ from .timetable import EPOCH
 class DueCheck(NamedTuple):
     at: datetime
     rank: float
-    """Random, because hosts that claim in different orders rarely conflict."""
+    """A random number that orders checks with the same time. Hosts that claim in different orders rarely conflict."""
     name: str
 
 

@@ -1,7 +1,7 @@
 """Decides which occurrence of a schedule starts now. These rules use no clock, thread or backend.
 
 Each schedule has one `ScheduleState`, a ref that all hosts share. A host claims a due occurrence by adding its own
-`Run` to the state with a compare-and-set. So only one host gets the occurrence, and the state's `after` only rises.
+`Run` to the state with a compare-and-set. So only one host gets the occurrence, and the state's `after` only grows.
 
 A run belongs to the session of a scheduler: a lease that the scheduler holds while it is alive. If the session ends
 before the run does, the run counts as lost.
@@ -30,11 +30,11 @@ KEPT_RUNS: Final = 5
 MOST_MISSED: Final = 100
 """The most missed occurrences that `missed="all"` runs."""
 MOST_ATTEMPTS: Final = 3
-"""The most starts per occurrence with `retry`, so that a job that crashes its host does not repeat forever."""
+"""The maximum starts per occurrence with `retry`, so that a job that crashes its host does not repeat forever."""
 LONGEST_ERROR: Final = 500
 INSTANT: Final = timedelta(microseconds=1)
 CLOCK_ERROR: Final = timedelta(minutes=1)
-"""The most that hosts' estimates of the server's time differ. If `after` is further ahead, that clock was wrong."""
+"""How far hosts' estimates of the server's time may differ. If `after` is further ahead, that clock was wrong."""
 
 
 class Outcome(StrEnum):
@@ -43,11 +43,11 @@ class Outcome(StrEnum):
     """The function returned, or the task was enqueued."""
     FAILED = "failed"
     LOST = "lost"
-    """Its host died or was cut off. It may have done its work, in part or in whole."""
+    """The run's host died or was cut off. The run may have done its work, in part or in whole."""
     RETRIED = "retried"
-    """It was lost, and is started again."""
+    """The run was lost, and is started again."""
     MISSED = "missed"
-    """No host could start it in time."""
+    """The occurrence was skipped, because no host could start it in time."""
     OVERLAPPED = "overlapped"
     """Skipped, because the previous run had not ended."""
 
@@ -66,9 +66,9 @@ class Run:
     """The exception's class and message, cut to `LONGEST_ERROR` characters."""
     host: str = ""
     session: str = ""
-    """The lease of the scheduler that runs it."""
+    """The name of the lease that the run's scheduler holds."""
     key: str = ""
-    """Unique to each claim. Tokens are not: hosts that claim at the same time may compute the same one."""
+    """The unique id of this claim. Tokens are not unique: hosts that claim at once may compute the same one."""
     attempt: int = 1
     actor: str = ""
     """Who requested this run; "" if the timetable started it."""
@@ -96,7 +96,7 @@ class ScheduleState:
     """The state of a schedule that all hosts share."""
 
     after: datetime = EPOCH
-    """Occurrences up to this moment have been claimed or skipped."""
+    """The time up to which occurrences have been claimed or skipped."""
     timetable: str = ""
     token: int = 0
     paused_by: str = ""
@@ -105,7 +105,7 @@ class ScheduleState:
     runs: tuple[Run, ...] = ()
     """The running and the most recent runs, newest last."""
     queued: Queued | None = None
-    """The newest task, if `overlap` applies to the tasks of this schedule."""
+    """The tasks that were enqueued last, if `overlap` applies to the tasks of this schedule."""
 
     @property
     def running(self) -> list[Run]:

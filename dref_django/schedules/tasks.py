@@ -11,11 +11,11 @@ from django.db import router
 ENQUEUE: Final = ("enqueue", "delay", "send", "defer")
 """The name of the enqueue method in: django.tasks; Celery and RQ; Dramatiq; Procrastinate."""
 MOST_IDS: Final = 100
-"""Of a group of tasks, only this many of the last are checked for having ended."""
+"""How many tasks of a group are checked for having ended. Only the last ones are checked."""
 MISTAKES: Final = (TypeError, ValueError, LookupError, AttributeError, ImportError, AssertionError)
 """Errors that a retry would not fix."""
 CUT_OFF: Final = (TimeoutError, ConnectionResetError, ConnectionAbortedError)
-"""Errors after which the queue may have the task."""
+"""Errors after which the task may have been enqueued anyway, so that a retry could enqueue it twice."""
 
 
 def enqueuer(job: Any) -> Callable[[], Any] | None:

@@ -1,8 +1,9 @@
 """Tells running schedulers which schedules somebody has paused, resumed, changed or asked to run.
 
-Each such intervention raises one counter, which all schedulers watch. The same transaction adds the schedule's names to
-a short list. If that list explains the whole change of the counter, a scheduler reads only those states. Otherwise it
-reads all: an earlier release or a restore has raised the counter, the backend has lost data, or the list is too short.
+Each such intervention increments one counter, which all schedulers watch. The same transaction adds the schedule's
+names to a short list. If that list explains the whole change of the counter, a scheduler reads only those states.
+Otherwise it reads all: an earlier release or a restore has incremented the counter, the backend has lost data, or the
+list is too short.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from .states import GROUP, CachedEntry, interventions, read_entries
 
 RECENT: Final = f"{GROUP}.recent"
 KEPT: Final = 16
-"""The length of the list. Each intervention writes all of it again."""
+"""How many interventions the list of recent ones keeps. Each intervention writes the whole list again."""
 
 
 @dataclass(frozen=True)
@@ -30,7 +31,7 @@ class Intervention:
     follows: int
     """The counter's previous version. Its value would not do, since values repeat after the backend has lost data."""
     count: int
-    """The counter's value afterwards."""
+    """The counter's value after this intervention."""
 
 
 def recent(using: str) -> DRef[list[Intervention]]:
@@ -59,7 +60,7 @@ class Wakeups:
             recent(using), "all schedules are read again, since the recent changes cannot be read"
         )
         self._seen: tuple[int, int] | None = None
-        """The counter's value and version."""
+        """The counter's value and version as this scheduler last read them; None if they are unknown."""
 
     def take(self) -> set[str] | None:
         """Returns the names of the schedules that operators have changed since the last call.

@@ -13,13 +13,13 @@ from dref_django.exceptions import InvalidValue
 
 Number: TypeAlias = int | float | Decimal
 Bucket: TypeAlias = tuple[int, Any, Any, Any]
-"""Count, sum, minimum and maximum. If the sum is a `Decimal`, so are the other two."""
+"""One interval's count, sum, minimum and maximum. If the sum is a `Decimal`, so are the minimum and maximum."""
 Statistic: TypeAlias = Literal["sum", "count", "mean", "min", "max"]
 STATISTICS: Final = get_args(Statistic)
 
 LARGEST: Final = 10**38
 MOST_PLACES: Final = 100
-"""With `LARGEST`, this bounds the size of an exact sum."""
+"""The maximum number of decimal places in a `Decimal` value. With `LARGEST`, it bounds the size of an exact sum."""
 EXACT: Final = decimal.Context(prec=decimal.MAX_PREC)
 """A decimal context that never rounds. The thread's own context has 28 digits, or whatever the project has set."""
 _MEANS: Final = decimal.Context(prec=28)

@@ -18,7 +18,7 @@ from dref_django.exceptions import InvalidValue
 from .buckets import EXACT, Bucket, places_of
 
 PREFIX: Final = RESERVED + "series:"
-"""Followed by a series' name, this is the group of that series' entries."""
+"""The prefix of the names of series entries. The prefix plus a series' name is the group of that series' entries."""
 SIZE: Final = 60
 """Buckets per page."""
 CODEC: Final = get_codec("msgpack")

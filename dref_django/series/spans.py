@@ -1,4 +1,4 @@
-"""Reads the lengths of time that describe a series, such as "10s" and "90d"."""
+"""Parses the lengths of time that describe a series, such as "10s" and "90d"."""
 
 from __future__ import annotations
 

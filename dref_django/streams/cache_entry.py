@@ -40,7 +40,7 @@ class Released:
 
     near: NearValue
     seen_at: float = -math.inf
-    """The `clock()` time of the last such read or write."""
+    """The `clock()` time at which this process last read or wrote the value."""
     quiet_reads: int = 0
     """How often pages have read it since its last change."""
     grant: object = None
@@ -88,7 +88,7 @@ class CacheEntry:
     read_at: int = 0
     """The hub's `arrivals` at the last `peek`."""
     is_shown: bool = False
-    """A page has shown it as the value of a row, so `shown.py` may release it, unless it `is_pinned`."""
+    """Whether a page has shown it as a row's value. If so, `shown.py` may release it, unless it `is_pinned`."""
     noted: NearValue | None = None
     """A released value that this process has read or written while the entry's first read was under way."""
     is_pinned: bool = False

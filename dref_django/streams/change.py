@@ -36,7 +36,7 @@ class Reader(Protocol):
     """
 
     every: bool
-    """Whether it wants each change. If not, a newer value may replace those before it."""
+    """Whether the reader wants each change. If not, a newer value may replace those before it."""
 
     def push(self, raw: RawChange) -> None: ...
 

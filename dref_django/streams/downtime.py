@@ -29,7 +29,7 @@ class Outage(NamedTuple):
     since: float
     reason: str
     probe: Future[None]
-    """Done when the server has answered, which ends the outage."""
+    """The future of the task that keeps asking the server. It is done when the server answers, ending the outage."""
 
 
 class Downtime:

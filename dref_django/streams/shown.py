@@ -18,9 +18,9 @@ from .recent import is_small
 
 MAX_CHANGES: Final = 4
 MAX_HEARTBEATS: Final = 20
-"""A value is released after that many changes or heartbeats since a page has last shown it."""
+"""Heartbeats after which a value that no page has shown since is released. `MAX_CHANGES` is the limit for changes."""
 FEW: Final = 100
-"""Up to so many values cost a heartbeat almost nothing, so heartbeats release none of them."""
+"""The number of watched values up to which heartbeats release none, because so few cost a heartbeat almost nothing."""
 
 
 class ShownValues:

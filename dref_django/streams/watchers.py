@@ -33,7 +33,7 @@ class PollResult(NamedTuple, Generic[T]):
     """The result of a watcher's check for a new item: the item, or when to check again."""
 
     news: tuple[T] | None
-    """Something to deliver; None if there is nothing new."""
+    """The new item, in a tuple of one; None if there is nothing new."""
     again: float | None = None
     """If there is nothing new: seconds until the next check. None: wait until an entry changes."""
 

@@ -1,1 +1,1 @@
-"""Django loads each module here as a tag library. So there is only `dref.py`, and the tags are in `../tags/`."""
+"""The tag library `dref`. Its tags are in `../tags/`, because Django loads each module here as a tag library."""

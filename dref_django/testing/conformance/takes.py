@@ -30,7 +30,7 @@ MILLISECOND = 1000
 MINUTE = 60 * SECOND
 HOUR = 60 * MINUTE
 START = NOW - NOW % HOUR + HOUR
-"""The start of a full hour, which is also the start of a sixteenth of a minute and of an hour."""
+"""The time at which these tests start: a full hour, which also begins a sixteenth of a minute and of an hour."""
 
 needs_take = pytest.mark.usefixtures("with_take")  # on the class, it would reach all tests of the suite
 

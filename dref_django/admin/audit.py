@@ -1,4 +1,4 @@
-"""Records what was done in the admin, as Django's log entries and in the log.
+"""Records what was done in the admin, as an admin `LogEntry` and in the `dref_django` logger.
 
 Neither contains values, because they may be secrets. Only the history of a ref keeps values.
 """

@@ -23,7 +23,7 @@ from .logs import EVENTS, asking, log_in, shown
 
 class ConsumerAction(NamedTuple):
     act: Callable[[Log[Any], str, str, str], bool]
-    """Takes the log, the consumer's name, the form's position and the user; returns whether anything was changed."""
+    """Performs the action, given the log, consumer name, form's position and username. False if nothing changed."""
     done: str
     permission: str = rights.CHANGE
     question: str = ""

@@ -19,7 +19,7 @@ from . import rights
 from .layout import Layout
 
 PAGE: Final = 25
-"""Rooms per page; the members of each room are read."""
+"""The number of rooms on one admin page. Showing the page reads the members of each room."""
 NAMED: Final = 20
 """How many members of a room are listed by name; the others are only counted."""
 _LAST: Final = "\U0010ffff"

@@ -32,7 +32,7 @@ from .layout import Layout
 from .sparkline import sparkline
 
 LEAST_ROWS: Final = 4
-"""Lines of the text area in which a value is changed as JSON."""
+"""The minimum height, in lines, of the text area in which a value is edited as JSON."""
 
 
 def one(layout: Layout, request: HttpRequest, object_id: str) -> HttpResponse:

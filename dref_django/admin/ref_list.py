@@ -27,9 +27,9 @@ from .layout import Layout
 
 PAGE: Final = 50
 SHOWN: Final = 2048
-"""The list shows values of up to this many bytes."""
+"""The size in bytes of the largest value that the list shows."""
 FOUND: Final = 50
-"""The maximum number of declared refs that a search lists because their name contains, not begins with, the text."""
+"""The most declared refs that a search also lists because their name contains the text but does not begin with it."""
 
 
 def listing(layout: Layout, request: HttpRequest) -> HttpResponse:

@@ -1,4 +1,4 @@
-"""Who may do what on the admin's pages."""
+"""The permissions that decide who may do what on the admin's pages."""
 
 from __future__ import annotations
 

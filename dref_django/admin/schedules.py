@@ -20,7 +20,7 @@ from .layout import Layout
 
 class ScheduleAction(NamedTuple):
     act: Callable[[str, str], bool]
-    """Takes the names of the schedule and of the user; returns whether anything was changed."""
+    """Performs the action, given the schedule's name and the username. Returns whether anything was changed."""
     trace: str
     done: str
     refused: str

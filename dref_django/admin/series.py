@@ -24,7 +24,7 @@ from .layout import Layout
 from .sparkline import Sparkline, line_of
 
 PAGE: Final = 25
-"""Series per page; the last day of each is read."""
+"""The number of series on one admin page. Showing the page reads the last day of each series."""
 POINTS: Final = 100
 WINDOWS: Final = (3600, DAY, 7 * DAY, 30 * DAY, 90 * DAY, 365 * DAY)
 

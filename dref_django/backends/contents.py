@@ -9,11 +9,12 @@ from dref_django.core.commands import Command, Reply, Row, Scan
 from dref_django.core.names import RESERVED, grouped
 
 PAGE: Final = 1000
-"""Rows per request. Each request has a time limit of its own."""
+"""The maximum number of rows per scan request. Each request has a timeout of its own."""
 MARKERS: Final = RESERVED + "backup"
 """The group of the entries that a backup, restore or copy writes for its own use."""
 MOVE: Final = grouped("move.1", MARKERS)
-"""Describes a move into this store, in format 1. The receipts of `copy` are valid only while it exists."""
+"""The name of the entry that describes a move into this store, in format 1. The receipts of `dref copy` are valid only
+while it exists."""
 
 
 class Contents(NamedTuple):

@@ -6,8 +6,8 @@ import threading
 from typing import Final
 
 HOUSEKEEPING_WAIT: Final = 0.2
-"""Seconds for which a caller waits for a connection that such a thread is using. That takes one round trip, while
-opening another connection takes several."""
+"""Seconds for which a caller waits for a connection that a housekeeping thread is using. Its work takes one round trip,
+while opening another connection takes several."""
 
 
 class _ThisThread(threading.local):

@@ -18,7 +18,7 @@ R = TypeVar("R")
 V = TypeVar("V")
 
 LONGEST_NAME: Final = 100
-"""Characters. The name is part of longer ones, such as those of the stored entries."""
+"""The maximum length of a name, in characters. It becomes part of longer names, such as those of the stored entries."""
 
 
 class Named:

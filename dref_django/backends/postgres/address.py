@@ -39,7 +39,7 @@ class Address:
         self.schema: str | None = None
         """The schema in which the latest connection found our tables."""
         self.detour_until = 0.0
-        """Until this monotonic time the pool connects through the pooler, because LISTEN_DSN has failed."""
+        """The monotonic time until which the pool connects through the pooler, because LISTEN_DSN was not usable."""
 
     def settings(self) -> Mapping[str, Any]:
         try:

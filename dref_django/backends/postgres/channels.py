@@ -22,12 +22,12 @@ BUCKETS: Final = 16
 PAYLOAD_LIMIT: Final = 7999
 """The most characters that PostgreSQL accepts in one payload."""
 RAW_LIMIT: Final = PAYLOAD_LIMIT // 4 * 3 - 11
-"""Bytes of items in one payload, without the array's head and the origin."""
+"""The most bytes of items in one payload before base64 encoding, not counting the array's header and the origin."""
 OUTLINE_LIMIT: Final = 2000
-"""Bytes of a value that fit into a payload beside any name."""
+"""The size in bytes of the largest value that a write announces in its own statement. It fits beside any name."""
 
 Item: TypeAlias = Notice | None
-"""None: notices were lost."""
+"""A notification to send, or None to announce that notifications were lost."""
 Message: TypeAlias = tuple[str, str]
 """Channel and payload."""
 

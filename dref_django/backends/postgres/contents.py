@@ -20,9 +20,10 @@ if TYPE_CHECKING:
 
 BEGIN: Final = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
 NO_IDLE_LIMIT: Final = "SET LOCAL idle_in_transaction_session_timeout = 0"
-"""The transaction is idle while the reader writes the scanned rows elsewhere."""
+"""Turns off the idle timeout, because the transaction is idle while the reader writes the scanned rows elsewhere."""
 NO_SORT: Final = "SET LOCAL enable_sort = off"
-"""Without fresh statistics, as after a restore, the planner would sort the rest of the table for each scan request."""
+"""Tells the planner to avoid sorting. Without fresh statistics, as after a restore, it would sort the rest of the table
+for each scan request."""
 NOW: Final = "SELECT dref_now($1::bigint)"
 
 

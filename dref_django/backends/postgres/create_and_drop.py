@@ -18,7 +18,7 @@ LONGEST_CHANGE: Final = 60.0
 """Seconds after which an open `NO_DB_ALIAS` connection counts as leaked and is ignored."""
 
 CHECK: Final = 0.05
-"""Seconds between two checks whether such a change has ended: Django signals only its start."""
+"""Seconds between two checks whether Django is still creating, cloning or dropping: it signals only the start."""
 
 
 _backends: weakref.WeakSet[Backend] = weakref.WeakSet()

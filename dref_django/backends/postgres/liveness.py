@@ -49,7 +49,7 @@ RANDOM_BITS: Final = 42
 TERMINATED: Final = "57P01"
 """The SQLSTATE of both a shutdown and `pg_terminate_backend()`."""
 PING_TIMEOUT: Final = 0.25
-"""Seconds to find out which of the two it was."""
+"""Seconds to wait for the ping that tells a shutdown of the server from `pg_terminate_backend()`."""
 
 END_PREVIOUS: Final = load("end_previous")
 AS_LOGIN_ROLE: Final = "SET LOCAL ROLE NONE;\n"

@@ -1,4 +1,4 @@
-"""Finds out whether a connection keeps its server session, when something in between has made up its process id.
+"""Finds out whether a connection keeps its server session, when a proxy or pooler reports a made-up process id.
 
 A proxy or a pooler in session mode does, a pooler in transaction mode does not. A wrong "yes" would let two processes
 hold one lock, so it needs proof: only a client with a session of its own receives a notification while it is idle.

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from .backend import RaftBackend
 
 TRIES: Final = 5
-"""How often the scan starts, if changes are missed during it: for example when the process that hosts the node ends."""
+"""The most attempts at the scan. It restarts if it misses changes, as when the process that hosts the node ends."""
 
 
 class Changes:

@@ -36,7 +36,7 @@ NodeStatus: TypeAlias = dict[str, Any]
 STOPPED: Final = "stopped"
 """The role in a status that was read from a node's folder."""
 RETRY: Final = 0.05
-"""Seconds between two attempts to ask."""
+"""Seconds between two attempts to ask a node for its status."""
 
 
 def lacks_node(options: RaftOptions) -> bool:

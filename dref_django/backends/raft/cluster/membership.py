@@ -1,6 +1,6 @@
 """Decides which change of members the leader proposes next, if any: one at a time. Uses no clock and no network.
 
-A voter that is away counts against the majority, so it loses its vote as soon as the cluster can do without it. It
+A voter that is down counts against the majority, so it loses its vote as soon as the cluster can do without it. It
 stays a member, as a learner. So a wrong guess costs little: a node that was only restarting gets the log as before, and
 votes again once it has caught up.
 
@@ -31,9 +31,9 @@ class MembershipRules(NamedTuple):
     voters: int
     """How many members should be voters."""
     away_ticks: int
-    """A member counts as down if it is disconnected, or has not replied for this many ticks."""
+    """Ticks without a reply after which a member counts as down. A disconnected member also counts as down."""
     lost_ticks: int
-    """A learner that is disconnected, and has not replied for this long, is removed."""
+    """Ticks without a reply after which a disconnected learner is removed."""
 
     @property
     def floor(self) -> int:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from .replica import Replica
 
 REMOVED_TIMEOUTS = 4
-"""A removed node is still sent the log for this many election time-outs, so that it learns of its removal."""
+"""The number of election timeouts for which a removed node is still sent the log, so that it learns of its removal."""
 
 
 class LeaderRole:

@@ -36,7 +36,7 @@ class RaftLog:
         self.offered = last
         """The last index given to the driver to write."""
         self.truncated: int | None = None
-        """Entries from this index on must be deleted from the disk."""
+        """The index from which entries must be deleted from the disk, or None."""
 
     @property
     def last_index(self) -> int:

@@ -31,7 +31,7 @@ class Progress:
     def __init__(self, replica: Replica, peer: str, now: int) -> None:
         self.state = ReplicationState.PROBE
         self.match = 0
-        """Up to this index, the follower's log is known to be on disk and equal to the leader's."""
+        """The index up to which the follower's log is known to be on disk and equal to the leader's."""
         self.replied_at = now
         """The leader's tick at the follower's last reply. A new leader assumes that all followers are alive."""
         self.round = 0

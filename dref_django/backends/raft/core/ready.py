@@ -22,8 +22,8 @@ class Config:
 
     node_id: str
     election_ticks: int = 10
-    """A follower campaigns after this long, up to twice as long (random each time), without a message from a leader. A
-    leader sends a heartbeat at each tick, and steps down when no quorum has answered for this long."""
+    """The election timeout. A follower campaigns after one to two times this long (random each time) without a message
+    from a leader. A leader sends a heartbeat at each tick, and steps down when no quorum has answered for this long."""
     max_inflight: int = 256
     """Maximum unanswered appends per follower."""
     max_inflight_bytes: int = 8 << 20
@@ -56,7 +56,7 @@ class Ready(NamedTuple):
     must_sync: bool
     """Whether to write to disk now. If not, at most `commit` is new, which may wait for the next write, or be lost."""
     truncate_from: int | None
-    """Entries from this index on are void: delete them before writing `entries`."""
+    """The index from which entries on disk are invalid, or None. Delete them before writing `entries`."""
     entries: tuple[LogEntry, ...]
     """The entries to append to the log on disk."""
     snapshot: Snapshot | None
@@ -81,7 +81,7 @@ class PeerStatus(NamedTuple):
     """The replication status of another member, as the leader sees it."""
 
     state: str
-    """"probe", "replicate" or "snapshot"."""
+    """The leader's `ReplicationState` for this peer: "probe", "replicate" or "snapshot"."""
     match: int
     """The last index known to be on the peer's disk."""
     silent_ticks: int

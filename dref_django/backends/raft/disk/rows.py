@@ -44,7 +44,7 @@ class NewerLayout(Exception):
 
 ROWS_PER_STATEMENT: Final = 100
 PIECE: Final = 256 << 10
-"""Bytes of a snapshot in one row."""
+"""The maximum number of a snapshot's bytes in one row."""
 
 
 def _checksum(data: object, *fields: object) -> int:

@@ -1,4 +1,4 @@
-"""Prints how far long work has come, for the shell and for migrations."""
+"""Prints the progress of long-running work, for management commands and migrations."""
 
 from __future__ import annotations
 

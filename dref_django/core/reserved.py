@@ -12,7 +12,7 @@ class GroupKind(Enum):
     VALUE = auto()
     """Data that the site would miss. Backups and copies include it."""
     RECORD = auto()
-    """Records that backups and copies include, but that any store gets: one that has only these counts as empty."""
+    """Internal records that backups and copies include. A store that has only these still counts as empty."""
     LOCAL = auto()
     """Records that describe one store or its running processes, and are neither copied nor replaced."""
 
@@ -27,7 +27,7 @@ REFS: Final = Group(GroupKind.VALUE, uses_codec=True)
 """The properties of the project's own refs, which are in no reserved group."""
 
 STORE: Final = "dref.store"
-"""The group in which a store describes itself."""
+"""The group of the entries about the store itself, such as its store id."""
 FIELDS: Final = "dref.fields"
 """The group of the records about model fields."""
 

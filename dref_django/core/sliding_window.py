@@ -1,7 +1,8 @@
-"""The sliding window of `Take`: never more than `limit` in any span of `period`. Pure; Lua and SQL follow it.
+"""The sliding window algorithm of rate limits (the command `Take`): never more than `limit` in any span of `period`.
 
-An entry holds a flat JSON array of triples (period, end, count), times in milliseconds: `count` was taken, and counts
-in the window of this period until `end`. `take` does this:
+The functions here are pure, and the Lua and SQL versions follow them. An entry holds a flat JSON array of triples
+(period, end, count), times in milliseconds: `count` was taken, and counts in the window of this period until `end`.
+`take` does this:
 
 1. It drops the triples that have ended.
 2. If a window's sum plus the cost exceeds its limit, it refuses, and nothing is written.
@@ -21,7 +22,7 @@ from typing import Final, NamedTuple
 from .commands import Data, Window
 
 SLICES: Final = 16
-"""Into how many parts a period is divided."""
+"""The number of equal slices of a period. Counts that end in the same slice are merged into one."""
 
 _TRIPLE: Final = rb"[1-9][0-9]{0,11},[1-9][0-9]{0,12},[1-9][0-9]{0,14}"  # short enough for the doubles of Lua
 _STORED: Final = re.compile(rb"\[%b(?:,%b)*\]" % (_TRIPLE, _TRIPLE))
@@ -48,7 +49,7 @@ class TakeResult(NamedTuple):
     remaining: int
     """What is left in the tightest window after this decision."""
     wait: int = 0
-    """Microseconds until the cost fits. 0: it was taken, and the entry gets `data` and `deadline`."""
+    """Microseconds until the cost fits. If 0, the call was counted, and the entry gets `data` and `deadline`."""
     data: bytes = b""
     deadline: int = 0
 

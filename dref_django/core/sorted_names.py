@@ -1,4 +1,4 @@
-"""Names in order, and a dict by name. Adding one or finding a prefix takes no longer when there are many."""
+"""A sorted list of names, and a dict that uses it. Inserts and prefix searches stay fast even with many names."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final, TypeVar
 V = TypeVar("V")
 
 CHUNK: Final = 1000
-"""The most names in one list. An insertion moves half of them."""
+"""The maximum number of names in one chunk. An insertion moves half of a chunk's names on average."""
 
 
 class SortedNames:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from .commands import Splice
 
 SPLICE_OVERHEAD = 16
-"""Bytes that a splice needs besides its replacement. It is only used if it saves more."""
+"""The bytes that a splice needs besides its replacement. A splice is used only if it saves more than this."""
 
 
 def make_splice(old: bytes, new: bytes) -> Splice | None:

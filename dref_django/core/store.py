@@ -77,7 +77,7 @@ READS = (Read, Check, Find, Scan, Inspect, ScanLeases)
 """Commands that change nothing."""
 
 SWEEP = 2
-"""How many old entries and leases each call removes at most, so that garbage collection makes no call slow."""
+"""The most names that one `apply` checks for old entries and leases, so that garbage collection makes no call slow."""
 
 
 class Mark(NamedTuple):
@@ -101,7 +101,7 @@ class Entry(NamedTuple):
     """When the entry expires, in microseconds. For a deleted entry, the time of its deletion."""
     ring: tuple[Mark, ...]
     retention: int = RETENTION
-    """Microseconds for which it is kept after its deadline."""
+    """Microseconds for which the entry is kept after its deadline."""
 
 
 class View(NamedTuple):
@@ -140,7 +140,7 @@ class Store:
     def __init__(self, version: int = VERSION) -> None:
         self.version = version
         self.take_retention = 0
-        """Microseconds for which entries that `Take` writes from now on are kept after expiry, not `RETENTION`."""
+        """The `retention`, in microseconds, of entries that `Take` writes from now on. Others get `RETENTION`."""
         self._entries: dict[str, Entry] = {}
         self._names = SortedNames()  # for Scan
         self._leases: dict[str, Lease] = {}

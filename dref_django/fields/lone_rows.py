@@ -1,4 +1,4 @@
-"""Gets the value of a row that was loaded alone, after this process has released it (see `streams/shown.py`)."""
+"""Reads the ref of a row that was loaded alone, after this process has stopped watching it (`streams/shown.py`)."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from dref_django.streams.hub import Hub
 from .peers import send_briefly
 
 MAX_AGE: Final = 0.01
-"""Seconds for which a reply is shown without another read. A watched copy can lag behind by as much."""
+"""Seconds for which a value that was just read is shown without another read. A watched copy can lag as much."""
 QUIET_READS: Final = 3
-"""A value is watched again when that many reads in a row have found it unchanged."""
+"""The number of consecutive reads that must find a value unchanged before it is watched again."""
 
 
 def read_for_page(hub: Hub, name: str, released: Released) -> NearValue:

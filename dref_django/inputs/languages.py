@@ -1,4 +1,4 @@
-"""English messages for the shell and the operator's pages, where numbers and dates keep the user's formats."""
+"""Sets the language of messages in the shell and the admin, while numbers and dates keep the user's formats."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Inputs for several values: one item per line, or a checkbox for each choice."""
+"""Form inputs for lists, tuples and sets: one item per line, or a checkbox for each choice."""
 
 from __future__ import annotations
 

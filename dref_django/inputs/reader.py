@@ -1,6 +1,6 @@
-"""Reads a whole value of a type from text.
+"""Parses text that a person has typed into a value of a given type.
 
-JSON that fits the type exactly means what it says. Any other JSON is read part by part, so that `49.90` can be a
+JSON that fits the type exactly is decoded as it is. Any other JSON is read part by part, so that `49.90` can be a
 Decimal and "02:00:00" a duration. For a simple type, text that is not JSON goes to the type's form field.
 """
 

@@ -21,7 +21,8 @@ _UNEVEN: Final = {
     **dict.fromkeys(("mo", "mon", "month", "months"), "30d"),
     **dict.fromkeys(("y", "yr", "year", "years"), "365d"),
 }
-"""Rejected units. Libraries disagree: REST framework reads "month" as a minute, `limits` a year as 360 days."""
+"""Rejected units, each with the period to suggest instead. Libraries disagree: REST framework reads "month" as a
+minute, and `limits` reads a year as 360 days."""
 
 _RATE: Final = re.compile(
     r"""

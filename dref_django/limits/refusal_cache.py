@@ -9,7 +9,7 @@ from dref_django.core.commands import Take
 from dref_django.core.process.lifecycle import PerBackend, Stage
 
 LONGEST: Final = 1_000_000
-"""How long a rejection is cached, in microseconds. A `reset` in another process can take this long to work."""
+"""The longest time to cache a rejection, in microseconds. A `reset` in another process can take this long to work."""
 MAX_ENTRIES: Final = 10_000
 """The most cached rejections per process and backend. At that size all are dropped, which only costs round trips."""
 

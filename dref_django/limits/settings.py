@@ -21,7 +21,7 @@ WhenUnavailable: TypeAlias = Literal["refuse", "allow", "raise"]
 
 CHOICES: Final[tuple[WhenUnavailable, ...]] = get_args(WhenUnavailable)
 UNIX: Final = "unix"
-"""Stands for the other end of a Unix socket, which has no address."""
+"""The word in `TRUSTED_PROXIES` for a proxy that connects over a Unix socket, and so has no IP address."""
 
 _DEFAULTS: Final[dict[str, Any]] = {
     "TRUSTED_PROXIES": None,
@@ -39,7 +39,7 @@ class Proxies(NamedTuple):
     networks: tuple[IPv4Network | IPv6Network, ...] = ()
     unix: bool = False
     nearest: int = 0
-    """This many of the nearest proxies are trusted, whatever their addresses."""
+    """The number of nearest proxies that are trusted, whatever their addresses."""
 
 
 class LimitSettings(NamedTuple):
@@ -50,7 +50,7 @@ class LimitSettings(NamedTuple):
     unavailable: WhenUnavailable
     response: Callable[..., Any] | None
     secret: bytes
-    """The key of the hash under which counts are stored."""
+    """The secret with which the keys of rate limits are hashed into the names of their entries."""
 
 
 @cache

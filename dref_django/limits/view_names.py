@@ -1,4 +1,4 @@
-"""Names the limit of a view that was given no name: "shop.views.login:ip".
+"""Builds the default name for a view's `@limit` that has no `name=`, such as "shop.views.login:ip".
 
 All processes must compute the same name, and a deploy should keep it, so it has no rate, line number or memory address.
 Where different limits would get one name, the later ones are numbered in the order of their declaration. The order of
@@ -27,7 +27,7 @@ from dref_django.core.process import lifecycle
 logger = logging.getLogger("dref_django")
 
 Numbers: TypeAlias = dict[str, dict[Hashable, int]]
-"""For each name, the number of each limit that asked for it."""
+"""For each default name, the sequence number (1, 2, ...) of each limit that has asked for that name."""
 
 _numbers: Final[Numbers] = {}
 _numbers_of_classes: Final[WeakKeyDictionary[type, Numbers]] = WeakKeyDictionary()

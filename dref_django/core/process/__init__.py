@@ -1,1 +1,1 @@
-"""The life of this process: its start as a server, its forks and its exit. Begin with `lifecycle.py`."""
+"""Hooks for the start of this process as a server, for its forks and for its exit. Begin with `lifecycle.py`."""

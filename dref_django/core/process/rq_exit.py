@@ -15,7 +15,7 @@ from typing import Final, NoReturn
 from .lifecycle import Stage, end_process, register
 
 IN_WORK_HORSE: Final = frozenset(("fork_work_horse", "main_work_horse"))
-"""Methods of RQ's worker. A work horse is inside one of them from its start to its end."""
+"""The names of the RQ worker methods that identify a work horse: one of them is on its stack from start to end."""
 
 
 @cache

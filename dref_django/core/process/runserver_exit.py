@@ -1,4 +1,4 @@
-"""Lets the exit hooks run under `runserver`. Django has no hook for this but a command that replaces its own.
+"""Runs the exit hooks when `runserver` stops. The only hook that Django offers is to override the whole command.
 
 The reloader kills the process that serves: at once after SIGTERM, a quarter of a second after Ctrl-C. With `--noreload`
 there is no handler for SIGTERM.
@@ -20,7 +20,7 @@ from django.utils import autoreload
 from .lifecycle import end_process
 
 GRACE: Final = 30.0
-"""Seconds after which the reloader kills the server. A second Ctrl-C does so at once."""
+"""Seconds that the server gets to exit before the reloader kills it. A second Ctrl-C kills it at once."""
 
 
 def install() -> None:

@@ -20,7 +20,8 @@ _OF_THE_CONNECTION: Final = frozenset({
     "TEST", "TIME_ZONE", "application_name", "connect_timeout", "isolation_level", "pool", "prepare_threshold",
     "server_side_binding", "sslmode", "timeout", "transaction_mode",
 })  # fmt: skip
-"""Settings and OPTIONS that never select other tables. USER does: it selects a schema on PostgreSQL and Oracle."""
+"""Database settings and OPTIONS that don't affect which tables are used. USER does, on PostgreSQL and Oracle: it
+selects a schema."""
 _RUNNING_INSTANCE: Final = (
     "SELECT concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()), current_database(), "
     "coalesce(to_regclass('django_migrations')::oid::text, current_schema()))"

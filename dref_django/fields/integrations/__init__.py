@@ -1,1 +1,1 @@
-"""Support for ref fields in packages that serialize rows. Each file is for one package, and is inactive without it."""
+"""Support for ref fields in third-party packages that serialize rows. Each file is for one optional package."""

@@ -15,7 +15,7 @@ KEY: Final = 8
 """The size of a name's hash in bytes. A record consists of the hash and one byte for the mark."""
 RECORD: Final = KEY + 1
 PER_BUCKET: Final = 300
-"""The hash's first byte chooses one of 256 buckets. However unevenly they fill, the latest 50,000 names fit."""
+"""The most names in each of 256 buckets (one per first byte of the hash). Enough for the latest 50,000 names."""
 
 _mutex = new_mutex(reentrant=True)
 

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from dref_django.fields.definitions import DRefField
 
 PAGE: Final = 500
-"""Refs whose rows are looked up in one query."""
+"""The maximum number of refs whose rows are looked up in one query."""
 _TABLE: Final = (
     "SELECT pg_postmaster_start_time(), current_database(), to_regclass(%s)::oid WHERE NOT pg_is_in_recovery()"
 )

@@ -1,4 +1,4 @@
-"""Makes `migrate` say that a mirrored column which it has added to a table is not filled yet."""
+"""Prints a note after `migrate` has added a mirrored column to an existing table: the column is not filled yet."""
 
 from __future__ import annotations
 

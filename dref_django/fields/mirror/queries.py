@@ -61,7 +61,7 @@ class _CurrentColumn(Col):
     It is used in a project's tests. No flusher runs there, because its thread would not see their rows."""
 
     has_own_name = False
-    """Whether the query names it `score_mirror`, as django-filter does, and each query that loads or saves a row."""
+    """Whether the query uses the column's name, `score_mirror`, as django-filter, loading and saving a row do."""
 
     def as_sql(self, compiler: Any, connection: Any) -> Any:
         is_past_select_list = compiler.select is not None  # so this is a filter or an ordering

@@ -26,7 +26,7 @@ class DatabaseProbe:
         self._alias = alias
         self._find_tables = find_tables
         self._answer: bool | str = "it does not answer"
-        """Whether it has tables, or else why that is unknown."""
+        """Whether the database has mirrored tables, or a string that says why that is unknown."""
         self._done: Waker | None = None
 
     def has_tables(self) -> bool:

@@ -1,4 +1,4 @@
-"""Warns a job that queries a mirrored column after its own change, while no flusher updates that column."""
+"""Logs a warning if a process changes a ref and then queries its mirrored column, while no flusher updates it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .columns import Columns
 logger = logging.getLogger("dref_django")
 
 TIMEOUT: Final = 0.25
-"""Seconds for which one query of a process waits for a backend that is down."""
+"""The timeout of this check's backend reads, in seconds. A process checks each field once, so only one query waits."""
 
 
 def check_query(columns: Columns) -> None:

@@ -1,4 +1,4 @@
-"""Reads from a project's migrations what its ref fields were called.
+"""Finds the former names of a project's ref fields in its migrations.
 
 Ref fields are not in the state of migrations. So each of today's fields is traced back through the operations that
 rename its model, move it to another app, or rename its mirrored column, and through `RenameRefField`.
@@ -31,7 +31,7 @@ class NameChange(NamedTuple):
 
 class Rename(NamedTuple):
     position: int
-    """Its index among all name changes in the project's migrations."""
+    """The index of this rename among all name changes in the project's migrations."""
     migration: Key
     old: Label
     new: Label

@@ -43,7 +43,7 @@ PAGE: Final = 1000
 SAMPLE_PAGES: Final = 100
 """The maximum number of scans, of `PAGE` names each, that a sample makes per prefix."""
 SAMPLE_PAGES_ALIKE: Final = 10
-"""After this many scans within one model, a sample skips the rest of that model."""
+"""The number of scans within one model after which a sample skips the rest of that model."""
 _MODEL: Final = re.compile(r"[^.\x1f]*\.(\w+\.)?")
 _NUMBER_OR_UUID: Final = re.compile(r"\d+|[-0-9a-f]{36}")
 _LAST: Final = "\U0010ffff"

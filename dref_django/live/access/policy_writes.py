@@ -1,4 +1,4 @@
-"""Keeps what a policy writes during a repeated handshake, or else reports that its answer must not count.
+"""Commits a policy's database writes during a repeated handshake, or else reports that its answer must not count.
 
 Such a handshake is rolled back if the middleware may have replaced a credential that the client will never get. But a
 policy may allow a vote because it has just recorded it. So the policy's writes are committed, unless that would also
@@ -38,7 +38,7 @@ class PolicyWrites:
 
     def __init__(self) -> None:
         self.lost: set[int] = set()
-        """The indexes of the calls whose writes are not committed. It is final when the pass has ended."""
+        """The indexes of the policy calls whose writes are not committed. It is final once the handshake has ended."""
         self._is_policy_running = False
         self._has_middleware_written = False
         self._has_call_written = False

@@ -1,1 +1,1 @@
-"""Brings changes and events to all pages of this process, encoded once. Begin with `fanout.py`."""
+"""Delivers changes and events to all live pages of this process, and encodes each only once. Begin with `fanout.py`."""

@@ -1,4 +1,4 @@
-"""The changes of one live column, for a project's own consumers. They share their queries with the pages."""
+"""Streams the changes of one live column to a project's own code. The streams share their queries with live pages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The response that streams events: it holds no database connection, and ends with its request."""
+"""The Server-Sent Events response. It holds no database connection while it waits, and ends with its request."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from django.db.backends.signals import connection_created
 from django.http import StreamingHttpResponse
 
 _on_connect: Final[ContextVar[Callable[[], object] | None]] = ContextVar("dref_on_connect", default=None)
-"""Tells the stream that code which it has called, such as an async policy, has connected to a database."""
+"""A callback that tells the stream when code it has called, such as an async policy, connects to a database."""
 
 
 def event_stream(texts: AsyncIterator[str]) -> StreamingHttpResponse:

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import enum
 import threading
+import uuid
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
+from django.contrib.auth.models import User
 from django.http import HttpResponse
 from django.test import RequestFactory
 
@@ -207,6 +210,19 @@ class TestMiddleware:
         request.user = _User()  # type: ignore[assignment]
         asyncio.run(actor_middleware(view)(request))
         assert [record.actor for record in ref.history()] == ["ada"]
+
+    def test_names_a_user_whose_username_is_a_uuid(self):
+        ref, name = flags(), uuid.UUID(int=7)
+        request = RequestFactory().get("/")
+        request.user = User(username=name)
+        actor_middleware(lambda request: ref.set(1))(request)
+        assert ref.history()[0].actor == str(name)
+
+    def test_member_of_a_string_enum_is_recorded_by_its_value(self):
+        ref, job = flags(), enum.Enum("Job", {"IMPORT": "nightly import"}, type=str)
+        with acting(job.IMPORT):
+            ref.set(1)
+        assert ref.history()[0].actor == "nightly import"
 
     def test_nobody_known_is_no_reason_to_fail(self) -> None:
         ref = flags()

@@ -44,7 +44,8 @@ def fields_with_tables(labels: list[str] | None = None) -> list[DRefField[Any]]:
     """
     chosen: list[type[models.Model]] = [] if labels else list(apps.get_models())
     for label in labels or []:
-        chosen += [apps.get_model(label)] if "." in label else apps.get_app_config(label).get_models()
+        app, dot, model = label.partition(".")
+        chosen += [apps.get_model(app, model)] if dot else apps.get_app_config(app).get_models()
     return [field for field in declared_fields(tuple(chosen)) if field.owner._meta.managed]
 
 

@@ -91,6 +91,9 @@ class TestPrune:
     def test_refuses_what_makes_no_sense(self, arguments: list[str]) -> None:
         assert dref("prune", *arguments).code != 0
 
+    def test_dotted_path_of_a_model_gets_advice(self):
+        assert "Name apps and models as shop" in dref("prune", "tests.fields.shop.Article").err
+
 
 DELETES = """
 import os, signal

@@ -1,12 +1,14 @@
 """A user model needs no more than `AbstractBaseUser` has, which lacks `is_staff` and permissions."""
 
 import json
+from uuid import UUID
 
 import pytest
 from django.contrib.auth.base_user import AbstractBaseUser
+from django.contrib.auth.models import User
 from django.test.utils import isolate_apps
 
-from dref_django import Flag
+from dref_django import Flag, Presence
 from dref_django.live.policy import AsRendered, Policy
 from dref_django.monitoring.health import HealthView
 from tests.support.probes import patient_probes  # noqa: F401
@@ -42,3 +44,11 @@ def test_flag_for_staff_and_groups_is_answered(member, rf):
     flag = Flag("test.beta")
     flag.roll_out(staff=True, groups=["testers"])
     assert flag.on(request) is hasattr(member, "is_staff")
+
+
+@pytest.mark.parametrize(("username", "shown"), [("ann", "ann"), (42, 42), (UUID(int=7), str(UUID(int=7)))])
+def test_username_of_any_type_is_listed_in_a_room(username, shown):
+    room = Presence("room")
+    room.join(*Policy().member(User(pk=1, username=username), "room"))
+    assert room.list() == {"1": {"name": shown}}
+    room.leave("1")

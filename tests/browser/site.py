@@ -8,7 +8,6 @@ from typing import Any
 import uvicorn
 from channels.auth import AuthMiddlewareStack
 from channels.routing import ProtocolTypeRouter, URLRouter
-from django.contrib.staticfiles.handlers import ASGIStaticFilesHandler
 from django.http import HttpRequest, HttpResponse
 from django.template import engines
 from django.test import override_settings
@@ -18,7 +17,7 @@ from dref_django import is_refresh
 from dref_django.asgi import get_asgi_application
 from dref_django.live.consumers import DRefConsumer
 from dref_django.live.policy import Policy
-from tests.support.live_site import uvicorn_in_a_thread
+from tests.support.live_site import StaticFiles, uvicorn_in_a_thread
 
 PAGE = (
     "{%% load dref cache %%}<!doctype html><html lang='en'><head><link rel='icon' href='data:,'>{%% dref_script %%}"
@@ -63,7 +62,7 @@ def serving(**settings: Any) -> Iterator[Site]:
         listener.bind(("127.0.0.1", 0))
         site.address = f"http://127.0.0.1:{listener.getsockname()[1]}/"
         sockets = AuthMiddlewareStack(URLRouter([re_path("dref/ws/", DRefConsumer.as_asgi())]))
-        application = ProtocolTypeRouter({"http": ASGIStaticFilesHandler(get_asgi_application()), "websocket": sockets})
+        application = ProtocolTypeRouter({"http": StaticFiles(get_asgi_application()), "websocket": sockets})
         config = uvicorn.Config(application, log_config=None, lifespan="off", ws="websockets-sansio")
         with uvicorn_in_a_thread(config, listener):
             yield site

@@ -21,10 +21,7 @@ from tests.templatetags.test_block import wait_until_near
 from tests.tracking.conftest import own_tracking  # noqa: F401 -- a fixture
 from tests.tracking.orders.models import Order
 
-pytestmark = [
-    pytest.mark.django_db(transaction=True),
-    pytest.mark.filterwarnings("ignore:StreamingHttpResponse must consume"),  # of Django's static files
-]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 LIVE = "document.documentElement.dataset.drefStatus === 'connected'"
 STALE = "document.documentElement.dataset.drefStatus === 'stale'"

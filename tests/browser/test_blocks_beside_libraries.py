@@ -10,10 +10,10 @@ from django.template import engines
 from django.test import override_settings
 from django.urls import re_path
 from django.views.decorators.csrf import csrf_exempt
-from django.views.static import serve
 
 from dref_django.live.policy import AsRendered
 from tests.browser.test_blocks import LIVE, STALE, change, pytestmark, rest, site, visit  # noqa: F401
+from tests.support.live_site import serve
 
 HTMX = '<script src="/npm/htmx.org/dist/htmx.js"></script>'
 HTMX_4 = '<script src="/npm/htmx4/dist/htmx.js"></script>'

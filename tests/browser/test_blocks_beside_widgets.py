@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 from django.http import JsonResponse
 from django.urls import path
-from django.views.static import serve
 
 from tests.browser.test_block_forms import HELD, STEP, block, refresh
 from tests.browser.test_blocks import LIVE, pytestmark, site, visit  # noqa: F401
 from tests.browser.test_blocks_beside_libraries import BOOTSTRAP, desk  # noqa: F401
 from tests.browser.test_blocks_beside_scripts import SELECT2
+from tests.support.live_site import serve
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 

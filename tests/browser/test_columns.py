@@ -27,8 +27,6 @@ from tests.support.patience import PATIENCE
 from tests.support.processes import ROOT, wait_until
 from tests.tracking.conftest import own_tracking  # noqa: F401
 
-pytestmark = pytest.mark.filterwarnings("ignore:StreamingHttpResponse must consume")  # of Django's static files
-
 LIVE = "document.documentElement.dataset.drefStatus === 'connected'"
 STALE = "document.documentElement.dataset.drefStatus === 'stale'"
 TEXT = "document.querySelector('p').innerText.trim()"

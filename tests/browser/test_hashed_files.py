@@ -5,9 +5,9 @@
 from django.contrib.staticfiles.storage import staticfiles_storage
 from django.core.management import call_command
 from django.urls import re_path
-from django.views.static import serve
 
 from tests.browser.test_blocks import PLAIN, change, pytestmark, site, visit  # noqa: F401
+from tests.support.live_site import serve
 
 
 def test_blocks_and_charts_work(site, visit, settings, tmp_path):

@@ -12,10 +12,7 @@ from tests.browser.site import AllButSecrets, serving
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
-pytestmark = [
-    pytest.mark.django_db(transaction=True),
-    pytest.mark.filterwarnings("ignore:StreamingHttpResponse must consume"),  # of Django's static files
-]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 LIVE = "document.documentElement.dataset.drefStatus === 'connected'"
 STALE = "document.documentElement.dataset.drefStatus === 'stale'"

@@ -16,6 +16,7 @@ from django.http import HttpResponse
 from django.template import engines
 from django.test import override_settings
 from django.urls import path
+from django.views import static
 
 from dref_django.live.consumers import DRefConsumer
 from dref_django.live.sse import events
@@ -24,6 +25,26 @@ from example_project.servers.nginx import Nginx
 from tests.support.examples import ROOT
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
+
+
+def in_memory(response):
+    """Returns a response with the content of a static file, and closes the file.
+
+    Django leaves it open if the browser disconnects while the view runs. The ResourceWarning then fails a test.
+    """
+    if not response.streaming:
+        return response
+    with response.file_to_stream as file:
+        return HttpResponse(file.read(), headers=response.headers)
+
+
+def serve(request, **arguments):
+    return in_memory(static.serve(request, **arguments))
+
+
+class StaticFiles(ASGIStaticFilesHandler):
+    def serve(self, request):
+        return in_memory(super().serve(request))
 
 
 class LiveSite:
@@ -49,13 +70,12 @@ def live_site(django_db_blocker, *, serves_static=True):
         own = override_settings(ROOT_URLCONF=site, DREF_POLICY="tests.live.client.OnlyTest", DREF_LIVE=live)
         # A consumer looks after the database connections of its thread with every message, also when there are none.
         with django_db_blocker.unblock(), isolate({"BACKEND": "memory", "TIMEOUT": PATIENCE}), own:
-            http = ASGIStaticFilesHandler(ASGIHandler()) if serves_static else ASGIHandler()
+            http = StaticFiles(ASGIHandler()) if serves_static else ASGIHandler()
             websocket = AuthMiddlewareStack(URLRouter([path("dref/ws/", DRefConsumer.as_asgi())]))
             application = ProtocolTypeRouter({"http": http, "websocket": websocket})
             config = uvicorn.Config(application, log_config=None, lifespan="off", ws_ping_interval=None)
             with warnings.catch_warnings():
                 warnings.filterwarnings("ignore", module="uvicorn|websockets")
-                warnings.filterwarnings("ignore", "StreamingHttpResponse must consume")  # static files
                 with uvicorn_in_a_thread(config, listener):
                     yield site
 
@@ -78,9 +98,11 @@ def uvicorn_in_a_thread(config, listener):
 def documented_nginx(site):
     """The nginx of docs/operations/deployment.md: the site's host on `port`, the static one on `second_port`."""
     nginx = Nginx()
-    main, static = re.findall(r"```nginx\n(.*?)```", (ROOT / "docs/operations/deployment.md").read_text(), re.DOTALL)
+    main, static_host = re.findall(
+        r"```nginx\n(.*?)```", (ROOT / "docs/operations/deployment.md").read_text(), re.DOTALL
+    )
     text = main.replace("listen 80;", "listen 127.0.0.1:{port};")
-    text += static.replace("listen 80;", "listen 127.0.0.1:{second_port};")
+    text += static_host.replace("listen 80;", "listen 127.0.0.1:{second_port};")
     nginx.site = text.replace("127.0.0.1:8000", f"127.0.0.1:{site.port}").replace("/srv/shop", str(nginx.dir))
     with override_settings(STATIC_ROOT=nginx.dir / "static"):
         call_command("collectstatic", interactive=False, verbosity=0, ignore=["admin"])

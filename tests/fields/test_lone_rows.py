@@ -9,6 +9,7 @@ from django.core.cache import cache
 from django.template import Context, Template
 
 from dref_django import lock, transaction
+from dref_django.backends.postgres import PostgresBackend
 from dref_django.core.commands import Add, Write
 from dref_django.fields import lone_rows, peers
 from dref_django.rollouts.testing import override_flag
@@ -81,6 +82,8 @@ def test_busy_value_is_read_until_it_is_quiet_again(articles, backend):
         change_elsewhere(backend, row.views, 1)
         assert show(row) == str(count)
     assert row.views.name not in get_hub(backend).entries
+    if isinstance(backend, PostgresBackend):  # notifications that are still queued would release the value again
+        assert backend.background.flush(PATIENCE)
 
     assert {show(row) for _ in range(lone_rows.QUIET_READS)} == {"9"}
     wait_until(lambda: is_watched(backend, row.views), "the subscription", PATIENCE)

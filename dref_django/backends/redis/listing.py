@@ -37,8 +37,8 @@ FEW_KEYS: Final = 100
 """A group with fewer keys gets no index."""
 INDEX_STEP: Final = 1000
 """Keys that are added to an index at once."""
-INDEX_SCRIPT: Final = Path(__file__).with_name("group_index.lua").read_bytes()
-SLOT_SCRIPT: Final = Path(__file__).with_name("slot.lua").read_bytes()
+INDEX_SCRIPT: Final = (Path(__file__).with_name("lua") / "group_index.lua").read_bytes()
+SLOT_SCRIPT: Final = (Path(__file__).with_name("lua") / "slot.lua").read_bytes()
 SLOTS: Final = range(REDIS_CLUSTER_HASH_SLOTS)
 ALL_SLOTS: Final = (1 << len(SLOTS)) - 1
 

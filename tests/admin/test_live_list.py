@@ -1,4 +1,4 @@
-"""What `LiveListMixin` renders and checks. tests/browser/test_admin_live_list.py has the open page."""
+"""What `LiveListMixin` renders and checks. tests/browser/admin/test_live_list.py has the open page."""
 
 import re
 from datetime import timedelta

@@ -1,4 +1,4 @@
-"""What `{% dref %}` writes for each kind of value. tests/browser/test_formats.py follows it through changes."""
+"""What `{% dref %}` writes for each kind of value. tests/browser/tags/test_formats.py follows it through changes."""
 
 import enum
 import html

@@ -132,8 +132,9 @@ STOCKS = "assert (found := [row.stock.get() for row in Item.objects.order_by('pk
 
 
 @pytest.mark.trial
-def test_a_recovery_that_0_7_0_began_is_repeated_and_that_release_keeps_running(tmp_path, redis_server):
-    old = unpack("d914dac4", "package", tmp_path / "release")
+@pytest.mark.parametrize("release", ["d914dac4", "b785f641"])
+def test_a_recovery_that_an_earlier_release_began_is_repeated_and_it_keeps_running(release, tmp_path, redis_server):
+    old = unpack(release, "package", tmp_path / "release")
     site = Site(tmp_path, redis_server.url)
     site.models("class Item(models.Model):\n    stock = DRefCounterField(mirror=True)")
     site.run(BEGIN, tree=old)

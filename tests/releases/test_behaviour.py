@@ -9,15 +9,7 @@ from tests.releases.stores import RELEASES
 
 pytestmark = pytest.mark.trial
 
-INTENDED = {
-    "pages: serializer": ('{"stock":3,"remark":""}', "0.7.0 raised TypeError for an empty choice"),
-    "policies: permission that is revoked on an open socket": (
-        ["written", "forbidden"],
-        "0.7.0 cached permissions",
-    ),
-    "recovery: growth of the store by a restore": ([[0, 0], 1], "the markers of a recovery share entries"),
-    "reversal: rollback into squashed migrations": ([0, [0, [[10]]]], "0.7.0 raised NodeNotFoundError"),
-}
+INTENDED = {}
 """For each step that differs: its new result, and the reason. Empty it when you record a release."""
 
 

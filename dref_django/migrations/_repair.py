@@ -23,7 +23,7 @@ logger: Final = logging.getLogger("dref_django")
 
 APP: Final = "dref_django"
 MISSING: Final = [
-    (Path(__file__).parents[1] / "backends" / "postgres" / name).read_text(encoding="utf-8")
+    (Path(__file__).parents[1] / "backends" / "postgres" / "sql" / name).read_text(encoding="utf-8")
     for name in ("missing.sql", "missing_later.sql")
 ]
 TABLES_LOCK: Final = (0x64726566, 0x74626C73)

@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from benchmarks import page
 from benchmarks.__main__ import BENCHMARKS
+from benchmarks.harness import results_page
 from tests.support.examples import ROOT
 
 TABLE = "| lock | ratio |\n|---|---|\n| ours | 9.99 |\n"
@@ -19,7 +19,7 @@ def copy(tmp_path):
 
 
 def test_every_section_has_one_benchmark(copy):
-    names = page.benchmarks_in(copy)
+    names = results_page.benchmarks_in(copy)
     assert len(set(names)) == copy.read_text().count("\n### ")
     assert set(names) <= set(BENCHMARKS)
 
@@ -28,7 +28,7 @@ def test_run_keeps_the_other_sections_and_the_explanations(copy):
     before, heading, rest = copy.read_text().partition("### Free locks\n")
     explanation = rest.partition("Measured by")[2].partition("\n")[2]
 
-    page.write(copy, "locks", "What does a lock cost?", TABLE)
+    results_page.write(copy, "locks", "What does a lock cost?", TABLE)
 
     text = copy.read_text()
     assert text.endswith(explanation)

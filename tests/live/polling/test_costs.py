@@ -1,4 +1,4 @@
-"""What a request costs is bounded by its size. `benchmarks/worst_requests.py` measures the time."""
+"""What a request costs is bounded by its size. `python -m benchmarks worst_requests` measures the time."""
 
 import itertools
 import json
@@ -10,7 +10,7 @@ import pytest
 from django.test import AsyncRequestFactory
 
 from benchmarks.harness import function_calls
-from benchmarks.worst_requests import PIECES, PLACES
+from benchmarks.live.worst_requests import PIECES, PLACES
 from dref_django import DRef, Series
 from dref_django.live.access import signed_rights
 from dref_django.live.policy import AsRendered

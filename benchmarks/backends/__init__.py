@@ -1,0 +1,1 @@
+"""What the Redis and PostgreSQL backends cost."""

@@ -1,0 +1,51 @@
+"""Does a call cost more beside many others of its kind?
+
+Runs each public operation, blocking and async, beside 1,000 others and beside many, and compares the processor time of
+this process and the servers. Needs Linux.
+
+python -m benchmarks.backends.large_stores redis          # every operation on one backend
+python -m benchmarks.backends.large_stores redis locks    # those of one kind
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from typing import Final
+
+from benchmarks import harness
+
+from .measuring import BACKENDS, FEW, KINDS, Figure
+
+GROWS: Final = 2.0
+"""Below this ratio, the processor's caches and noise can be the cause."""
+
+
+def main() -> None:
+    figures = []
+    for backend in BACKENDS:
+        child = harness.start("benchmarks.backends.large_stores", "--json", backend)
+        lines = child.communicate()[0].splitlines()
+        if child.returncode:
+            sys.exit(child.returncode)
+        figures += [Figure(*json.loads(line)) for line in lines]
+    harness.table((f"highest ratio to the cost beside {FEW:,}", "operations", *BACKENDS), summary(figures))
+    show([figure for figure in figures if figure.ratio >= GROWS], "operations that grow")
+
+
+def summary(figures: list[Figure]) -> list[tuple[str, ...]]:
+    rows = []
+    for kind in KINDS.values():
+        own = [figure for figure in figures if figure.beside == kind.label()]
+        worst = [max((each.ratio for each in own if each.backend == backend), default=0) for backend in BACKENDS]
+        operations = len({figure.operation for figure in own})
+        rows.append((kind.label(), str(operations), *(f"{ratio:.1f}" if ratio else "" for ratio in worst)))
+    return rows
+
+
+def show(figures: list[Figure], title: str) -> None:
+    rows = [
+        (each.operation, each.backend, each.beside, f"{each.few:,.1f}", f"{each.many:,.1f}", f"{each.ratio:.1f}")
+        for each in figures
+    ]
+    harness.table((title, "backend", "beside", f"µs beside {FEW:,}", "µs beside all", "ratio"), rows)

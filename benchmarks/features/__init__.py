@@ -1,0 +1,1 @@
+"""What schedules, series, logs and rate limits cost."""

@@ -1,0 +1,1 @@
+"""What model fields cost."""

@@ -1,0 +1,1 @@
+"""What the Raft backend costs."""

@@ -1,0 +1,1 @@
+"""What counters, flags and refs cost."""

@@ -1,0 +1,1 @@
+"""What a site as a whole costs: requests, workers, start-up and memory."""

@@ -1,0 +1,109 @@
+"""What does a whole request cost that loads a row, counts a view and asks two flags, beside F() + 1 with django-waffle?
+
+One worker of each server has all views (`whole_requests_site`), and all clients ask for the same row. In the table,
+"client" is that worker. The processor time of the HTTP clients is not counted.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from functools import partial
+from http.client import HTTPConnection
+from typing import Final
+
+from benchmarks import harness
+
+CLIENTS: Final = (1, 16)
+REQUESTS: Final = 48
+"""In one turn, of all clients together."""
+VARIABLE: Final = "DREF_BENCHMARK_SITE"
+VIEWS: Final = {
+    "plain": "F() + 1, django-waffle",
+    "redis": "dref_django on Redis",
+    "postgres": "dref_django on PostgreSQL",
+}
+
+
+def main() -> None:
+    servers = harness.set_up("waffle")
+    from django.db import connection
+    from waffle.models import Switch
+
+    from benchmarks.whole_site import whole_requests_site
+
+    with connection.schema_editor() as editor:
+        editor.create_model(whole_requests_site.Article)
+    whole_requests_site.Article._default_manager.create(pk=1, title="News")
+    for name in whole_requests_site.FLAGS:
+        Switch.objects.create(name=name, active=True)
+    for flags in whole_requests_site.flags.values():
+        for flag in flags:
+            flag.set(True)
+
+    rows: list[Sequence[str]] = []
+    for kind in ("gunicorn", "uvicorn"):
+        with serving(kind, servers) as (port, pid):
+            worker_time = partial(harness.family_time, [pid])
+            for clients in CLIENTS:
+                turns = {
+                    title: partial(harness.cost, partial(visit, port, f"/{kind}/{view}", clients), servers, worker_time)
+                    for view, title in VIEWS.items()
+                }
+                _peer, *ours = harness.costs((kind, str(clients)), turns)
+                rows += ours
+    harness.table(("server", "clients", f"beside {VIEWS['plain']}", *harness.COSTS), rows)
+
+
+@contextmanager
+def serving(kind: str, servers: harness.Servers) -> Iterator[tuple[int, int]]:
+    """Yields the port and the process id of a web server."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # uvicorn does not set it on an inherited socket
+        number = listener.fileno()
+        arguments = {
+            "gunicorn": ["--bind", f"fd://{number}", "--threads", "8", f"{__name__}:application()"],
+            "uvicorn": ["--fd", str(number), "--lifespan", "off", "--factory", f"{__name__}:application"],
+        }
+        command = [sys.executable, "-m", kind, "--log-level", "error", *arguments[kind]]
+        environment = {**os.environ, VARIABLE: f"{kind} {servers.redis} {servers.postgres}"}
+        with subprocess.Popen(command, pass_fds=[number], env=environment) as process:
+            try:
+                yield listener.getsockname()[1], process.pid
+            finally:
+                process.terminate()
+
+
+def visit(port: int, path: str, clients: int) -> int:
+    def one(_: int) -> None:
+        with closing(HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
+            for _ in range(REQUESTS // clients):
+                connection.request("GET", path)
+                body = connection.getresponse().read()
+                assert body == b"News [True, True]", body
+
+    with ThreadPoolExecutor(clients) as threads:
+        list(threads.map(one, range(clients)))
+    return REQUESTS
+
+
+def application() -> object:
+    """Sets Django up in the worker, as a project's wsgi.py or asgi.py does."""
+    from django.conf import settings
+    from django.core.asgi import get_asgi_application
+    from django.core.wsgi import get_wsgi_application
+
+    kind, redis, postgres = os.environ[VARIABLE].split()
+    more = {
+        "ROOT_URLCONF": "benchmarks.whole_site.whole_requests_site",
+        "ALLOWED_HOSTS": ["127.0.0.1"],
+        "WAFFLE_CACHE_NAME": "redis",
+    }
+    harness.configure(harness.Servers(redis, postgres), "waffle", **more)
+    settings.DATABASES["default"]["OPTIONS"] = {"pool": {"min_size": 16}}
+    return get_wsgi_application() if kind == "gunicorn" else get_asgi_application()

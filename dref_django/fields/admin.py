@@ -48,17 +48,8 @@ class _RefColumns(_Admin):
     """
 
     def get_list_display(self, request: HttpRequest) -> Any:
-        fields = {field.name: field for field in ref_fields(self.model) if not self._keeps_its_name(request, field)}
+        fields = {field.name: field for field in ref_fields(self.model) if field.name not in self.list_editable}
         return [_column(fields[item]) if item in fields else item for item in super().get_list_display(request)]
-
-    def _keeps_its_name(self, request: HttpRequest, field: DRefField[Any]) -> bool:
-        """Whether a ref field must stay in `list_display` as a name, not a display function, for `list_editable`.
-
-        False for a field with choices if the user may not edit, because Django would then show its value as "-".
-        """
-        if field.name not in self.list_editable:
-            return False
-        return field.choices is None or not hasattr(request, "user") or self.has_change_permission(request)
 
     def get_list_display_links(self, request: HttpRequest, list_display: Any) -> Any:
         links = super().get_list_display_links(request, list_display)
@@ -118,6 +109,7 @@ class _RefColumns(_Admin):
 
     def get_changelist_instance(self, request: HttpRequest) -> ChangeList:
         changes = super().get_changelist_instance(request)
+        self._label_editable_choices(request, changes)
         listed = {getattr(item, "__name__", item) for item in changes.list_display}
         if shown := [field.name for field in ref_fields(self.model) if field.name in listed]:
             rows: models.QuerySet[Any] | list[Any] = changes.result_list
@@ -127,6 +119,19 @@ class _RefColumns(_Admin):
                 for row in rows:
                     setattr(row, UNREADABLE, True)
         return changes
+
+    def _label_editable_choices(self, request: HttpRequest, changes: ChangeList) -> None:
+        """Shows the choices in `list_editable` as labels to a user who may only view them. Django would show "-".
+
+        This can't happen in `get_list_display`, because a project's override may hide these columns by name.
+        """
+        editable = [field for field in ref_fields(self.model) if field.name in self.list_editable]
+        labels: dict[Any, Any] = {field.name: _column(field) for field in editable if field.choices is not None}
+        if not labels or not hasattr(request, "user") or self.has_change_permission(request):
+            return
+        changes.list_display = [labels.get(item, item) for item in changes.list_display]
+        if changes.sortable_by:
+            changes.sortable_by = [labels.get(item, item) for item in changes.sortable_by]
 
 
 def _overrides_field_hooks(base: type) -> bool:

@@ -129,3 +129,23 @@ def test_editable_choice_in_a_list_shows_its_label(rf, permission, shown):
     )
     Ticket.objects.create(state="done")
     assert shown in Listing(Ticket, site).changelist_view(request).render().text
+
+
+@pytest.mark.parametrize("permission", ["view", "change"])
+def test_editable_choice_can_be_hidden_by_name(rf, permission):
+    class Listing(Admin):
+        list_display = ("title", "state")
+        list_editable = ("state",)
+
+        def get_list_display(self, request):
+            return [column for column in super().get_list_display(request) if column != "state"]
+
+    request = rf.get("/")
+    request.user = User.objects.create(is_staff=True)
+    request.user.user_permissions.add(
+        Permission.objects.get(content_type__app_label="shop", codename=f"{permission}_ticket")
+    )
+    Ticket.objects.create(title="Printer", state="done")
+    page = Listing(Ticket, site).changelist_view(request).render().text
+    assert "Printer" in page
+    assert "Closed" not in page

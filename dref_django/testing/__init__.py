@@ -22,6 +22,8 @@ __all__ = ["IsolatedRefsMixin", "ManualClock", "isolate"]
 
 
 def __getattr__(name: str) -> Any:
+    if name == "override_flag":  # `from ... import` would drop the message of an AttributeError
+        raise ImportError(f"{name} is not in {__name__}. Write: from dref_django.rollouts.testing import {name}")
     home = _HOME_OF.get(name)
     if home is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -53,6 +53,13 @@ def test_wheel_works_on_each_python(version: str, wheel: Path, tmp_path: Path) -
     check(python, tmp_path)
 
 
+def test_wheel_has_all_sql_and_lua_files(wheel):
+    files = [path for path in (ROOT / "dref_django").rglob("*") if path.suffix in (".sql", ".lua")]
+    assert files
+    with zipfile.ZipFile(wheel) as archive:
+        assert {path.relative_to(ROOT).as_posix() for path in files} <= set(archive.namelist())
+
+
 def check(python: Path, where: Path, extra: str = "", url: str = "") -> None:
     command = [str(python), "-W", "error", str(SMOKE), extra, url]
     done = subprocess.run(command, cwd=where, env={}, capture_output=True, text=True, check=False)

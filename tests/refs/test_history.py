@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 from django.contrib.auth.models import User
+from django.db.transaction import atomic
 from django.http import HttpResponse
 from django.test import RequestFactory
 
@@ -233,3 +234,22 @@ class TestMiddleware:
         with acting(broken):
             ref.set(1)
         assert ref.history()[0].actor == ""
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("block", [atomic, transaction])
+def test_on_commit_records_the_actor_of_the_call(block) -> None:
+    ref = flags()
+    with acting("visitor"), block():
+        with acting("robot"):
+            ref.on_commit().set(1)
+        ref.on_commit().set(2)
+    assert [(record.new, record.actor) for record in ref.history()] == [(2, "visitor"), (1, "robot")]
+
+
+async def test_on_commit_records_the_actor_of_the_call_in_async_code() -> None:
+    ref = flags()
+    async with transaction():
+        with acting("robot"):
+            ref.on_commit().set(1)
+    assert [record.actor for record in await ref.ahistory()] == ["robot"]

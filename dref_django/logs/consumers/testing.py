@@ -55,6 +55,7 @@ def _consume(consumer: Consumer, raise_errors: bool) -> int:
     while True:
         step = runner.step(token)
         if step.error is not None and (raise_errors or not isinstance(step.error, Exception)):
+            runner.leave()  # else the next call would count the following event as failed
             raise step.error
         if step.outcome is StepOutcome.STOPPED and raise_errors:
             raise AssertionError(runner.why_stopped)

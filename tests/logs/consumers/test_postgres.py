@@ -91,6 +91,25 @@ def test_a_hook_that_fails_after_the_commit_does_not_repeat_the_event(invoices, 
     assert ["hook has failed, and is not repeated" in each for each in reported(caplog, "failed")] == [True, True]
 
 
+@pytest.mark.parametrize("tries", [1, None])
+@pytest.mark.parametrize("kind", ["postgres", "memory"])
+def test_consume_goes_on_with_the_next_event_after_a_hook_has_failed(invoices, orders, settings, request, kind, tries):
+    del settings.DREF_BACKEND
+    settings.DREF_BACKENDS = {"default": {"BACKEND": "postgres", "OPTIONS": {"DATABASE_ALIAS": invoices.alias}}}
+    with installed(make(kind, request)):
+
+        @filled(orders, [1, 2, 3]).consumer("billing", atomic=True, tries=tries)
+        def bill(event):
+            invoices.add(event.value)
+            if event.value == 1:
+                transaction.on_commit(lambda: 1 / 0, using=invoices.alias)
+
+        with pytest.raises(ZeroDivisionError):
+            consume(bill)
+        assert consume(bill) == 2
+        assert (invoices.values(), state(orders).failures) == ([1, 2, 3], 0)
+
+
 def test_a_deposed_holder_rolls_back(invoices, orders):
     entered, go_on = threading.Event(), threading.Event()
 

@@ -20,6 +20,8 @@ class ManualClock(Clock):
             assert offer.get() == ""
 
     `get()`, `peek()` and locks reflect the new time immediately. Callbacks run shortly afterwards, in another thread.
+    After `expire()`, test with `get()`, because `peek()` gets the new expiry time only after a short delay.
+
     If you advance it by more than a held lock's `ttl`, the lock is lost, as if its process had frozen. `timeout=`
     arguments still use real time.
     """

@@ -28,7 +28,8 @@ class override_flag(TestContextDecorator):  # noqa: N801 -- reads as a verb wher
     flag that is given by name.
 
     Like Django's `override_settings`, it applies to all threads of this process, including a live server's. Nothing is
-    written to the backend, so tests in other processes are not affected.
+    written to the backend, so tests in other processes are not affected. Watchers, `{% dref %}` updates and a row's
+    `loaded` property get the stored value.
     """
 
     def __init__(self, name: Flag | str, on: bool, *, variant: str = "", using: str = conf.DEFAULT_ALIAS) -> None:

@@ -189,6 +189,17 @@ def test_override_applies_to_a_released_flag(store, row):
         assert (show(row, "{{ row.featured }}"), row.featured.peek()) == ("True", True)
 
 
+@pytest.mark.parametrize("load", [list, lambda rows: rows.with_refs()], ids=["plain", "with_refs"])
+def test_override_applies_to_a_row_in_a_list(store, row, load):
+    Article.objects.create()
+    first, second = load(Article.objects.order_by("pk"))
+    with override_flag(row.featured, True):
+        assert [show(each, "{{ row.featured }}") for each in (first, second, Article())] == ["True", "False", "False"]
+        with lock("report"):
+            assert str(first.featured) == "True"
+    assert show(first, "{{ row.featured }}") == "False"
+
+
 @pytest.mark.parametrize("was_released", [False, True])
 @pytest.mark.parametrize(
     "use",

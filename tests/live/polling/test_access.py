@@ -72,6 +72,15 @@ def test_flag_is_decided_for_the_visitor_who_polls(admin_client, client):
         assert page.poll() == []  # the same result with a pass
 
 
+def test_poll_follows_override_flag(client, override_flag):
+    flag = Flag("beta")
+    page = Poller.of_tag('{% dref_flag "beta" %}new{% enddref_flag %}', client)
+    page.poll()
+    override_flag(flag, on=True)
+    page.poll()
+    assert page.values == {"dref.flag:beta": True}
+
+
 def test_pass_saves_all_queries(admin_client, django_assert_num_queries):
     page = opened(admin_client)
     with django_assert_num_queries(0):

@@ -1,4 +1,4 @@
-"""URL patterns of the websocket, for the project's asgi.py; docs/reference/live.md shows where they go."""
+"""URL patterns of the websocket, for the project's asgi.py; docs/operations/live_pages.md shows where they go."""
 
 from __future__ import annotations
 

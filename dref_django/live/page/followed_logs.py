@@ -50,7 +50,7 @@ class FollowedLogs:
     """Sends one live page the events of the logs that it follows. Use it on the page's event loop.
 
     The page chooses a key for each subscription, so it may follow one log from several positions. `reply` queues an
-    answer, and `spawn` starts a task that ends with the connection.
+    answer, and `spawn` starts a task that ends with the connection. `route_problem` is logged with a denial.
     """
 
     def __init__(
@@ -62,9 +62,11 @@ class FollowedLogs:
         watches: Watches,
         reply: Callable[[str], None],
         spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
+        route_problem: str = "",
     ) -> None:
         self._alias, self._limits, self._policy = alias, limits, policy
         self._outbox, self._watches, self._reply, self._spawn = outbox, watches, reply, spawn
+        self._route_problem = route_problem
         self._followed: dict[str, _Followed] = {}
         self._is_ended = False
 
@@ -119,7 +121,8 @@ class FollowedLogs:
 
     async def _denied(self, user: Any, names: Mapping[str, str]) -> dict[str, _Refusal]:
         may = await policies.allowed(self._policy.allows_log, user, set(names.values()), FOLLOW)
-        denial = _Refusal("forbidden", "you may not follow this log", denials.log_denial(self._policy, user))
+        why = denials.log_denial(self._policy, user, self._route_problem)
+        denial = _Refusal("forbidden", "you may not follow this log", why)
         return {key: denial for key, name in names.items() if name not in may}
 
     async def _find(self, wanted: wire.Follow) -> tuple[Log[Any], StartingPoint] | _Refusal:

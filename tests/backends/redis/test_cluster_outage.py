@@ -4,17 +4,19 @@ import asyncio
 import itertools
 import secrets
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from redis.crc import key_slot
 
-from dref_django import Counter, LockTimeout, ReadWriteLock, Unavailable, lock
+from dref_django import Counter, LockLost, LockTimeout, ReadWriteLock, Unavailable, lock
 from dref_django.backends.base import Params
 from dref_django.backends.identity import store_id
 from dref_django.backends.memory import MemoryBackend
 from dref_django.backends.redis import RedisBackend
 from dref_django.backups.copy import Copier
 from dref_django.core.commands import Add, Read, Scan
+from dref_django.locks.inspection import break_lock, lock_info
 from dref_django.streams.hub import get_hub
 from dref_django.testing import ManualClock
 from tests.backends.deadlines import time_limit
@@ -108,6 +110,31 @@ def test_watchers_of_other_shards_are_served(cluster, shard, backend):
     shard.resume()
     waiting.result(PATIENCE)
     assert stuck.peek() == 5
+
+
+@pytest.mark.trial
+def test_shard_that_restarts_during_a_release_reports_only_a_real_loss():
+    with RedisCluster(appendonly=True, extra=PARTIAL) as cluster, installed(connect(cluster)) as backend:
+        shard = cluster.nodes[1]
+        healthy = name_on(cluster.nodes[0], backend, "from", "lock:")
+        restarting = name_on(shard, backend, "to", "lock:")
+
+        def start_during_release():
+            wait_until(lambda: lock_info(healthy) is None, "the first release", PATIENCE)
+            shard.start()
+
+        def transfer(*, is_broken):
+            with ThreadPoolExecutor(1) as pool, lock(healthy, restarting, ttl=FOR_EVER):
+                if is_broken:
+                    break_lock(restarting)
+                shard.stop()
+                pool.submit(start_during_release)
+
+        with pytest.raises(LockLost, match=restarting):
+            transfer(is_broken=True)
+        cluster.wait_until_ok()
+        transfer(is_broken=False)
+        assert lock_info(restarting) is None
 
 
 def test_locks_of_other_shards_are_renewed(cluster, shard, backend):

@@ -90,7 +90,7 @@ class CacheEntry:
     is_shown: bool = False
     """Whether a page has shown it as a row's value. If so, `shown.py` may release it, unless it `is_pinned`."""
     noted: NearValue | None = None
-    """A released value that this process has read or written while the entry's first read was under way."""
+    """The newest value that this process has read or written before the entry's first read was answered."""
     is_pinned: bool = False
     changes_unshown: int = 0
     heartbeats_unshown: int = 0

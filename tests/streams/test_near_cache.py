@@ -214,3 +214,32 @@ class TestStaleness:
         line.release(lambda events: events[:1])
         settle()
         assert counter.peek() == 2
+
+
+def test_own_write_that_overtakes_the_first_read_is_seen() -> None:
+    backend = ScriptedBackend()
+    with installed(backend):
+        counter = Counter("n")
+        backend.hold()
+        backend.answering.shut()
+        first_read = hub.get_hub(backend).keep_near("n")
+        wait_until(lambda: backend.reads, "the first read", PATIENCE)
+        settle()
+        counter.increment()
+        backend.answering.open()
+        first_read.result(PATIENCE)
+        assert counter.peek() == 1
+
+
+def test_own_write_that_is_lost_before_the_first_read_is_not_seen() -> None:
+    backend = ScriptedBackend()
+    with installed(backend):
+        counter = Counter("n")
+        backend.confirming.shut()
+        first_read = hub.get_hub(backend).keep_near("n")
+        settle()
+        counter.set(2)
+        backend.set_back("n", 1, version=1)
+        backend.confirming.open()
+        first_read.result(PATIENCE)
+        assert counter.peek() == 1

@@ -91,6 +91,8 @@ class LogCommand(BaseCommand):
         is_change = options["append"] is not None or options["clear"] or options["delete"]
         if is_change and options["follow"]:
             raise CommandError("--follow cannot be combined with a change.", returncode=exits.USAGE)
+        if (options["clear"] or options["delete"]) and options["count"] is not None:
+            raise CommandError("--clear and --delete remove all events, and take no --count.", returncode=exits.USAGE)
         log = catalog.log_for(options["name"], options["using"])
         if not options["new"] and (doubt := doubt_about_log(log)):
             if not options["follow"]:

@@ -6,14 +6,19 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from django.apps import apps
-from django.db import connections, models, router
+from django.conf import settings
+from django.db import DatabaseError, connections, models, router
 
 from dref_django import backends
 from dref_django.backends.recipes import pages
 from dref_django.core.commands import Delete, Scan, Status
+from dref_django.fields import names
 from dref_django.fields.databases import aliases
 from dref_django.fields.names import pk_text
 from dref_django.fields.registry import declared_fields
+from dref_django.refs.declared import declared_ref
+
+from .hidden_rows import why_hidden
 
 if TYPE_CHECKING:
     from dref_django.fields.definitions import DRefField
@@ -30,6 +35,8 @@ class Orphan(NamedTuple):
     name: str
     pk: Any
     version: int
+    doubt: str
+    """Why the row may exist although it was not found, or "" if it is known to be gone."""
 
     def delete(self) -> bool:
         """Deletes the ref unless it has changed since it was found. Returns whether it was deleted."""
@@ -82,7 +89,7 @@ def _writable_table(model: type[models.Model], alias: str) -> object:
 
 
 def orphans(field: DRefField[Any], databases: list[str], older_than: float) -> Iterator[Orphan]:
-    """Yields, sorted by name, the refs whose row is in none of `databases`. These must share one namespace.
+    """Yields, sorted by name, the refs of `databases` whose row was not found. These must share one namespace.
 
     Those that changed less than `older_than` seconds ago are left out: their row may be in a transaction that has not
     committed yet. (A version is the time of the change, by the backend's clock.)
@@ -90,13 +97,59 @@ def orphans(field: DRefField[Any], databases: list[str], older_than: float) -> I
     backend = backends.get_backend(field.ref_using)
     newest = backend.clock.timestamp() - older_than * 1e6
     for page in pages(backend, Scan(field.pattern.prefix(databases[0]), limit=PAGE)):
-        rows = [row for row in page if row.version <= newest]
+        rows = [row for row in page if row.version <= newest and declared_ref(row.name, field.ref_using) is None]
         keys = {row: field.pattern.pk(row.name, databases[0]) for row in rows}
-        sought = field.owner._base_manager.filter(pk__in=[pk for pk in keys.values() if pk is not None])
-        existing = {pk for alias in databases for pk in sought.using(alias).values_list("pk", flat=True)}
+        absent, doubt = _absent(field.owner, databases, set(keys.values()) - {None})
         for row, pk in keys.items():
-            if pk is not None and pk not in existing:
-                yield Orphan(field, row.name, pk, row.version)
+            if pk in absent:
+                yield Orphan(field, row.name, pk, row.version, doubt or _why_ambiguous(field, row.name, databases[0]))
+
+
+def _absent(model: type[models.Model], databases: list[str], keys: set[Any]) -> tuple[set[Any], str]:
+    """Returns the `keys` for which no database with these ref names shows a row, and why one may hide it, or ""."""
+    doubt = ""
+    for alias in _with_same_names(model, databases):
+        if not keys:
+            break
+        try:
+            if alias in databases or _has_table(model, alias):
+                # A base manager may hide rows, but may also reveal them by choosing the tenant.
+                keys = keys - existing(model._base_manager.using(alias).order_by(), keys)
+                keys = keys - existing(models.QuerySet(model, using=alias).order_by(), keys)
+                doubt = doubt or why_hidden(model, alias)
+        except DatabaseError as error:
+            if alias in databases:
+                raise
+            doubt = f"the database {alias!r} has the same ref names, and cannot be read: {str(error).strip()}"
+    return keys, doubt
+
+
+def _with_same_names(model: type[models.Model], databases: list[str]) -> list[str]:
+    """Returns `databases`, followed by the other databases that have their namespace."""
+    spaces = dict(names.namespaces(model))
+    others = [aliases.naming_alias(model, alias) for alias in spaces if spaces[alias] == spaces[databases[0]]]
+    return list(dict.fromkeys([*databases, *others]))
+
+
+def _has_table(model: type[models.Model], alias: str) -> bool:
+    if connections.settings[alias]["ENGINE"] == "django.db.backends.dummy":  # an empty entry of DATABASES
+        return False
+    return model._meta.db_table in connections[alias].introspection.table_names(include_views=True)
+
+
+def _why_ambiguous(field: DRefField[Any], name: str, alias: str) -> str:
+    """Returns a reason if the name may be of another namespace, as `archive/a.hits` is for `{pk}.hits`; else ""."""
+    space, slash, _ = name.partition(names.NAMESPACE_END)
+    may_be_namespace = space in connections or getattr(settings, names.SETTING, None)
+    if slash and may_be_namespace and not field.pattern.prefix(alias):
+        return "a name with a slash may belong to another database or tenant"
+    return ""
+
+
+def has_refs(field: DRefField[Any], alias: str) -> bool:
+    """Whether the backend has a value of the field under the names of the database `alias`."""
+    found = pages(backends.get_backend(field.ref_using), Scan(field.pattern.prefix(alias), limit=PAGE))
+    return any(field.pattern.pk(row.name, alias) is not None for page in found for row in page)
 
 
 def existing(rows: models.QuerySet[Any], keys: Iterable[Any]) -> set[Any]:

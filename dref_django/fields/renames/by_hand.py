@@ -53,9 +53,9 @@ def moves(old: str, new: str, group: str | None = None) -> list[tuple[str, Move]
             f"{new!r} is neither a ref field (shop.Article.views), a declared ref, nor a model or class with one"
         )
     used = {
-        (field.ref_using, names.namespace(field.owner, alias) + field.pattern.under(field.pattern.label))
+        (field.ref_using, space + field.pattern.under(field.pattern.label))
         for field in all_fields()
-        for alias in connections
+        for _, space in names.namespaces(field.owner)
     }
     found = [(using, move) for using, move in found if move.old != move.new]
     if not found or any((using, move.old) in used or known_ref(move.old, using) is not None for using, move in found):
@@ -80,7 +80,6 @@ def _of_fields(old: str, new: str, group: str | None) -> Iterator[tuple[str, Mov
     only, slash, rest = old.partition(names.NAMESPACE_END)
     has_alias = bool(slash) and ("{pk}" not in old or only in connections)
     old_label = rest if has_alias else old
-    aliases = [only] if has_alias else connections
     namespace = names.own_namespace if has_alias else names.namespace
     for field in all_fields():
         former = _former(str(field.pattern.label), old_label, new)
@@ -98,6 +97,7 @@ def _of_fields(old: str, new: str, group: str | None) -> Iterator[tuple[str, Mov
             raise InvalidName(f"{old!r} is the pattern of one field, but {new!r} is not a field")
         else:
             former = names.grouped_pattern(former, group or None)
+        aliases = [only] if has_alias else [alias for alias, _ in names.namespaces(field.owner)]
         for alias in aliases:
             space = namespace(field.owner, alias)
             database = alias if alias in connections else field.database_of(None)  # an alias that was removed

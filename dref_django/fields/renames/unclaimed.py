@@ -19,7 +19,6 @@ from typing import Any, Final, NamedTuple
 from django.apps import apps
 from django.core import checks
 from django.core.exceptions import FieldDoesNotExist, ImproperlyConfigured
-from django.db import connections
 from django.db.migrations.loader import MigrationLoader
 
 from dref_django import backends
@@ -152,9 +151,9 @@ class Search:
         self._fields = [field for field in all_fields() if field.ref_using == using]
         shapes: dict[_Shape, list[DRefField[Any]]] = defaultdict(list)
         for field in self._fields:
-            for alias in connections:
+            for alias, in_use in names.namespaces(field.owner):
                 space = names.own_namespace(field.owner, alias)
-                second = "" if space == names.namespace(field.owner, alias) else alias + names.NAMESPACE_END
+                second = "" if space == in_use else alias + names.NAMESPACE_END
                 for template in {names.grouped_pattern(*field.pattern.template), names.DEFAULT_PATTERN}:
                     shapes[_Shape(space, template, second)].append(field)
         self._shapes = [(shape, shape.regex(), fields) for shape, fields in shapes.items()]
@@ -233,7 +232,7 @@ class Search:
         return [
             (space, _Shape("", field.pattern.label.fill(field.pattern.template[0]), "").regex(), field)
             for field in self._fields
-            for space in {names.namespace(field.owner, alias) for alias in connections}
+            for space in {space for _, space in names.namespaces(field.owner)}
         ]
 
     def _scan(self, using: str, prefix: str, sample: bool) -> Iterator[str]:

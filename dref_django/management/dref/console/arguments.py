@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Any
 
 from django.core.management.base import CommandError, CommandParser, OutputWrapper
+from django.db import connections
 
 from dref_django.backends import settings as conf
 from dref_django.core.clock import MAX_SECONDS
@@ -27,6 +28,15 @@ def add_using(parser: CommandParser) -> None:
     parser.add_argument(
         "--using", default=conf.DEFAULT_ALIAS, metavar="ALIAS", help="an alias in DREF_BACKENDS (default: %(default)s)"
     )
+
+
+def add_database(parser: CommandParser) -> None:
+    parser.add_argument("--database", action="append", help="only rows of this alias of DATABASES; may be repeated")
+
+
+def check_databases(chosen: list[str] | None) -> None:
+    if unknown := set(chosen or ()) - set(connections):
+        raise CommandError(f"--database {min(unknown)!r} is not an alias of DATABASES", returncode=exits.USAGE)
 
 
 def add_json(parser: CommandParser) -> None:

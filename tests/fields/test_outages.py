@@ -10,9 +10,13 @@ from django.urls import path
 from rest_framework import serializers
 
 from dref_django import Unavailable
+from dref_django.core.commands import Add
+from dref_django.fields import peers
 from dref_django.fields.admin import DRefAdminMixin
+from dref_django.rollouts.testing import override_flag
 from dref_django.streams import downtime
 from dref_django.streams.hub import get_hub
+from dref_django.streams.shown import MAX_CHANGES
 from tests.fields.shop.models import Article
 from tests.support.kinds import installed, make
 from tests.support.patience import FOR_EVER, PATIENCE
@@ -120,3 +124,92 @@ def test_page_prefers_the_mirrored_column_to_the_default(request, server, django
         assert ">5<" in Template("{% load dref %}{% dref row.score %}").render(Context({"row": rows.first()}))
         with django_assert_num_queries(1):
             assert shown(rows.only("title")) == ["1/False/0"] * 2
+
+
+@pytest.fixture
+def worker(request, monkeypatch):
+    """Yields a running backend with two rows, and a function that begins its outage."""
+    monkeypatch.setattr(peers, "LONGEST_BLOCK", PATIENCE)
+    monkeypatch.setattr("dref_django.refs.base.LONGEST_BLOCK", PATIENCE)
+    with RedisServer() as server, installed(make("redis", request, options={"URL": server.url})) as backend:
+
+        def stop():
+            server.stop()
+            monkeypatch.setattr(peers, "LONGEST_BLOCK", 0.05)
+            monkeypatch.setattr("dref_django.refs.base.LONGEST_BLOCK", 0.05)
+            hub = get_hub(backend)
+            wait_until(lambda: hub.trouble or not hub.listens, "the end of the listener", PATIENCE)
+
+        Article.objects.bulk_create(Article(pk=pk, score=7, hot=True) for pk in (1, 2))
+        yield backend, stop
+
+
+def see_score(backend, how):
+    """Leaves this process with a copy of the first row's score, which is 7. Returns the copy's version."""
+    ref = Article.objects.get(pk=1).score
+    if how == "listed":
+        assert [str(row.score) for row in Article.objects.all()] == ["7", "7"]
+    else:
+        assert str(ref) == "7"
+    if how == "released":
+        for amount in [1] * (MAX_CHANGES - 1) + [1 - MAX_CHANGES]:
+            backend.execute([Add(ref.name, amount)])
+        wait_until(lambda: ref.name not in get_hub(backend).entries, "the release", PATIENCE)
+    return ref.version()
+
+
+@pytest.mark.parametrize("how", ["released", "listed", "watched"])
+def test_outage_shows_the_newer_of_the_copy_and_the_column(worker, how, django_assert_num_queries):
+    def shown(rows):
+        ref = rows.get(pk=1).score
+        listed, _ = rows.order_by("pk")
+        page = Template("{{ ref }}").render(Context({"ref": ref}))
+        return {int(page), ref.peek(), ref.peek(), async_to_sync(ref.apeek)(), int(str(listed.score))}
+
+    backend, stop = worker
+    version = see_score(backend, how)
+    stop()
+
+    Article.objects.update(score_mirror=507, score_version=version + 1)
+    assert shown(Article.objects.all()) == {507}
+    for column in ("score_mirror", "score_version"):
+        with django_assert_num_queries(2):
+            assert shown(Article.objects.defer(column)) == {7}
+
+    Article.objects.update(score_mirror=3, score_version=version - 1)
+    assert shown(Article.objects.all()) == {7}
+
+
+def test_own_write_after_a_list_is_newer_than_the_column(worker):
+    backend, stop = worker
+    Article.objects.update(score_version=see_score(backend, "listed"))
+    Article.score.at(1).increment()
+    stop()
+    assert [str(row.score) for row in Article.objects.order_by("pk")] == ["8", "7"]
+
+
+def test_column_that_is_ahead_of_the_store_is_ignored_without_an_outage(worker):
+    backend, _ = worker
+    Article.objects.update(score_mirror=507, score_version=see_score(backend, "watched") + 1)
+    assert Article.objects.get(pk=1).score.peek() == 7
+
+
+def test_column_does_not_bring_back_a_watched_value_that_the_store_lacks(worker):
+    _, stop = worker
+    row = Article.objects.create()
+    Article.objects.update(hot_mirror=True, hot_version=5)
+    row.refresh_from_db()
+    assert not row.hot.peek()
+    stop()
+    assert not row.hot.peek()
+
+
+def test_overridden_flag_ignores_a_newer_column(worker):
+    _, stop = worker
+    assert Article.hot.at(1).peek()
+    Article.objects.update(hot_mirror=False, hot_version=Article.hot.at(1).version() + 1)
+    stop()
+    row = Article.objects.get(pk=1)
+    assert not row.hot.peek()
+    with override_flag(row.hot, True):
+        assert async_to_sync(row.hot.apeek)()

@@ -22,6 +22,8 @@ class MemoryBackend(Backend):
     """Stores values in this process, linearizably, until it ends. A forked child starts with an empty store."""
 
     is_process_local = True
+    survives_fork = False
+    """Whether a forked child starts with a copy of the store, as a worker of `test --parallel` needs."""
 
     def __init__(self, params: Params) -> None:
         super().__init__(params)
@@ -87,7 +89,11 @@ class MemoryBackend(Backend):
         """Does nothing, as there are no connections. The values live as long as this object."""
 
     def after_fork(self) -> None:
-        self._start_anew()
+        if self.survives_fork:
+            self._mutex = new_mutex()
+            self._feeds = []
+        else:
+            self._start_anew()
 
 
 class MemoryFeed:

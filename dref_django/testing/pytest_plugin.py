@@ -6,8 +6,10 @@ the top.
 
 from __future__ import annotations
 
+import inspect
 import sys
-from collections.abc import Iterator
+import warnings
+from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING
 
 import pytest
@@ -24,12 +26,62 @@ def _may_use_refs() -> bool:
     return "dref_django.apps" in sys.modules or "dref_django.backends" in sys.modules
 
 
-def pytest_collection_finish() -> None:
-    """Patches Django's test cases to roll back refs if tests are isolated. Runs before any test class is set up."""
-    if "django.test" in sys.modules and _may_use_refs():
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Prepares the isolation of tests. Runs before any fixture or test class is set up."""
+    if not _may_use_refs():
+        return
+    from dref_django.backends.isolation import run
+
+    run.is_pytest = True
+    run.has_usual_setup = _has_usual_setup(session)
+    if "django.test" in sys.modules:
         from .rollback import isolate_test_cases
 
         isolate_test_cases()
+
+
+def _has_usual_setup(session: pytest.Session) -> bool:
+    """Whether pytest-django sets up the databases, and no plugin, conftest.py or test module replaces its fixture."""
+    plugins = session.config.pluginmanager.get_plugins()
+    modules = {getattr(item, "module", None) for item in session.items}
+    found = (getattr(each, "django_db_setup", None) for each in plugins | modules if inspect.ismodule(each))
+    fixtures = [each for each in found if callable(each)]
+    return bool(fixtures) and not any(
+        _opens_database(each, "django_db_setup", inspect.signature(each).parameters) for each in fixtures
+    )
+
+
+def _opens_database(fixture: object, name: str, arguments: Collection[str]) -> bool:
+    """Whether this is a project's fixture that gives access to a database without asking for the test databases."""
+    if name != "django_db_setup" and "django_db_blocker" not in arguments:
+        return False
+    return "django_db_setup" not in arguments and not fixture.__module__.startswith("pytest_django.")
+
+
+def pytest_fixture_setup(fixturedef: pytest.FixtureDef[object]) -> None:
+    """Notices a fixture that uses an existing database, before it runs."""
+    if _may_use_refs() and _opens_database(fixturedef.func, fixturedef.argname, fixturedef.argnames):
+        from dref_django.backends.isolation import run
+
+        run.has_usual_setup = False
+
+
+@pytest.hookimpl(trylast=True)  # after the last fixtures are torn down
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    """Reports changes to the site's values, and gives a script that has called `pytest.main()` its database back."""
+    if not _may_use_refs():
+        return
+    from dref_django.backends.isolation import run
+    from dref_django.core.process import command_line
+
+    # pytest hides the log of a test that passes, and `warnings.warn()` would fail a suite that uses `-W error`.
+    for text in run.warnings.values():
+        message = warnings.WarningMessage(RuntimeWarning(text), RuntimeWarning, "dref_django", 0)
+        session.config.hook.pytest_warning_recorded.call_historic(
+            kwargs={"warning_message": message, "when": "runtest", "nodeid": "", "location": None}
+        )
+    is_xdist_worker = hasattr(session.config, "workerinput")
+    run.is_pytest = command_line.is_pytest() or is_xdist_worker
 
 
 @pytest.fixture(autouse=True)

@@ -2,7 +2,8 @@
 
 While tests run, `backends.settings` replaces the configured servers by memory (see DREF_TEST_BACKEND). Here each test
 gets a copy of that memory: it finds what its class has set up, and leaves nothing behind. The same holds on a server
-that DREF_TEST_BACKEND names, and for the postgres backend, which is not replaced but uses Django's test database.
+that DREF_TEST_BACKEND names, and for the postgres backend, which is not replaced but uses Django's test database or
+its stand-in.
 """
 
 from __future__ import annotations
@@ -14,21 +15,23 @@ import unittest
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from django.conf import ENVIRONMENT_VARIABLE, settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
-from django.db.backends.base.creation import TEST_DATABASE_PREFIX
 from django.test import SimpleTestCase
 
 from dref_django import backends
-from dref_django.backends import Backend
+from dref_django.backends import Backend, isolation
 from dref_django.backends import settings as conf
 from dref_django.backends.memory import MemoryBackend
 from dref_django.backends.recipes import new_idempotency_key, pages
 from dref_django.core.commands import Break, Delete, Row, Scan, ScanLeases, Write
 from dref_django.exceptions import DRefError
+
+if TYPE_CHECKING:
+    from dref_django.backends.postgres.stand_in import StandIn
 
 _is_installed = False
 
@@ -42,14 +45,18 @@ def is_wanted() -> bool:
 def rolled_back() -> Iterator[None]:
     """Undoes the `with` block's changes to refs and locks when it ends, if test isolation is on.
 
-    It skips a postgres backend whose database is not a test database.
+    It skips a postgres backend on an existing database, which the site may be using too.
     """
     if not is_wanted():
         yield
         return
     with _memory_copied(), ExitStack() as stack:
         for alias, backend in _servers():
-            stack.enter_context(_set_back(alias, backend))
+            stand_in = getattr(backend, "stand_in", None)
+            if stand_in is not None and stand_in.is_active():
+                stack.enter_context(_stand_in_copied(alias, backend, stand_in))
+            elif not backend.supports_join or isolation.is_test_database(backend.params.database_alias):
+                stack.enter_context(_set_back(alias, backend))
         yield
 
 
@@ -68,24 +75,28 @@ def _memory_copied() -> Iterator[None]:
 
 
 def _servers() -> list[tuple[str, Backend]]:
-    """Returns (alias, backend) for each backend that is not in memory, except postgres on a non-test database.
-
-    Django keeps using the site's real database if no test needs a database, and that must not be rolled back.
-    """
+    """Returns (alias, backend) for each backend that is not in memory."""
     found = []
     with suppress(ImproperlyConfigured):  # a test that uses the backend says so
         for alias in conf.aliases():
             if conf.configuration_in_use(alias).path == conf.SHORT_NAMES["memory"]:
                 continue
             backend = backends.get_backend(alias)
-            if not backend.is_process_local and (not backend.supports_join or _has_test_database(backend)):
+            if not backend.is_process_local:
                 found.append((alias, backend))
     return found
 
 
-def _has_test_database(backend: Backend) -> bool:
-    database = connections[backend.params.database_alias].settings_dict
-    return str(database["NAME"]).startswith(database["TEST"]["NAME"] or TEST_DATABASE_PREFIX)
+@contextmanager
+def _stand_in_copied(alias: str, outer: Backend, stand_in: StandIn) -> Iterator[None]:
+    """Undoes the changes that a `with` block makes in the memory which stands in for a test database."""
+    backends.install(alias, type(outer)(outer.params))  # first, because it flushes what `outer` has buffered
+    with stand_in.rolled_back():
+        try:
+            yield
+        finally:
+            if (last := backends.install(alias, outer)) is not None:
+                last.close()
 
 
 @contextmanager
@@ -156,6 +167,7 @@ def isolate_test_cases() -> None:
 
     @functools.wraps(set_up_class)
     def isolated_set_up_class(cls: type[SimpleTestCase]) -> None:
+        isolation.declare(alias for alias in connections if cls.databases == "__all__" or alias in cls.databases)
         cls.enterClassContext(rolled_back())
         set_up_class(cls)
 

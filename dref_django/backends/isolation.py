@@ -1,0 +1,132 @@
+"""Decides when a test run may use a database of the postgres backend, and warns if tests change the site's values.
+
+Django creates a test database only for the aliases that tests declare, and only while they run. At other times an alias
+leads to the site's database. Some suites replace that set-up in order to use an existing database, and they keep it.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from django.apps import apps
+from django.conf import global_settings, settings
+from django.core.management.utils import get_command_line_option
+from django.db import connections
+from django.db.backends.base.creation import TEST_DATABASE_PREFIX
+from django.utils.module_loading import import_string
+
+from dref_django.core.commands import CHANGES, Command
+from dref_django.core.process import command_line
+
+from . import settings as conf
+from .base import Backend
+
+logger = logging.getLogger("dref_django")
+
+SQLITE_IN_MEMORY: Final = "file:memorydb_"
+"""The beginning of the name that Django gives to a test database of SQLite."""
+
+
+@dataclass
+class Run:
+    """What is known so far about the tests that this process runs."""
+
+    is_pytest: bool = False
+    has_usual_setup: bool | None = None
+    """Whether the suite leaves its databases to Django. None while that is unknown."""
+    had_test_database: bool = False
+    declared: set[tuple[str, str]] = field(default_factory=set)
+    """The alias and NAME of each database that a test was allowed to query."""
+    warnings: dict[str, str] = field(default_factory=dict)
+    """The warning that was logged for each backend whose real values were changed."""
+
+
+run: Final = Run()
+
+
+def is_off_limits(database: str) -> bool:
+    """Whether this alias of DATABASES leads to the site's database now, and the suite did not ask for that."""
+    if not (run.is_pytest or command_line.is_test_command()) or hasattr(settings, "DREF_TEST_BACKEND"):
+        return False
+    if not run.had_test_database:
+        run.had_test_database = any(map(is_test_database, list(connections)))
+    if leads_to_test_database(database) or (database, _name(database)) in run.declared:
+        return False
+    if run.has_usual_setup is None and not run.is_pytest:
+        run.has_usual_setup = _has_usual_runner()
+    return run.has_usual_setup or run.had_test_database
+
+
+def is_undecided() -> bool:
+    """Whether a test run is still starting, so that the site's database may yet turn out to be off limits."""
+    return run.has_usual_setup is None and (command_line.is_test_command() or "pytest" in sys.modules)
+
+
+def declare(databases: Iterable[str]) -> None:
+    """Records that a test may query these aliases. If one has no test database, the suite wants the existing one."""
+    run.declared.update((alias, _name(alias)) for alias in databases)
+
+
+def is_test_database(database: str) -> bool:
+    """Whether this alias of DATABASES has the name of its test database now."""
+    return _name(database).startswith(_test_names(database))
+
+
+def leads_to_test_database(database: str) -> bool:
+    """Whether this alias has the name of its test database, or of that of the alias which it mirrors."""
+    primary = _entry(database).get("TEST", {}).get("MIRROR") or database
+    return is_test_database(database) or _name(database).startswith(_test_names(primary))
+
+
+def _entry(database: str) -> Mapping[str, Any]:
+    """Returns an alias's entry in DATABASES. A suite may have removed it, or replaced it by one that lacks keys."""
+    entry: Mapping[str, Any] = connections.settings.get(database, {})
+    return entry
+
+
+def _name(database: str) -> str:
+    return str(_entry(database).get("NAME"))
+
+
+def _test_names(database: str) -> tuple[str, str]:
+    """Returns how the name of an alias's test database may begin. Parallel workers add a suffix."""
+    given = _entry(database).get("TEST", {}).get("NAME")
+    return str(given or TEST_DATABASE_PREFIX), SQLITE_IN_MEMORY
+
+
+def _has_usual_runner() -> bool | None:
+    """Whether the runner of `manage.py test` sets up databases as Django's does. None if it cannot be imported yet."""
+    path = get_command_line_option(command_line.ARGUMENTS, "--testrunner") or settings.TEST_RUNNER
+    if path == global_settings.TEST_RUNNER:
+        return True
+    if not apps.ready:
+        return None
+    try:
+        runner = import_string(str(path))
+    except ImportError:  # its module uses a ref while it is imported
+        return None
+    usual = import_string(global_settings.TEST_RUNNER)
+    return all(getattr(runner, name, None) is getattr(usual, name) for name in ("get_databases", "setup_databases"))
+
+
+def warn_of_changes(backend: Backend, commands: Sequence[Command]) -> None:
+    """Logs a warning, once per backend of the site, if these commands of a test run change its real values."""
+    params = backend.params
+    names = [command.name for command in commands if isinstance(command, CHANGES)]
+    if not names or params.alias in run.warnings or not conf.is_replaced_in_tests():
+        return
+    if not backend.supports_join:
+        reason = "this process had opened the backend before the tests began"
+    elif not leads_to_test_database(params.database_alias):
+        reason = f"DATABASES[{params.database_alias!r}] is not a test database at this point"
+    else:
+        return
+    run.warnings[params.alias] = (
+        f"{params.setting}: this test run changes the site's real values, beginning with {names[0]!r}, because "
+        f"{reason}. If your tests are meant to use those values, set DREF_TEST_BACKEND = None."
+    )
+    logger.warning("dref: %s", run.warnings[params.alias])

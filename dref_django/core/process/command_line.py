@@ -1,0 +1,51 @@
+"""Tells from the command line whether this process was started to run tests."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import PurePath
+from typing import Final
+
+from django.apps import apps
+
+DJANGO_PROGRAMS: Final = frozenset(("manage", "django-admin", "django"))
+PYTEST_PROGRAMS: Final = frozenset(("pytest", "py.test"))
+
+# A copy, because a script may replace `sys.argv` to run tests after it has used the site's values.
+ARGUMENTS: Final = tuple(sys.argv)
+
+
+def is_test_command() -> bool:
+    """Whether this process is Django's own `manage.py test`, or one of its `--parallel` workers."""
+    if ARGUMENTS[1:2] != ("test",) or _program() not in DJANGO_PROGRAMS:
+        return False
+    if _is_child() and "django.test.runner" not in sys.modules:  # a test has spawned it, and it inherits `sys.argv`
+        return False
+    return not apps.apps_ready or not _may_be_another_command()
+
+
+def is_pytest() -> bool:
+    """Whether this process was started as pytest, unlike a script that calls `pytest.main()`."""
+    return _program() in PYTEST_PROGRAMS
+
+
+def _program() -> str:
+    """Returns the name of the script without its extension, or that of the package after `python -m`."""
+    path = PurePath(*ARGUMENTS[:1])
+    if path.name == "__main__.py":
+        return path.parent.name
+    return path.name.removesuffix(".py").removesuffix(".exe")
+
+
+def _is_child() -> bool:
+    multiprocessing = sys.modules.get("multiprocessing")
+    # Not `parent_process()`, which is still None while a spawned child imports its modules.
+    return multiprocessing is not None and multiprocessing.current_process().name != "MainProcess"
+
+
+def _may_be_another_command() -> bool:
+    """Whether an app replaces the command `test`, or it may name an environment, as in `manage.py test migrate`."""
+    from django.core.management import get_commands
+
+    commands = get_commands()
+    return commands["test"] != "django.core" or any(word in commands and word != "test" for word in ARGUMENTS[2:3])

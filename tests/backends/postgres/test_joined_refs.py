@@ -13,6 +13,7 @@ from dref_django import Conflict, Counter, DRef, backends, join_transaction, wat
 from dref_django import transaction as several
 from dref_django.backends.base import Params
 from dref_django.backends.postgres import PostgresBackend
+from dref_django.streams.near_cache import NearCache
 from tests.support.patience import PATIENCE
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "pg"])
@@ -43,6 +44,29 @@ def test_peek_shows_the_transaction_its_own_values_and_nobody_else() -> None:
         assert visits.peek() == 2
         assert visits.get(max_staleness=60) == 2
         assert elsewhere(visits.peek) == 1
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda text: text.set("new"),
+        lambda text: text.delete(),
+        lambda text: [text.update(lambda old: old + "!") for _ in range(2)],
+        several(lambda text: text.set("new")),
+    ],
+    ids=["set", "delete", "splices", "transaction"],
+)
+def test_peek_shows_a_committed_change_before_its_notification(change, monkeypatch) -> None:
+    text = DRef("text", "")
+    text.set("long " * 2000)
+    before = text.peek()
+    monkeypatch.setattr(NearCache, "notice", lambda self, notice: None)  # it is still on its way
+    with transaction.atomic("pg"), join_transaction():
+        change(text)
+        with transaction.atomic("pg"):
+            text.set("rolled back")
+            transaction.set_rollback(True, using="pg")
+    assert text.peek() == text.get() != before
 
 
 def test_stripes_are_added_up_again_after_a_rollback() -> None:

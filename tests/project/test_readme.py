@@ -1,4 +1,7 @@
-"""The examples of the README and the first pages run, in order, in one namespace, on the memory backend."""
+"""The examples of the first pages run, in order, in one namespace, on the memory backend.
+
+The README's examples are the files of a project, which tests/browser/manual/test_readme.py runs.
+"""
 
 from __future__ import annotations
 
@@ -25,9 +28,7 @@ def memory() -> Iterator[None]:
 
 @pytest.mark.django_db
 @pytest.mark.usefixtures("memory")
-@pytest.mark.parametrize(
-    "page", ["README.md", "docs/guide/refs.md", "docs/guide/watching.md", "docs/reference/refs.md"]
-)
+@pytest.mark.parametrize("page", ["docs/guide/refs.md", "docs/guide/watching.md", "docs/reference/refs.md"])
 def test_every_example_runs(page: str) -> None:
     assert run_examples(page)
 

@@ -5,8 +5,10 @@ import shlex
 
 import pytest
 
-from tests.project.test_tutorial import log_in_to_the_admin, reader, save_in_the_admin  # noqa: F401
+from tests.project.test_tutorial import Terminal, log_in_to_the_admin, reader, save_in_the_admin  # noqa: F401
+from tests.releases.stores import new_database
 from tests.support.examples import ROOT
+from tests.support.servers import RedisServer
 
 FILE = re.compile(r"^\{?# (\S+\.(?:py|html))(, at the end)?(?: #\})?\n(.*?)(?=^# |^```)", re.DOTALL | re.MULTILINE)
 FIRST_SCREEN, ADDITIONS = (ROOT / "README.md").read_text().split("\n## ")[:2]
@@ -32,47 +34,64 @@ def like(project):
 
 
 @pytest.fixture
-def project(reader):  # noqa: F811
+def backend_settings(request):
+    """The lines that choose a backend from the README's table."""
+    backend = getattr(request, "param", "raft")
+    if backend == "redis":
+        with RedisServer(appendonly=False) as server:
+            yield "DREF_BACKEND = " + quoted(ADDITIONS, '"redis:').replace("6379", str(server.port))
+    elif backend == "postgres":
+        with new_database(request.getfixturevalue("postgres_server").url) as database:
+            yield f"DATABASES['default'] = {database!r}\nDREF_BACKEND = " + quoted(ADDITIONS, '"postgres')
+    else:
+        yield ""
+
+
+@pytest.fixture
+def project(backend_settings, reader):  # noqa: F811
     """A new project with the README's first example, and one product."""
     reader.run(quoted(FIRST_SCREEN, "django-admin"))
     paste(reader, FIRST_SCREEN)
+    reader.write(reader.directory / "shop/settings.py", backend_settings + "\n", append=True)
     for command in ("makemigrations", "migrate"):
         reader.run("python manage.py " + quoted(FIRST_SCREEN, command))
     in_the_shell(reader, quoted(FIRST_SCREEN, "product ="))
     return reader
 
 
-def test_processes_share_the_ref_and_the_fields(chrome, project):
+@pytest.mark.parametrize("backend_settings", ["raft", "redis", "postgres"], indirect=True)
+def test_processes_share_the_counter_and_the_lock_but_tests_do_not(chrome, project):
+    paste(project, ADDITIONS)
     project.run("python manage.py runserver")
     with chrome.page() as page:
         page.open(project.servers[0].url)
         page.wait_for_text("p", "Tea: 0 likes")
         like(project)
         page.wait_for_text("p", "Tea: 1 likes")
+        like(project)
+        project.run("python -m " + quoted(ADDITIONS, "pytest"))
+        like(project)
+        page.wait_for_text("p", "Tea: 3 likes")
         in_the_shell(project, "Product.objects.update(name='Milk')")
-        page.wait_for_text("p", "Milk: 1 likes")
+        page.wait_for_text("p", "Milk: 3 likes")
 
-    in_the_shell(
-        project,
-        "from concurrent.futures import ThreadPoolExecutor",
-        "from dref_django import lock",
-        "from shop.models import award_badges",
-        "show_badge = Product.objects.get().show_badge",
-        "with lock('award-badges'):",
-        "    ThreadPoolExecutor().submit(award_badges).result()",
-        "assert not show_badge.get()",
-        "award_badges()",
-        "assert show_badge.get()",
-    )
+    (example,) = re.findall(r"^from dref_django import lock\n.*?(?=^```)", ADDITIONS, re.DOTALL | re.MULTILINE)
+    project.write(project.directory / "hold.py", example, append=False)
+    holder = Terminal(project, "python manage.py shell -c __import__('hold')")
+    holder.shows("You hold the lock.")
+    is_free = "from dref_django import lock; is_free = lock('billing', timeout=0, otherwise='skip')(lambda: True)"
+    in_the_shell(project, is_free, "assert not is_free()")
+    assert holder.press_enter() == 0
+    in_the_shell(project, is_free, "assert is_free()")
 
 
 def test_a_row_appears_and_its_column_follows(chrome, project):
-    """The block needs no backend, and no URL of ours."""
-    paste(project, ADDITIONS)
+    """A block needs no backend, and no URL of ours."""
+    block = "{% dref_block %}<h2>Newest: {{ product_list.last.name }}</h2>{% enddref_block %} {% dref_status %}"
     project.write(project.directory / "shop/settings.py", "del DREF_BACKEND\n", append=True)
     project.write(project.directory / "shop/urls.py", "urlpatterns.pop()\n", append=True)
     template = project.directory / "shop/templates/shop/product_list.html"
-    template.write_text(re.sub(r"{% dref product\.\w+ %}", "", template.read_text()))
+    template.write_text(re.sub(r"{% dref product\.\w+ %}", "", template.read_text()) + block)
     project.run("python manage.py runserver")
     with chrome.page() as page:
         page.open(project.servers[0].url)
@@ -85,7 +104,7 @@ def test_a_row_appears_and_its_column_follows(chrome, project):
 
 def test_an_edit_in_the_admin_arrives_by_websocket(chrome, project):
     paste(project, ADDITIONS)
-    (our_import,) = re.findall(r"^from dref_django.asgi .*", ADDITIONS, re.MULTILINE)
+    our_import = quoted(ADDITIONS, "from dref_django.asgi")
     asgi = project.directory / "shop/asgi.py"
     asgi.write_text(asgi.read_text().replace("from django.core.asgi import get_asgi_application", our_import))
     project.run("python manage.py createsuperuser --username admin --email admin@example.com")

@@ -9,15 +9,16 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextvars
-import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar, TypeVarTuple
 
 from .concurrency.futures import Future
+from .concurrency.gevent_patch import patching_gevent
 from .concurrency.mutex import new_mutex
-from .concurrency.threads import in_native_thread, native_selector, patching_gevent, start_native_thread
+from .concurrency.threads import in_native_thread, native_selector, start_native_thread
+from .concurrency.waker import Waker
 from .process import lifecycle
 
 T = TypeVar("T")
@@ -28,7 +29,7 @@ STOP_TIMEOUT = 2.0
 
 _mutex = new_mutex()
 _loop: asyncio.AbstractEventLoop | None = None
-_ended = threading.Event()
+_ended = Waker()
 
 
 class _Loop(asyncio.SelectorEventLoop):

@@ -41,6 +41,12 @@ COMMANDS: Final = {
     "runserver": "django-admin runserver 127.0.0.1:{port} --noreload",
     "runserver reloading": "django-admin runserver 127.0.0.1:{port} --pythonpath . --settings edited_settings",
 }
+UWSGI_GEVENT: Final = UWSGI.replace("--processes 2", "--lazy-apps --gevent 100")
+GEVENT_COMMANDS: Final = {
+    "gunicorn gevent preload": f"{GUNICORN} --worker-class gevent --preload".replace(".wsgi", ".late_wsgi"),
+    "uwsgi gevent": f"{UWSGI_GEVENT} --gevent-early-monkey-patch",
+    "uwsgi gevent late": f"{UWSGI_GEVENT} --gevent-monkey-patch".replace(".wsgi", ".late_wsgi"),
+}
 QUEUES: Final = {
     "dramatiq": "dramatiq tests.deployments.actors --processes 1 --threads 2",
     "rq": f"{RQ}Worker",
@@ -92,14 +98,15 @@ class Process(Server):
 
 
 class Site(Process):
-    """The site under one of `COMMANDS`."""
+    """The site under one of `COMMANDS` or `GEVENT_COMMANDS`."""
 
     def __init__(
         self, command: str, backend: Mapping[str, Any], environment: Mapping[str, str], workers: int = 2
     ) -> None:
         # The node has threads while uWSGI forks, so docs/operations/deployment.md asks for its hooks.
         hooks = " --py-call-uwsgi-fork-hooks" if command == "uwsgi" and backend["BACKEND"] == "raft" else ""
-        super().__init__(COMMANDS[command].replace("--workers 2", f"--workers {workers}") + hooks, backend, environment)
+        line = (COMMANDS | GEVENT_COMMANDS)[command]
+        super().__init__(line.replace("--workers 2", f"--workers {workers}") + hooks, backend, environment)
         self.workers = 1 if command.startswith(("daphne", "runserver")) else workers
         self._settings = self.dir / "edited_settings.py"
         self._settings.write_text("from tests.deployments.settings import *\n")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -13,8 +14,12 @@ from django.http import HttpRequest, JsonResponse
 from django.urls import path
 
 from dref_django import Counter, Election, Flag, Presence, Series, lock, schedule, start_schedules
+from dref_django.backends import get_backend
+from dref_django.core import event_loop
 from dref_django.core.process import lifecycle
 from dref_django.locks import handle
+from dref_django.locks.inspection import break_lock
+from dref_django.locks.renewal import renewer_of
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 
@@ -80,6 +85,33 @@ def long_lock(request: HttpRequest) -> JsonResponse:
     return answer()
 
 
+def brief_lock(request):
+    with lock("brief", timeout=PATIENCE):
+        INSIDE.touch(exist_ok=False)
+        time.sleep(0.005)  # lets other greenlets ask for it
+        INSIDE.unlink()
+    return answer()
+
+
+def broken_lock(request):
+    """Holds a lock that is released by force. Only the background loop can make the renewal notice that in time."""
+    held = lock("broken", ttl=10 * FOR_EVER).acquire()
+    break_lock("broken")
+    event_loop.get_loop().call_soon_threadsafe(renewer_of(get_backend()).renew_all_now)
+    wait_until(lambda: held.remaining() <= 0, "the loss to be noticed", PATIENCE / 2)
+    return answer()
+
+
+def callback(request):
+    """Waits for the callbacks of two changes. Their thread is idle when the second one comes."""
+    seen = []
+    rings = Counter("rings")
+    rings.on_change(lambda change: seen.append(change.value))
+    for _ in range(2):
+        wait_until(partial(seen.__contains__, rings.increment()), "the callback", PATIENCE / 2)
+    return answer()
+
+
 def query(request: HttpRequest) -> JsonResponse:
     return answer(types=ContentType.objects.count())
 
@@ -115,5 +147,18 @@ def slow_exit(request: HttpRequest) -> JsonResponse:
     return answer()
 
 
-VIEWS: Final = (peek, switch, increment, count, critical, long_lock, query, settle, slow_exit)
+VIEWS: Final = (
+    peek,
+    switch,
+    increment,
+    count,
+    critical,
+    long_lock,
+    brief_lock,
+    broken_lock,
+    callback,
+    query,
+    settle,
+    slow_exit,
+)
 urlpatterns = [path(f"{view.__name__}/", view) for view in VIEWS]

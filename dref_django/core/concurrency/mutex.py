@@ -10,16 +10,33 @@ import sys
 import threading
 from contextlib import suppress
 from operator import attrgetter
-from typing import Any, Final, cast
+from typing import Any, Final
+
+from . import cooperative
+from .gevent_patch import expects_greenlets
 
 NEEDS_GUARD: Final = sys.version_info >= (3, 14)
 
 
 def new_mutex(*, reentrant: bool = False) -> threading.Lock:
     """Returns a lock that a Celery time limit cannot leave locked, for `with` blocks that a project's threads enter."""
-    if NEEDS_GUARD:
-        return cast("threading.Lock", _GuardedMutex())
-    return cast("threading.Lock", threading.RLock()) if reentrant else threading.Lock()
+    mutex: Any  # not `cast`, which would add a call to each acquisition of a distributed lock
+    if expects_greenlets():
+        mutex = cooperative.Mutex()
+    elif NEEDS_GUARD:
+        mutex = _GuardedMutex()
+    elif reentrant:
+        mutex = threading.RLock()
+    else:
+        mutex = threading.Lock()
+    return mutex  # type: ignore[no-any-return]
+
+
+def new_condition(mutex: Any) -> threading.Condition | cooperative.Condition:
+    """Returns a condition variable for a mutex from `new_mutex`. Use the mutex itself in `with`: see `futures.py`."""
+    if isinstance(mutex, cooperative.Mutex):
+        return cooperative.Condition(mutex)
+    return threading.Condition(mutex)
 
 
 def guarded_enter(lock: Any) -> None:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from concurrent.futures import Future
 from contextvars import copy_context
 from typing import Final, TypeVar
 
 from asgiref.sync import _restore_context, sync_to_async
 
+from .futures import Future
 from .threads import start_native_thread
 
 T = TypeVar("T")

@@ -19,9 +19,13 @@ import signal
 import sys
 import threading
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from dref_django.core.process import termination
+
+from . import cooperative
+from .gevent_patch import expects_greenlets, patching_gevent
+from .waker import Waker
 
 # `encodings.idna` is imported above because `socket.getaddrinfo` would import it in our threads. If the process forked
 # at that moment, the child would inherit an import lock that nobody releases, and hang at its first connection.
@@ -72,13 +76,13 @@ def start_thread(target: Callable[..., None], name: str, *args: Any) -> threadin
     return thread
 
 
-def start_native_thread(target: Callable[[], None], name: str) -> threading.Event:
+def start_native_thread(target: Callable[[], None], name: str) -> Waker:
     """Runs `target` on a daemon thread of the operating system. Returns an event that is set when it has ended.
 
     Raises RuntimeError if the system cannot start a thread now, and under eventlet, which cannot be supported.
     """
     global _gevent_hub
-    ended = threading.Event()
+    ended = Waker()
 
     def run() -> None:
         try:
@@ -160,17 +164,12 @@ def native_selector() -> selectors.BaseSelector:
 def job_queue(*, native: bool = False) -> queue.SimpleQueue[Any]:
     """Returns a queue that any thread may fill, for a thread of `start_thread` or, if `native`, `start_native_thread`.
 
-    gevent's queues work within one thread only. The original `Queue` waits on gevent's patched locks, which work
-    across threads. The original `SimpleQueue` blocks the whole thread, which is right for a native thread.
+    The original `SimpleQueue` blocks all greenlets of its thread, which is right only for a native thread.
     """
+    if expects_greenlets() and not native:
+        return cast("queue.SimpleQueue[Any]", cooperative.Queue())
     gevent = patching_gevent()
     if gevent is None:
         return queue.SimpleQueue()
-    made: queue.SimpleQueue[Any] = gevent.get_original("queue", "SimpleQueue" if native else "Queue")()
+    made: queue.SimpleQueue[Any] = gevent.get_original("queue", "SimpleQueue")()
     return made
-
-
-def patching_gevent() -> Any:
-    """Returns the module `gevent.monkey` if gevent has patched `threading` in this process, else None."""
-    gevent = sys.modules.get("gevent.monkey")
-    return gevent if gevent is not None and gevent.is_module_patched("threading") else None

@@ -7,18 +7,18 @@ long the name server takes.
 from __future__ import annotations
 
 import asyncio
-import concurrent.futures
 import ipaddress
 import socket
-import threading
 from typing import Final
 
+from dref_django.core.concurrency.cooperative import Semaphore
+from dref_django.core.concurrency.futures import Future
 from dref_django.core.concurrency.threads import start_thread
 
 MAX_LOOKUPS: Final = 16
 """Maximum concurrent lookups; further ones fail at once."""
 
-_lookups = threading.BoundedSemaphore(MAX_LOOKUPS)
+_lookups = Semaphore(MAX_LOOKUPS)
 
 
 def split_address(address: str, default_port: int | None = None) -> tuple[str, int]:
@@ -53,7 +53,7 @@ async def resolve(host: str) -> list[str]:
 
 
 async def _look_up(host: str) -> list[str]:
-    found: concurrent.futures.Future[list[str]] = concurrent.futures.Future()
+    found: Future[list[str]] = Future()
     found.set_running_or_notify_cancel()  # else the waiter could cancel it while the thread sets its result
 
     def look_up() -> None:

@@ -1,0 +1,44 @@
+"""Finds out whether gevent has replaced this process's threads by greenlets, or is about to."""
+
+from __future__ import annotations
+
+import logging
+import sys
+from typing import Any, Final
+
+logger = logging.getLogger("dref_django")
+
+
+def patching_gevent() -> Any:
+    """Returns the module `gevent.monkey` if gevent has patched `threading` in this process, else None."""
+    gevent = sys.modules.get("gevent.monkey")
+    return gevent if gevent is not None and gevent.is_module_patched("threading") else None
+
+
+def _server_patches() -> bool:
+    option = getattr(sys.modules.get("uwsgi"), "opt", {}).get("gevent-monkey-patch")
+    return option not in (None, b"false", b"off", b"no", b"0") or "gunicorn.workers.ggevent" in sys.modules
+
+
+SERVER_PATCHES: Final = _server_patches()
+"""Whether the web server applies gevent's patch. It may do so only after it has loaded the project."""
+
+
+def expects_greenlets() -> bool:
+    """Whether greenlets may wait for a mutex or queue that is made now. A native one would block them all."""
+    return SERVER_PATCHES or ("gevent.monkey" in sys.modules and patching_gevent() is not None)
+
+
+def warn_if_late() -> None:
+    """Logs a warning if the server is going to patch this process after Django's setup."""
+    if not SERVER_PATCHES or patching_gevent() is not None:
+        return
+    if "uwsgi" in sys.modules:
+        remedy = "Replace uWSGI's option gevent-monkey-patch with gevent-early-monkey-patch"
+    else:
+        remedy = "Remove gunicorn's --preload, or call gevent.monkey.patch_all() at the top of wsgi.py"
+    logger.warning(
+        "dref: gevent will patch this process only after Django has been loaded. All requests then share one "
+        "database connection, so queries can fail, and background work may stall. %s.",
+        remedy,
+    )

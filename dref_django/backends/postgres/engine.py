@@ -21,9 +21,10 @@ from psycopg.pq.abc import PGconn
 
 from .address import Address
 from .deadlines import Connection, connect
+from .pooling_engines import POOL_PARAMS, adds_only_pool, separate_pool
 
-NOT_LIBPQ: Final = ("context", "cursor_factory", "prepare_threshold", "autocommit", "row_factory")
-"""Parameters that Django passes to psycopg's connection, not to libpq."""
+NOT_LIBPQ: Final = ("context", "cursor_factory", "prepare_threshold", "autocommit", "row_factory", *POOL_PARAMS)
+"""Parameters that an engine passes to psycopg's connection or to its pool, not to libpq."""
 
 _thread = threading.local()
 
@@ -43,6 +44,11 @@ class _ForDjango(Connection):
     @property
     def adapters(self) -> AdaptersMap:
         return self._given_adapters
+
+    @property
+    def driver_connection(self) -> Connection:
+        """The connection itself, for django-db-connection-pool, which expects SQLAlchemy's proxy."""
+        return self
 
 
 class _Driver:
@@ -85,9 +91,16 @@ def connect_as_django(address: Address, timeout: float, deadline: float, *, dire
     wrapper: Any = address.new_wrapper()
     driver = _Driver(address.overrides() if direct else [{}], timeout, deadline)
     get_new_connection = wrapper.get_new_connection
+
+    def new_connection(params: dict[str, Any]) -> Connection:
+        with separate_pool(wrapper, params):
+            if adds_only_pool(wrapper, params):
+                return driver.connect(**params)
+            return _new_connection(wrapper, get_new_connection, params, driver)
+
     hooks = {
         "Database": driver,
-        "get_new_connection": lambda params: _new_connection(wrapper, get_new_connection, params, driver),
+        "get_new_connection": new_connection,
         # Test runners replace this method to forbid the ORM's queries. Refs work in such tests.
         "ensure_connection": lambda: None,
     }

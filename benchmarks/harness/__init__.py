@@ -1,6 +1,6 @@
 """What the benchmarks share: real servers, a configured Django, fair comparisons, and tables."""
 
-from .measuring import COSTS, Cost, call_costs, compare, cost, costs, function_calls, rates, together
+from .measuring import COSTS, Cost, call_costs, compare, cost, costs, function_calls, in_turns, rates, together
 from .processes import ROOT, family_time, processor_time, start
 from .servers import Servers, configure, set_up
 from .tables import percentiles, table
@@ -17,6 +17,7 @@ __all__ = [
     "costs",
     "family_time",
     "function_calls",
+    "in_turns",
     "percentiles",
     "processor_time",
     "rates",

@@ -70,8 +70,8 @@ def cost(work: Callable[[], int], servers: Servers, client: Callable[[], float] 
 
 def costs(label: Sequence[str], contenders: Mapping[str, Callable[[], Cost]], rounds: int = 7) -> list[Sequence[str]]:
     """Rows for the columns `COSTS`, each beginning with `label`. Ratios compare with the first contender."""
-    _in_turns(contenders, 1)  # opens connections and fills caches
-    turns = _in_turns(contenders, rounds)
+    in_turns(contenders, 1)  # opens connections and fills caches
+    turns = in_turns(contenders, rounds)
     first = next(iter(turns.values()))
     rows: list[Sequence[str]] = []
     for name, own in turns.items():
@@ -149,19 +149,19 @@ def compare(
     unit: str = PER_SECOND,
 ) -> None:
     """Measures each contender once per round, in turn, and prints figures and ratios to the first one."""
-    figures = _in_turns(contenders, rounds)
+    figures = in_turns(contenders, rounds)
     table(_head(title, unit), _rows(figures))
 
 
 def rates(title: str, contenders: dict[str, Callable[[], object]]) -> None:
     """`compare` for calls of one thread, with their processor time."""
-    speeds = _in_turns({name: partial(speed, work) for name, work in contenders.items()}, ROUNDS)
+    speeds = in_turns({name: partial(speed, work) for name, work in contenders.items()}, ROUNDS)
     rows = _rows({name: [each.rate for each in own] for name, own in speeds.items()})
     costs = [f"{statistics.median(each.cost for each in own) * 1e6:.1f}" for own in speeds.values()]
     table((*_head(title, PER_SECOND), "µs of processor"), [(*row, cost) for row, cost in zip(rows, costs, strict=True)])
 
 
-def _in_turns(contenders: Mapping[str, Callable[[], T]], rounds: int) -> dict[str, list[T]]:
+def in_turns(contenders: Mapping[str, Callable[[], T]], rounds: int) -> dict[str, list[T]]:
     figures: dict[str, list[T]] = {name: [] for name in contenders}
     for _ in range(rounds):
         for name, measure in contenders.items():

@@ -4,10 +4,10 @@ One server process a contender, the same ASGI server and clients for all, measur
 made in this process: `ref.aset`, or `group_send` into a group that all consumers are in.
 
 `python -m benchmarks.live.websocket_fanout 10000` asks what becomes of one process with that many sockets:
-what each costs while it is
-idle, when a change has reached all of them, and then, under a change a millisecond while one in ten reads nothing, how
-far the memory grows, when the others have the last value, and whether the stalled ones get it as soon as they read. It
-asks twice, as Python's garbage collector, left as it is, walks through all of these sockets' objects again and again.
+what each costs while it is idle, when a change has reached all of them, and then, under a change a millisecond while
+one in ten reads nothing, how far the memory grows, when the others have the last value, and whether the stalled ones
+get it as soon as they read. It asks twice, as Python's garbage collector, left as it is, walks through all of these
+sockets' objects again and again.
 """
 
 from __future__ import annotations

@@ -1,16 +1,17 @@
 """What does a whole request cost that loads a row, counts a view and asks two flags, beside F() + 1 with django-waffle?
 
-One worker of each server has all views (`whole_requests_site`), and all clients ask for the same row. In the table,
-"client" is that worker. The processor time of the HTTP clients is not counted.
+One worker of each server has all views (`whole_requests_site`), and the clients ask for 1,000 articles.
+The processor time of the HTTP clients is not counted.
 """
 
 from __future__ import annotations
 
 import os
 import socket
+import statistics
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from functools import partial
@@ -18,10 +19,13 @@ from http.client import HTTPConnection
 from typing import Final
 
 from benchmarks import harness
+from benchmarks.whole_site import articles
 
 CLIENTS: Final = (1, 16)
 REQUESTS: Final = 48
 """In one turn, of all clients together."""
+ROUNDS: Final = 15
+HEAD: Final = ("µs of processor, worker + servers", "ratio by processor", "µs by the clock", "ratio by the clock")
 VARIABLE: Final = "DREF_BENCHMARK_SITE"
 VIEWS: Final = {
     "plain": "F() + 1, django-waffle",
@@ -39,7 +43,9 @@ def main() -> None:
 
     with connection.schema_editor() as editor:
         editor.create_model(whole_requests_site.Article)
-    whole_requests_site.Article._default_manager.create(pk=1, title="News")
+    whole_requests_site.articles.bulk_create(
+        whole_requests_site.Article(pk=pk, title="News", views_on_redis=1, views_on_postgres=1) for pk in articles.KEYS
+    )
     for name in whole_requests_site.FLAGS:
         Switch.objects.create(name=name, active=True)
     for flags in whole_requests_site.flags.values():
@@ -51,13 +57,27 @@ def main() -> None:
         with serving(kind, servers) as (port, pid):
             worker_time = partial(harness.family_time, [pid])
             for clients in CLIENTS:
-                turns = {
-                    title: partial(harness.cost, partial(visit, port, f"/{kind}/{view}", clients), servers, worker_time)
-                    for view, title in VIEWS.items()
-                }
-                _peer, *ours = harness.costs((kind, str(clients)), turns)
-                rows += ours
-    harness.table(("server", "clients", f"beside {VIEWS['plain']}", *harness.COSTS), rows)
+                turns = {}
+                for view, title in VIEWS.items():
+                    work = partial(visit, port, f"/{kind}/{view}", clients, articles.requested())
+                    turns[title] = partial(harness.cost, work, servers, worker_time)
+                rows += [(kind, str(clients), *row) for row in compare(turns)]
+    harness.table(("server", "clients", "site", *HEAD), rows)
+
+
+def compare(turns: Mapping[str, Callable[[], harness.Cost]]) -> Iterator[Sequence[str]]:
+    """Yields a row for each view. Its ratios compare the printed times with those of the first view."""
+    harness.in_turns(turns, 1)  # opens connections and fills caches
+    means = {title: mean_microseconds(costs) for title, costs in harness.in_turns(turns, ROUNDS).items()}
+    peer = means[VIEWS["plain"]]
+    for title, own in means.items():
+        by_processor = (f"{own.client:,} + {own.servers:,}", f"{peer.processor / own.processor:.2f}")
+        by_clock = (f"{own.elapsed:,}", f"{peer.elapsed / own.elapsed:.2f}")
+        yield (title, *by_processor, *by_clock)
+
+
+def mean_microseconds(costs: Sequence[harness.Cost]) -> harness.Cost:
+    return harness.Cost(*(round(statistics.mean(seconds) * 1e6) for seconds in zip(*costs, strict=True)))
 
 
 @contextmanager
@@ -79,11 +99,13 @@ def serving(kind: str, servers: harness.Servers) -> Iterator[tuple[int, int]]:
                 process.terminate()
 
 
-def visit(port: int, path: str, clients: int) -> int:
-    def one(_: int) -> None:
+def visit(port: int, path: str, clients: int, requested: Iterator[int]) -> int:
+    keys = [next(requested) for _ in range(REQUESTS)]
+
+    def one(client: int) -> None:
         with closing(HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
-            for _ in range(REQUESTS // clients):
-                connection.request("GET", path)
+            for pk in keys[client::clients]:
+                connection.request("GET", f"{path}/{pk}")
                 body = connection.getresponse().read()
                 assert body == b"News [True, True]", body
 

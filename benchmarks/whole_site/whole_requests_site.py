@@ -37,33 +37,33 @@ def switches() -> list[bool]:
     return [switch_is_active(name) for name in FLAGS]
 
 
-def plain(request: HttpRequest) -> HttpResponse:
-    article = articles.get(pk=1)
-    articles.filter(pk=1).update(clicks=models.F("clicks") + 1)
+def plain(request: HttpRequest, pk: int) -> HttpResponse:
+    article = articles.get(pk=pk)
+    articles.filter(pk=pk).update(clicks=models.F("clicks") + 1)
     return HttpResponse(f"{article} {switches()}")
 
 
-async def aplain(request: HttpRequest) -> HttpResponse:
-    article = await articles.aget(pk=1)
-    await articles.filter(pk=1).aupdate(clicks=models.F("clicks") + 1)
+async def aplain(request: HttpRequest, pk: int) -> HttpResponse:
+    article = await articles.aget(pk=pk)
+    await articles.filter(pk=pk).aupdate(clicks=models.F("clicks") + 1)
     return HttpResponse(f"{article} {await sync_to_async(switches)()}")
 
 
-def with_refs(request: HttpRequest, using: str) -> HttpResponse:
-    article = articles.get(pk=1)
+def with_refs(request: HttpRequest, pk: int, using: str) -> HttpResponse:
+    article = articles.get(pk=pk)
     getattr(article, f"views_on_{using}").increment()
     return HttpResponse(f"{article} {[flag.peek() for flag in flags[using]]}")
 
 
-async def awith_refs(request: HttpRequest, using: str) -> HttpResponse:
-    article = await articles.aget(pk=1)
+async def awith_refs(request: HttpRequest, pk: int, using: str) -> HttpResponse:
+    article = await articles.aget(pk=pk)
     await getattr(article, f"views_on_{using}").aincrement()
     return HttpResponse(f"{article} {[await flag.apeek() for flag in flags[using]]}")
 
 
 urlpatterns = [
-    path("gunicorn/plain", plain),
-    path("gunicorn/<using>", with_refs),
-    path("uvicorn/plain", aplain),
-    path("uvicorn/<using>", awith_refs),
+    path("gunicorn/plain/<int:pk>", plain),
+    path("gunicorn/<using>/<int:pk>", with_refs),
+    path("uvicorn/plain/<int:pk>", aplain),
+    path("uvicorn/<using>/<int:pk>", awith_refs),
 ]

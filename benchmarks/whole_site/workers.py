@@ -1,53 +1,63 @@
-"""What does an article's page cost with 1, 8, 32 and 100 gunicorn workers, beside F() + 1 with django-waffle?
+"""What does an article's page cost with 1 and 32 gunicorn workers, beside F() + 1 with django-waffle?
 
 Each site (`workers_site`) has its own gunicorn and its own servers. One of ours and the site with a column
 take turns, and all that their processes do in that time is counted. Each request has a new connection,
 which Linux gives to a random worker.
 
-`python -m benchmarks.whole_site.workers 1 4` measures other numbers of workers.
+`python -m benchmarks.whole_site.workers 8 100` measures other numbers of workers.
 """
 
 from __future__ import annotations
 
 import collections
+import json
 import os
 import subprocess
 import sys
 import time
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from http.client import HTTPConnection
 from typing import Final, NamedTuple
 
 from benchmarks import harness
-from benchmarks.whole_site import workers_site
+from benchmarks.whole_site import articles, workers_site
+from benchmarks.whole_site.workers_site import Kind
 from tests.support.servers import PostgresServer, RedisServer, free_port
 
-WORKERS: Final = (1, 8, 32, 100)
+WORKERS: Final = (1, 32)
 MANY: Final = 32
-BRIEF: Final = 5.0
-"""The heartbeats of fewer workers cost little. So they are measured for only that many seconds, and not when idle."""
+"""The heartbeats of fewer workers cost little. So they are not measured for a whole heartbeat, or when idle."""
+REQUESTS: Final = 800
+"""The fewest requests to each site in one measurement."""
 HEARTBEAT: Final = 15.0
 """The default of that setting. Work that is done once per heartbeat falls into each measurement once."""
 TURN: Final = 25
 """Requests in one turn."""
-WARM_UP: Final = 3
-"""Requests that each worker answers before the measurement."""
+FIRST_REQUESTS: Final = 3
+"""Requests for one article that each new worker answers before the measurement, so that it has connected."""
+SETTLE: Final = 1.0
+"""Seconds in which the background work of a warm-up ends."""
 PATIENCE: Final = 300.0
 """Seconds in which all workers must have answered."""
-PEER: Final = "column"
+PEER: Final = Kind("column", "column")
 SITES: Final = {
-    PEER: "F() + 1, django-waffle",
-    "redis": "dref_django on Redis",
-    "postgres": "dref_django on PostgreSQL",
-    "second": "the same, counters in a second database",
+    Kind("redis", "field"): "Redis",
+    Kind("redis", "field", mirror=True): "Redis, with a mirror",
+    Kind("redis", "result"): "Redis, showing the result",
+    Kind("postgres", "field"): "PostgreSQL",
+    Kind("postgres", "field", mirror=True): "PostgreSQL, with a mirror",
+    Kind("postgres", "result"): "PostgreSQL, showing the result",
+    Kind("second", "loaded"): "PostgreSQL, a second database",
 }
-HEAD: Final = ("workers", "site", "µs of processor, workers + servers", "ratio by processor", "idle, ms per s")
+HEAD: Final = ("workers", "site", "µs of processor, workers + servers", "F() + 1, django-waffle", "ratio by processor")
+IDLE_HEAD: Final = ("idle workers", "site", "ms of processor per s, workers + servers", "F() + 1, django-waffle")
 
 
 class Time(NamedTuple):
-    """Seconds of processor time."""
+    """Processor time, in seconds until it is rounded."""
 
     workers: float
     servers: float
@@ -55,14 +65,18 @@ class Time(NamedTuple):
     def per(self, count: float) -> Time:
         return Time(self.workers / count, self.servers / count)
 
-    def shown(self, scale: float) -> str:
-        return f"{self.workers * scale:,.0f} + {self.servers * scale:,.0f}"
+    def rounded(self, scale: float) -> Time:
+        return Time(round(self.workers * scale), round(self.servers * scale))
+
+    def __str__(self) -> str:
+        return f"{self.workers:,} + {self.servers:,}"
 
 
 @dataclass
 class Site:
     """A running gunicorn with its servers."""
 
+    kind: Kind
     servers: harness.Servers
     workers: int
     port: int
@@ -75,53 +89,80 @@ class Site:
         now = self.used()
         return Time(now.workers - before.workers, now.servers - before.servers)
 
-    def visit(self) -> int:
-        """Requests the page. Returns the process id of the worker that has answered."""
+    def get(self, path: str) -> tuple[int, bytes]:
+        """Returns the process id of the worker that has answered, and the page."""
         with closing(HTTPConnection("127.0.0.1", self.port, timeout=PATIENCE)) as connection:
-            connection.request("GET", "/")
+            connection.request("GET", path)
             response = connection.getresponse()
-            title, views, *flags = response.read().split()
-        assert (title, flags) == (b"News", [b"True", b"True"]), response.status
-        assert int(views) > 0
-        return int(response.headers["Worker"])
+            assert response.status == 200, f"{path} has answered with status {response.status}"
+            return int(response.headers["Worker"]), response.read()
 
-    def warm_up(self) -> None:
+    def visit(self, pk: int) -> int:
+        """Requests an article's page. Returns the process id of the worker that has answered."""
+        worker, page = self.get(f"/{pk}")
+        title, views, *flags = page.split()
+        assert (title, flags) == (b"News", [b"True", b"True"])
+        assert int(views) > 1
+        return worker
+
+    def ask_each_worker(self, path: str, times: int = 1) -> None:
         answers = collections.Counter[int]()
         deadline = time.monotonic() + PATIENCE
-        while len(answers) < self.workers or min(answers.values()) < WARM_UP:
+        while len(answers) < self.workers or min(answers.values()) < times:
             assert time.monotonic() < deadline, f"only {len(answers)} of {self.workers} workers answer"
             try:
-                answers[self.visit()] += 1
+                worker, _ = self.get(path)
+                answers[worker] += 1
             except ConnectionRefusedError:  # no worker listens yet
                 time.sleep(0.1)
+
+    def warm_up(self) -> None:
+        """Brings the workers into the state that they reach after many thousands of requests each."""
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(self.ask_each_worker, ["/show-all"] * 3))  # several clients, to use all cores
+        if self.workers > 1:
+            self.get("/count-all")
+        time.sleep(SETTLE)
 
 
 def main(counts: Sequence[int] = WORKERS) -> None:
     rows: list[Sequence[str]] = []
+    idle_rows: list[Sequence[str]] = []
     with ExitStack() as stack:
-        servers = {kind: start_servers(kind, stack) for kind in SITES}
+        servers = {kind: start_servers(kind, stack) for kind in (PEER, *SITES)}
         for workers in counts:
-            rows += compare(workers, servers)
+            with serving(PEER, servers[PEER], workers) as peer:
+                for kind in SITES:
+                    with serving(kind, servers[kind], workers) as ours:
+                        rows.append(compare(ours, peer, "new"))
+                        if kind.view != "field":  # the workers keep nothing per article, so their age changes nothing
+                            continue
+                        ours.warm_up()
+                        rows.append(compare(ours, peer, "warm"))
+                        if workers >= MANY and not kind.mirror:
+                            idle_rows.append(compare_idle(ours, peer))
     harness.table(HEAD, rows)
+    if idle_rows:
+        harness.table(IDLE_HEAD, idle_rows)
 
 
-def start_servers(kind: str, stack: ExitStack) -> harness.Servers:
+def start_servers(kind: Kind, stack: ExitStack) -> harness.Servers:
     """Starts the servers that this site uses, and fills them."""
     postgres = stack.enter_context(PostgresServer(max_connections=1000))
     servers = harness.Servers("", postgres.url, (postgres.pid,))
-    if kind in (PEER, "redis"):
+    if kind.store in ("column", "redis"):
         redis = stack.enter_context(RedisServer(appendonly=False))
         servers = harness.Servers(redis.url, postgres.url, (redis.pid, postgres.pid))
     subprocess.run([sys.executable, "-m", workers_site.__name__], env=environment(kind, servers), check=True)
     return servers
 
 
-def environment(kind: str, servers: harness.Servers) -> dict[str, str]:
-    return {**os.environ, workers_site.VARIABLE: f"{kind},{servers.redis},{servers.postgres}"}
+def environment(kind: Kind, servers: harness.Servers) -> dict[str, str]:
+    return {**os.environ, workers_site.VARIABLE: json.dumps([kind, servers.redis, servers.postgres])}
 
 
 @contextmanager
-def serving(kind: str, servers: harness.Servers, workers: int) -> Iterator[Site]:
+def serving(kind: Kind, servers: harness.Servers, workers: int) -> Iterator[Site]:
     """Yields a site whose workers have all answered."""
     port = free_port()
     # On a shared socket, each connection would wake all workers, which makes any site look alike.
@@ -129,52 +170,59 @@ def serving(kind: str, servers: harness.Servers, workers: int) -> Iterator[Site]
     arguments += ["--timeout", f"{PATIENCE:.0f}", "--log-level", "error", f"{workers_site.__name__}:application()"]
     with subprocess.Popen([sys.executable, "-m", "gunicorn", *arguments], env=environment(kind, servers)) as process:
         try:
-            site = Site(servers, workers, port, process.pid)
-            site.warm_up()
+            site = Site(kind, servers, workers, port, process.pid)
+            site.ask_each_worker("/1", FIRST_REQUESTS)
             yield site
         finally:
             process.terminate()
 
 
-def compare(workers: int, servers: dict[str, harness.Servers]) -> list[Sequence[str]]:
-    """The rows for one number of workers. The peer's row is from its turns with the first of our sites."""
-    rows: list[Sequence[str]] = []
-    with serving(PEER, servers[PEER], workers) as peer:
-        for kind in list(SITES)[1:]:
-            with serving(kind, servers[kind], workers) as ours:
-                peer_cost, cost = request_costs([peer, ours])
-                peer_idle, idle = idle_costs([peer, ours])
-            if not rows:
-                rows.append((str(workers), SITES[PEER], peer_cost.shown(1e6), "1.00", peer_idle))
-            rows.append((str(workers), SITES[kind], cost.shown(1e6), f"{sum(peer_cost) / sum(cost):.2f}", idle))
-            print(*rows[-1], file=sys.stderr)  # a whole run takes minutes
-    return rows
+def compare(ours: Site, peer: Site, age: str) -> Sequence[str]:
+    """Measures both sites, and returns a row of the table."""
+    with checking_mirror(ours):
+        cost, peer_cost = request_costs([ours, peer])
+    row = (f"{ours.workers} {age}", SITES[ours.kind], str(cost), str(peer_cost), f"{sum(peer_cost) / sum(cost):.2f}")
+    print(*row, sep=" | ", file=sys.stderr)  # a whole run takes minutes
+    return row
+
+
+@contextmanager
+def checking_mirror(site: Site) -> Iterator[None]:
+    """Fails if the site has a mirror that is not written during the block, because its cost would be missing."""
+    if not site.kind.mirror:
+        yield
+        return
+    _, before = site.get("/sum-mirror")
+    yield
+    _, after = site.get("/sum-mirror")
+    assert int(after) - int(before) > REQUESTS / 2, "the mirrored column has not followed the counters"
 
 
 def request_costs(sites: Sequence[Site]) -> list[Time]:
-    """The mean cost of a request on each site. Goes on at least until each worker has answered."""
-    seconds = BRIEF if sites[0].workers < MANY else HEARTBEAT
+    """The mean cost of a request on each site, in microseconds. Goes on at least until each worker has answered."""
+    seconds = 0 if sites[0].workers < MANY else HEARTBEAT
     before = [site.used() for site in sites]
     began = time.monotonic()
     workers = sum(site.workers for site in sites)
     answered = set[int]()
+    requested = articles.requested()
     requests = 0
-    while time.monotonic() - began < seconds or len(answered) < workers:
+    while requests < REQUESTS or time.monotonic() - began < seconds or len(answered) < workers:
         assert time.monotonic() - began < PATIENCE, f"only {len(answered)} of {workers} workers answer"
+        keys = [next(requested) for _ in range(TURN)]
         for site in sites:
-            answered.update(site.visit() for _ in range(TURN))
+            answered.update(site.visit(pk) for pk in keys)
         requests += TURN
     assert len(answered) == workers, "a worker was replaced"
-    return [site.used_since(start).per(requests) for site, start in zip(sites, before, strict=True)]
+    return [site.used_since(start).per(requests).rounded(1e6) for site, start in zip(sites, before, strict=True)]
 
 
-def idle_costs(sites: Sequence[Site]) -> list[str]:
-    """The cells that say what each site costs in the heartbeat after its last request."""
-    if sites[0].workers < MANY:
-        return [""] * len(sites)
-    before = [site.used() for site in sites]
+def compare_idle(ours: Site, peer: Site) -> Sequence[str]:
+    """Returns a row with what both sites cost in the heartbeat after their last request."""
+    before = [(site, site.used()) for site in (ours, peer)]
     time.sleep(HEARTBEAT)
-    return [site.used_since(start).per(HEARTBEAT).shown(1e3) for site, start in zip(sites, before, strict=True)]
+    costs = [site.used_since(start).per(HEARTBEAT).rounded(1e3) for site, start in before]
+    return (str(ours.workers), SITES[ours.kind], *map(str, costs))
 
 
 if __name__ == "__main__":

@@ -1,0 +1,28 @@
+"""The article, whose counter is a column or a ref field."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from django.conf import settings
+from django.db import models
+
+KIND: Final = settings.SITE_KIND
+
+if KIND.store == "column":
+    views_field: Any = models.BigIntegerField(default=0)
+    manager: Any = models.Manager()
+else:
+    from dref_django.fields import DRefCounterField, DRefManager
+
+    views_field = DRefCounterField(using="counts" if KIND.store == "second" else "default", mirror=KIND.mirror)
+    manager = DRefManager()
+
+
+class Article(models.Model):
+    title = models.CharField(max_length=200)
+    views = views_field
+    objects = manager
+
+    def __str__(self) -> str:
+        return self.title

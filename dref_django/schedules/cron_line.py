@@ -83,6 +83,20 @@ def read_line(typed: str) -> Line:
     return Line(typed if fields.split() == typed.split() else fields, zone)
 
 
+def without_needless_steps(fields: str) -> str:
+    """Removes the step from each range of one value in a valid expression. cronsim 2.7 reads `5-5/10` as `5/10`."""
+    words = fields.split()
+    pairs = zip(FIELDS[-len(words) :], words, strict=True)
+    return " ".join(",".join(_without_needless_step(field, term) for term in word.split(",")) for field, word in pairs)
+
+
+def _without_needless_step(field: Field, term: str) -> str:
+    ends = _RANGE.fullmatch(term)
+    if ends and _number(field, ends[1]) == _number(field, ends[2]):
+        return ends[1]
+    return term
+
+
 def doubts(fields: str) -> list[str]:
     """Returns a warning for each part of a valid cron expression that probably does not mean what was intended."""
     words = fields.split()

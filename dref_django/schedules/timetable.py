@@ -19,7 +19,7 @@ from django.conf import settings
 from dref_django.core import clock
 from dref_django.core.parsing import bare
 
-from .cron_line import doubts, read_line
+from .cron_line import doubts, read_line, without_needless_steps
 from .crontab import Crontab, fields_of
 
 if TYPE_CHECKING:
@@ -85,9 +85,9 @@ class Cron:
         self.key = f"{expression} {zone}" + (" both days" if self._both_days else "")
         self.doubts = doubts(expression)
         """Warnings about fields that probably do not mean what was intended."""
-        self._expression = expression
+        self._expression = without_needless_steps(expression)
         self.zone = zone
-        self._every_hour = len(read.hours) == 24
+        self._every_hour = len(CronSim(self._expression, read.dt).hours) == 24
 
     def next(self, after: datetime) -> datetime | None:
         """Returns the first due time after `after`, or None if there is none."""

@@ -30,6 +30,12 @@ class TestCron:
         found = due("0 3 * * mon-fri", "Europe/Berlin", "2026-07-02T12:00+02:00", "2026-07-07T12:00+02:00")
         assert found == ["03 03:00+0200", "06 03:00+0200", "07 03:00+0200"]
 
+    def test_range_of_one_value_ignores_its_step(self):
+        """cronsim 2.7 continues it to the end of the field."""
+        found = due("5-05/10,40-50/10 3-3/2 * * fri-5/1", "UTC", "2026-07-01T00:00+00:00", "2026-07-08T00:00+00:00")
+        assert found == ["03 03:05+0000", "03 03:40+0000", "03 03:50+0000"]
+        assert Cron("5-5/10 * * * *", UTC).key == "5-5/10 * * * * UTC"  # it is stored
+
     def test_last_day_of_the_month(self) -> None:
         found = due("0 0 L * *", "UTC", "2028-01-01T00:00+00:00", "2028-04-01T00:00+00:00")
         assert found == ["31 00:00+0000", "29 00:00+0000", "31 00:00+0000"]

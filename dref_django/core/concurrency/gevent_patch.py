@@ -26,7 +26,7 @@ SERVER_PATCHES: Final = _server_patches()
 
 def expects_greenlets() -> bool:
     """Whether greenlets may wait for a mutex or queue that is made now. A native one would block them all."""
-    return SERVER_PATCHES or ("gevent.monkey" in sys.modules and patching_gevent() is not None)
+    return SERVER_PATCHES or patching_gevent() is not None
 
 
 def warn_if_late() -> None:

@@ -13,15 +13,16 @@ from operator import attrgetter
 from typing import Any, Final
 
 from . import cooperative
-from .gevent_patch import expects_greenlets
+from .gevent_patch import SERVER_PATCHES, expects_greenlets
 
 NEEDS_GUARD: Final = sys.version_info >= (3, 14)
 
 
 def new_mutex(*, reentrant: bool = False) -> threading.Lock:
     """Returns a lock that a Celery time limit cannot leave locked, for `with` blocks that a project's threads enter."""
-    mutex: Any  # not `cast`, which would add a call to each acquisition of a distributed lock
-    if expects_greenlets():
+    # Each acquisition of a distributed lock comes here, so the usual case calls no Python function, not even `cast`.
+    mutex: Any
+    if SERVER_PATCHES or ("gevent.monkey" in sys.modules and expects_greenlets()):
         mutex = cooperative.Mutex()
     elif NEEDS_GUARD:
         mutex = _GuardedMutex()

@@ -1,0 +1,87 @@
+"""A button in a block keeps its own listener, and never gets that of its neighbour."""
+
+# ruff: noqa: F811 -- fixtures are imported
+
+import pytest
+
+from tests.browser.blocks.test_beside_libraries import desk  # noqa: F401
+from tests.browser.blocks.test_blocks import pytestmark, site, visit  # noqa: F401
+from tests.browser.blocks.test_forms import STEP, block, refresh
+from tests.browser.blocks.test_waiting import CLOCK, LATER
+
+LISTENERS = """<dialog id="spinner">Please wait</dialog><script>
+for (const each of document.querySelectorAll("button")) {
+  const label = each.textContent;
+  each.addEventListener("click", () => (window.heard = label));
+}
+const clickAll = (row) => [...row.querySelectorAll("button")]
+  .map((each) => (heard = "-", each.click(), heard)).join(" ");
+</script>"""
+
+
+def button(label, attributes=""):
+    return f"<button type='button' {attributes}>{label}</button> "
+
+
+START = button("Start", "class='btn btn-success power' data-url='/1/start/'")
+STOP = button("Stop", "class='btn btn-danger power' data-url='/1/stop/'")
+DELETE = button("Delete", "class='btn btn-danger' data-url='/1/delete/'")
+EDIT = button("Edit")
+ICON = button("<svg><path d='%s'/></svg>", "data-id='1'")
+
+
+def switches(attributes):
+    """Two switches that both change, so that each gets the label of the other."""
+    before = button("On", attributes.format(1, "on")) + button("Off", attributes.format(2, "off"))
+    after = button("Off", attributes.format(1, "off")) + button("On", attributes.format(2, "on"))
+    return before, after, "On Off"
+
+
+def menu(*entries):
+    return "<ul>" + "".join(f"<li>{entry}</li>" for entry in entries) + "</ul>"
+
+
+# The HTML before and after, and whose listener each button then runs.
+CHANGES = {
+    "dropped": (DELETE + EDIT, EDIT, "Edit"),
+    "added": (DELETE, EDIT + DELETE, "- Delete"),
+    "dropped from a menu": (menu(DELETE, EDIT), menu(EDIT), "Edit"),
+    "dropped with its cell": (f"{DELETE}<td>{EDIT}", EDIT, "Edit"),
+    "dropped with its group": (f"<p>{START}{DELETE}<p>Or {EDIT}", f"<p>Or {EDIT}", "Edit"),
+    "dropped before a toggle": (DELETE + START, STOP, "-"),
+    "dropped after a toggle": (START + DELETE, STOP, "Start"),
+    "added after a toggle": (START, STOP + DELETE, "Start -"),
+    "toggle": (button("Follow") + EDIT, button("Mute") + EDIT, "Follow Edit"),
+    "switches with ids": switches("data-id='{}'"),
+    "switches with URLs": switches("data-url='/{}/{}/'"),
+    "switches with other data": switches("data-lamp='{}'"),
+    "switches with classes": switches("class='lamp{}'"),
+}
+
+
+def test_server_changes_the_buttons_of_a_row(desk, visit):
+    desk.context["cells"] = [before for before, _, _ in CHANGES.values()]
+    rows = "<table>{% for cell in cells %}<tr id='row{{ forloop.counter }}'><td>{{ cell|safe }}{% endfor %}</table>"
+    page = visit(STEP + block(rows) + LISTENERS)
+    refresh(desk, page, cells=[after for _, after, _ in CHANGES.values()])
+    heard = page.evaluate("[...document.querySelectorAll('tr')].map(clickAll)")
+    assert dict(zip(CHANGES, heard, strict=True)) == {name: change[2] for name, change in CHANGES.items()}
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "listeners"),
+    [
+        (START + DELETE, STOP + DELETE, "- Delete"),
+        (DELETE + START, DELETE.replace("delete/", "delete/?running") + STOP, "Delete -"),
+        (button("Start", "data-id='1'") + DELETE, DELETE + button("Undo", "data-id='1'"), "Delete -"),
+        (ICON % "M0 0h9" + DELETE, DELETE + ICON % "M0 0v9", "Delete -"),
+    ],
+    ids=["neighbour follows", "neighbour changes its URL", "new button has the same id", "new icon has the same id"],
+)
+def test_button_is_replaced_behind_a_spinner(desk, visit, before, after, listeners):
+    desk.context["cell"] = before
+    page = visit(CLOCK + STEP + block("<table><tr id='row1'><td>{{ cell|safe }}</table>") + LISTENERS)
+    page.click(".power, [data-id]")
+    page.evaluate(f"spinner.showModal(); {LATER}")
+    refresh(desk, page, cell=after)
+    assert page.evaluate("spinner.close(); clickAll(row1)") == listeners

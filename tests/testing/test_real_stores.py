@@ -98,3 +98,17 @@ def test_the_stores_are_unchanged(project, name):
     assert "Ran 0 tests" not in done.stdout
     assert "real values" not in done.stdout
     assert "Traceback" not in done.stdout
+
+
+@pytest.mark.trial
+def test_start_up_needs_no_database_if_only_the_tests_use_postgres(project):
+    project.add("conf.py", "DREF_BACKENDS = {'default': DREF_BACKENDS['redis']}\nDREF_TEST_BACKEND = 'postgres'")
+    project.add("conf.py", "DATABASES['default']['NAME'] += '_missing'")
+    project.add("shop/refs.py", "sold['default'].set(3)")
+    project.add("shop/test_it.py", "from django import test\nfrom shop.refs import *\nclass Usual(test.TestCase):")
+    project.add("shop/test_it.py", "    def test_it(self): assert sold['default'].increment() == 4")
+    before = project.contents()
+    done = project.run("manage.py test")
+    assert done.returncode == 0, done.stdout
+    assert "memory instead of DREF_TEST_BACKEND" in done.stdout
+    assert project.contents() == before

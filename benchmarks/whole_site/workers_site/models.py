@@ -7,7 +7,7 @@ from typing import Any, Final
 from django.conf import settings
 from django.db import models
 
-KIND: Final = settings.SITE_KIND
+KIND: Final = settings.SITE_KIND  # type: ignore[misc]  # mypy reads another project's settings
 
 if KIND.store == "column":
     views_field: Any = models.BigIntegerField(default=0)

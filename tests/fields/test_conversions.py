@@ -148,3 +148,14 @@ def test_backend_must_be_set_for_a_column_that_the_migration_handles_itself(conv
     site.migration("shop.0002", "shop.0001_initial", operations, atomic=False)
     site.migration("shop.0003", "shop.0002", "")
     site.run(START + '        insert(0), refused("migrate", "DREF_BACKEND is not set")', DREF_BACKENDS=None)
+
+
+def test_column_that_was_restored_without_the_backend_does_not_overwrite_the_refs(converting):
+    site = converting()
+    site.run(START + '        insert(900), succeeds("migrate"), succeeds("migrate shop 0001"), succeeds("migrate")')
+    site.run(START + '        succeeds("migrate shop 0001")', DREF_BACKENDS=None)
+    program = """
+        refused("migrate", "already has 900")
+        assert stocks() == [900]
+    """
+    site.run(START + program)

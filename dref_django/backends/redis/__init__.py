@@ -1,6 +1,6 @@
 """The backend for Redis and Valkey: one server, a primary found through Sentinel, or a Redis Cluster.
 
-Begin with `backend.py`, then `operations.py`. The commands themselves are the scripts in `lua/`, which `scripts.py` calls.
+Begin with `backend.py`, then `operations.py`. The commands are the scripts in `lua/`, which `scripts.py` calls.
 """
 
 from django.core.exceptions import ImproperlyConfigured

@@ -6,6 +6,7 @@ import re
 import shlex
 import shutil
 import sys
+import threading
 from contextlib import closing, contextmanager
 
 import pytest
@@ -19,6 +20,7 @@ from dref_django.core.commands import Acquire, Inspect, Renew, ScanLeases, Statu
 from dref_django.core.names import grouped
 from dref_django.locks.inspection import lock_info, lock_info_of
 from tests.support.patience import PATIENCE
+from tests.support.raft_node import hosted_node
 
 from .test_sick_hosts import DAY, HOUR, SECOND, ask, rehearsed
 
@@ -115,6 +117,13 @@ class TestInVirtualTime:
         assert abs(await hosts.time_error()) < 1
 
 
+def replace_clock(monkeypatch, name, fake):
+    """Spares the other threads that already run. One may be the session's node, whose time could never go back."""
+    real = getattr(clock, name)
+    others = set(threading.enumerate()) - {threading.current_thread()}
+    monkeypatch.setattr(clock, name, lambda: real() if threading.current_thread() in others else fake())
+
+
 class System:
     """Runs a real node in a real folder, with clocks and a /proc that a test controls."""
 
@@ -128,8 +137,8 @@ class System:
         (self.proc / "self/timens_offsets").write_text("monotonic 0 0\nboottime 0 0\n")
         (self.proc / "boot_id").write_text("first")
         began = clock.wall()
-        monkeypatch.setattr(clock, "wall", lambda: began + self.elapsed * SECOND)
-        monkeypatch.setattr(clock, "microseconds", lambda: self.elapsed * SECOND)
+        replace_clock(monkeypatch, "wall", lambda: began + self.elapsed * SECOND)
+        replace_clock(monkeypatch, "microseconds", lambda: self.elapsed * SECOND)
         monkeypatch.setattr(boot_clock, "PROC", self.proc)
         monkeypatch.setattr(host_lock, "BOOT_ID", self.proc / "boot_id")
         self.wait(1)
@@ -235,3 +244,11 @@ def test_long_lock_of_a_killed_job_is_free_after_its_session_has_expired(system)
     note.write_bytes(left_by_a_kill)
     system.wait(2 * HOUR)
     assert system.runs_job()
+
+
+def test_clock_of_these_tests_does_not_move_another_node(tmp_path, monkeypatch):
+    with hosted_node(str(tmp_path / "other")) as other:
+        other.execute([HOLD])
+        System(tmp_path, monkeypatch).wait(10_000 * DAY)
+        (reply,) = other.execute([TRY])
+    assert reply.status is not Status.APPLIED

@@ -16,7 +16,7 @@ import signal
 import subprocess
 import sys
 import tempfile
-import threading
+import time
 import urllib.request
 from contextlib import ExitStack
 from pathlib import Path
@@ -247,9 +247,9 @@ def main(arguments: list[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     if options.backend in programs.PROGRAMS:
         programs.provide(options.backend)
-    stop = threading.Event()
+    received: list[int] = []  # not an Event, whose lock a second signal would wait for forever
     for signum in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(signum, lambda *_: stop.set())
+        signal.signal(signum, lambda number, _: received.append(number))
     try:
         with Demo(options.backend, port=options.port or _default_port(options)) as demo:
             if options.check:
@@ -257,8 +257,9 @@ def main(arguments: list[str] | None = None) -> int:
                 print(f"checked: a change went from {demo.addresses[0]} to a websocket of {demo.addresses[-1]}")
                 return 0
             _announce(demo)
-            while not stop.wait(0.5):
+            while not received:
                 demo.check_running()
+                time.sleep(0.2)
     except (DemoError, ServerError) as error:
         print(error, file=sys.stderr)
         return 1

@@ -14,6 +14,8 @@ CHANGES = {(INCREMENT, "demo.clicks"), (COMPARE_AND_SET, "demo.maintenance")}
 
 
 class DemoPolicy(AsRendered):
+    needs_middleware = False  # the shop has no tenants
+
     def allows(self, user: Any, ref_name: str, action: str) -> bool:
         if action == PRESENCE:
             return ref_name in {ROOM, WRITING}

@@ -37,6 +37,15 @@ def switches(attributes):
     return before, after, "On Off"
 
 
+def seats(*states):
+    return "".join(button(number, f"class='seat {state}'") for number, state in enumerate(states))
+
+
+def latest(template):
+    """A list of two items. A new one pushes out the oldest, and is served by its listener."""
+    return "".join(map(template.format, "ba")), "".join(map(template.format, "cb"))
+
+
 def menu(*entries):
     return "<ul>" + "".join(f"<li>{entry}</li>" for entry in entries) + "</ul>"
 
@@ -56,6 +65,16 @@ CHANGES = {
     "switches with URLs": switches("data-url='/{}/{}/'"),
     "switches with other data": switches("data-lamp='{}'"),
     "switches with classes": switches("class='lamp{}'"),
+    "switches with their state in data": switches("data-lamp='{}' data-state='{}'"),
+    "numbers that swap classes": (seats("free", "taken", "free"), seats("taken", "free", "free"), "0 1 2"),
+    "actions for items of different kinds": (
+        button("Ban", "data-user-id='1'") + button("Like", "data-post-id='2'"),
+        button("Like", "data-post-id='2'") + button("Join", "data-group-id='3'"),
+        "Like -",
+    ),
+    "items with slugs": (*latest(button("{0}", "data-slug='{0}'")), "a b"),
+    "items with UUIDs": (*latest(button("{0}", "data-url='/{0}81d4fae-7dec-11d0-a765-00a0c91e6bf6/'")), "a b"),
+    "items with one label": (*latest(button("Add", "data-url='/add/{}/'")), "Add Add"),
 }
 
 
@@ -85,3 +104,13 @@ def test_button_is_replaced_behind_a_spinner(desk, visit, before, after, listene
     page.evaluate(f"spinner.showModal(); {LATER}")
     refresh(desk, page, cell=after)
     assert page.evaluate("spinner.close(); clickAll(row1)") == listeners
+
+
+def test_clicked_toggle_stays_when_its_only_neighbour_goes_and_comes(desk, visit):
+    stopped = button("Start", "class='power'") + DELETE
+    desk.context["buttons"] = stopped
+    page = visit(STEP + block("<div id='row1'>{{ buttons|safe }}</div>") + LISTENERS)
+    for buttons, listeners in [(button("Stop", "class='power'"), "Start"), (stopped, "Start -")]:
+        page.click(".power")
+        refresh(desk, page, buttons=buttons)
+        assert page.evaluate("[document.activeElement.className, clickAll(row1)]") == ["power", listeners]

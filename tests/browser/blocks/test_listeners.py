@@ -60,6 +60,8 @@ CHANGES = {
     "dropped before a toggle": (DELETE + START, STOP, "-"),
     "dropped after a toggle": (START + DELETE, STOP, "Start"),
     "added after a toggle": (START, STOP + DELETE, "Start -"),
+    "dropped after a plain toggle": (button("Start") + EDIT, button("Stop"), "Start"),
+    "added after a plain toggle": (button("Start"), button("Stop") + EDIT, "Start -"),
     "toggle": (button("Follow") + EDIT, button("Mute") + EDIT, "Follow Edit"),
     "switches with ids": switches("data-id='{}'"),
     "switches with URLs": switches("data-url='/{}/{}/'"),

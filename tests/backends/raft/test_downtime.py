@@ -7,6 +7,7 @@ import shlex
 import shutil
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 
 import pytest
@@ -16,12 +17,14 @@ from dref_django import backends, lock
 from dref_django.backends import Params
 from dref_django.backends.raft.backend import RaftBackend
 from dref_django.backends.raft.node import boot_clock, clock, host_lock
+from dref_django.core.clock import microseconds
 from dref_django.core.commands import Acquire, Inspect, Renew, ScanLeases, Status
 from dref_django.core.names import grouped
 from dref_django.locks.inspection import lock_info, lock_info_of
 from tests.support.patience import PATIENCE
 from tests.support.raft_node import hosted_node
 
+from .rehearsal.timeline import virtual_time
 from .test_sick_hosts import DAY, HOUR, SECOND, ask, rehearsed
 
 TTL = 600
@@ -252,3 +255,11 @@ def test_clock_of_these_tests_does_not_move_another_node(tmp_path, monkeypatch):
         System(tmp_path, monkeypatch).wait(10_000 * DAY)
         (reply,) = other.execute([TRY])
     assert reply.status is not Status.APPLIED
+
+
+def test_virtual_time_does_not_reach_the_threads_of_real_nodes():
+    with virtual_time(None) as (loop, _), ThreadPoolExecutor() as threads:
+        loop.run_until_complete(asyncio.sleep(DAY))
+        before = microseconds()
+        assert before <= threads.submit(clock.monotonic).result() <= microseconds()
+        loop.create_task(asyncio.sleep(0))  # the block's end expects a task to cancel

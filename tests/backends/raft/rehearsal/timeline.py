@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 import selectors
+import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar
@@ -139,12 +140,20 @@ def virtual_time(make_disk: Callable[[str], object]) -> Iterator[tuple[VirtualLo
     """`make_disk` takes the place of `Disk` in the driver. Raises what went wrong in a callback."""
     loop = VirtualLoop()
     clock = Clock(loop)
+    thread = threading.get_ident()
+    real_microseconds = node_clock.microseconds
+
+    def microseconds():
+        if threading.get_ident() != thread:  # the session's real node, whose time could never go back
+            return real_microseconds()
+        return clock.monotonic_ns() // 1000
+
     try:
         with (
             patch.object(driver, "time", clock),
             patch.object(caller, "time", clock),
             patch.object(node_clock, "time", clock),
-            patch.object(node_clock, "microseconds", lambda: clock.monotonic_ns() // 1000),
+            patch.object(node_clock, "microseconds", microseconds),
             patch.object(driver, "Disk", make_disk),
             patch.object(driver, "SNAPSHOT_REQUESTS", 60),
         ):

@@ -74,6 +74,16 @@ CHANGES = {
         button("Like", "data-post-id='2'") + button("Join", "data-group-id='3'"),
         "Like -",
     ),
+    "votes that swap a class": (
+        button("Upvoted", "class='btn selected'") + button("Downvote", "class='btn'"),
+        button("Upvote", "class='btn'") + button("Downvoted", "class='btn selected'"),
+        "Upvoted Downvote",
+    ),
+    "amounts that slide": (
+        button(10, "data-amount='10'") + button(20, "data-amount='20'"),
+        button(20, "data-amount='20'") + button(30, "data-amount='30'"),
+        "20 10",
+    ),
     "items with slugs": (*latest(button("{0}", "data-slug='{0}'")), "a b"),
     "items with UUIDs": (*latest(button("{0}", "data-url='/{0}81d4fae-7dec-11d0-a765-00a0c91e6bf6/'")), "a b"),
     "items with one label": (*latest(button("Add", "data-url='/add/{}/'")), "Add Add"),

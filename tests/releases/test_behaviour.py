@@ -9,7 +9,10 @@ from tests.releases.stores import RELEASES
 
 pytestmark = pytest.mark.trial
 
-INTENDED = {}
+INTENDED = {
+    "reversal: conversion again": ([0, 9], "0.8.0 counted an increment twice after a reversal"),
+    "reversal: rollback into squashed migrations": ([0, [0, [[9]]]], "the column gets that corrected count"),
+}
 """For each step that differs: its new result, and the reason. Empty it when you record a release."""
 
 

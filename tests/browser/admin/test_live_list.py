@@ -183,7 +183,10 @@ def test_shift_click_covers_new_rows(site, open_list):
 
 @pytest.mark.parametrize("site", ["stock"], indirect=True)
 def test_refresh_does_not_extend_the_session_even_in_a_new_worker(site, open_list):
-    page = open_list("a")
+    page = open_list("")
+    site.add("a")
+    advance(page, 5)
+    assert rows(page) == ["a"]  # so the page has loaded all its scripts, and the server can stop
     site.stop()
     site.start()
     before = site.sql("SELECT expire_date FROM django_session")

@@ -43,6 +43,14 @@ Article.objects.create(pk=2, views=900)
 assert Article.views.at(1).get() == 41 and check(timeout=PATIENCE).state == "READY"
 django.db.close_old_connections()  # as at the end of a request
 print("serving", flush=True)
+
+def wait_for_flusher():
+    # If the event has made it fail, health is rightly DEGRADED until it works again.
+    from dref_django.core.concurrency.supervisor import failures
+    from tests.support.processes import wait_until
+
+    wait_until(lambda: Article.objects.get(pk=2).views_mirror == 500, "the flusher's write", PATIENCE)
+    wait_until(lambda: not failures("default"), "the flusher's recovery", PATIENCE)
 """
 DEPLOY_AND_WORK = """
 import dref_django
@@ -66,6 +74,8 @@ seen = {"deploy": manage("migrate")}
 new = Article.objects.create(pk=2)
 seen["inherited"] = new.views.get()
 new.views.set(500)
+if "wait_for_flusher" in globals():
+    wait_for_flusher()
 seen["before"] = look()
 seen["new column"] = Article.objects.get(pk=2).views_mirror
 seen["backup"] = manage("dref backup refs.dref")

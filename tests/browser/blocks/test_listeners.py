@@ -46,6 +46,20 @@ def latest(template):
     return "".join(map(template.format, "ba")), "".join(map(template.format, "cb"))
 
 
+def tables(*states):
+    return "".join(button(f"T{number}:{state}") for number, state in enumerate(states))
+
+
+def plans(current):
+    return "".join(button("Current" if plan == current else "Choose") for plan in range(3))
+
+
+def jobs(*labels, status=False):
+    """Cards without ids, whose buttons don't name their job."""
+    texts = [f"Job {number} {label if status else ''}" for number, label in enumerate(labels)]
+    return "".join(f"<div class='job'>{text} {button(label)}</div>" for text, label in zip(texts, labels, strict=True))
+
+
 def menu(*entries):
     return "<ul>" + "".join(f"<li>{entry}</li>" for entry in entries) + "</ul>"
 
@@ -69,6 +83,25 @@ CHANGES = {
     "switches with classes": switches("class='lamp{}'"),
     "switches with their state in data": switches("data-lamp='{}' data-state='{}'"),
     "numbers that swap classes": (seats("free", "taken", "free"), seats("taken", "free", "free"), "0 1 2"),
+    "numbers that pass on a state": (tables("busy", "paid"), tables("paid", "free"), "T0:busy T1:paid"),
+    "twins that pass on a state": (plans(1), plans(0), "Choose Current Choose"),
+    "toggle whose classes go to a new neighbour": (
+        button("Follow", "class='rounded text-white'"),
+        button("Following", "class='border'") + button("Message", "class='rounded text-white'"),
+        "Follow -",
+    ),
+    "card added after a toggle": (jobs("Start", "Stop"), jobs("Stop", "Stop", "Start"), "Start Stop -"),
+    "card dropped after a toggle": (jobs("Start", "Pause", "Stop"), jobs("Stop", "Pause"), "Start Pause"),
+    "card added after a toggle and its status": (
+        jobs("Start", "Stop", status=True),
+        jobs("Stop", "Stop", "Start", status=True),
+        "Start Stop -",
+    ),
+    "part added before one whose text changes": (
+        f"<div class='head'>1 job {DELETE}{EDIT}</div>",
+        f"<div class='alert'>Saved {button('Close')}</div><div class='head'>2 jobs {EDIT}</div>",
+        "- Edit",
+    ),
     "actions for items of different kinds": (
         button("Ban", "data-user-id='1'") + button("Like", "data-post-id='2'"),
         button("Like", "data-post-id='2'") + button("Join", "data-group-id='3'"),
@@ -86,6 +119,12 @@ CHANGES = {
     ),
     "items with slugs": (*latest(button("{0}", "data-slug='{0}'")), "a b"),
     "items with UUIDs": (*latest(button("{0}", "data-url='/{0}81d4fae-7dec-11d0-a765-00a0c91e6bf6/'")), "a b"),
+    "items with dates": (
+        button("Mon", "data-date='2026-01-05'") + button("Tue", "data-date='2026-01-06'"),
+        button("Tue", "data-date='2026-01-06'") + button("Wed", "data-date='2026-01-07'"),
+        "Tue Mon",
+    ),
+    "pictures": (*latest(button("{0}", "data-url='/media/{0}.jpg'")), "a b"),
     "items with one label": (*latest(button("Add", "data-url='/add/{}/'")), "Add Add"),
 }
 

@@ -9,6 +9,7 @@ from functools import cache, partial, wraps
 from typing import TYPE_CHECKING, Any, Final
 
 from django.contrib import admin
+from django.contrib.admin.options import IncorrectLookupParameters
 from django.core.validators import EMPTY_VALUES
 from django.db import models
 from django.http import HttpRequest
@@ -129,6 +130,11 @@ class _RefColumns(_Admin):
         labels: dict[Any, Any] = {field.name: _column(field) for field in editable if field.choices is not None}
         if not labels or not hasattr(request, "user") or self.has_change_permission(request):
             return
+        # An editor's link counts the column of checkboxes, so for a viewer it may sort by a field without a column.
+        positions = changes.get_ordering_field_columns()
+        sorted_by = [item for position, item in enumerate(changes.list_display) if position in positions]
+        if any(field.columns is None and field.name in sorted_by for field in editable):
+            raise IncorrectLookupParameters
         changes.list_display = [labels.get(item, item) for item in changes.list_display]
         if changes.sortable_by:
             changes.sortable_by = [labels.get(item, item) for item in changes.sortable_by]

@@ -149,3 +149,15 @@ def test_editable_choice_can_be_hidden_by_name(rf, permission):
     page = Listing(Ticket, site).changelist_view(request).render().text
     assert "Printer" in page
     assert "Closed" not in page
+
+
+def test_editors_sorted_link_is_no_server_error_for_a_viewer(rf):
+    class Listing(Admin):
+        list_display = ("title", "state")
+        list_editable = ("state",)
+
+    request = rf.get("/tickets/", {"o": "1"})  # for an editor, column 0 has the checkboxes
+    request.user = User.objects.create(is_staff=True)
+    request.user.user_permissions.add(Permission.objects.get(content_type__app_label="shop", codename="view_ticket"))
+    response = Listing(Ticket, site).changelist_view(request)
+    assert (response.status_code, response["Location"]) == (302, "/tickets/?e=1")

@@ -60,6 +60,10 @@ def jobs(*labels, status=False):
     return "".join(f"<div class='job'>{text} {button(label)}</div>" for text, label in zip(texts, labels, strict=True))
 
 
+def poll(**votes):
+    return "".join(f"<div class='option'>{button(name)}<span>{count}</span></div>" for name, count in votes.items())
+
+
 def menu(*entries):
     return "<ul>" + "".join(f"<li>{entry}</li>" for entry in entries) + "</ul>"
 
@@ -97,6 +101,7 @@ CHANGES = {
         jobs("Stop", "Stop", "Start", status=True),
         "Start Stop -",
     ),
+    "card added with the old count of another": (poll(Tea=3, Gin=1), poll(Tea=3, Gin=2, Rum=1), "Tea Gin -"),
     "part added before one whose text changes": (
         f"<div class='head'>1 job {DELETE}{EDIT}</div>",
         f"<div class='alert'>Saved {button('Close')}</div><div class='head'>2 jobs {EDIT}</div>",
@@ -165,3 +170,19 @@ def test_clicked_toggle_stays_when_its_only_neighbour_goes_and_comes(desk, visit
         page.click(".power")
         refresh(desk, page, buttons=buttons)
         assert page.evaluate("[document.activeElement.className, clickAll(row1)]") == ["power", listeners]
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "listeners"),
+    [
+        (f"<div>{EDIT}</div>", f"<div>Saved</div><div>{EDIT}</div>", "Edit"),
+        (button("Ann", "class='lead'") + button("Bob"), button("Bob", "class='lead'") + button("Ann"), "Bob Ann"),
+        switches("data-id='{}'"),
+    ],
+    ids=["message comes", "ranks change", "switches"],
+)
+def test_block_is_directly_around_the_buttons(desk, visit, before, after, listeners):
+    desk.context["buttons"] = before
+    page = visit(STEP + "<div id='row1'>" + block("{{ buttons|safe }}") + "</div>" + LISTENERS)
+    refresh(desk, page, buttons=after)
+    assert page.evaluate("clickAll(row1)") == listeners

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from copy import copy
 from datetime import datetime
 from functools import cache, partial, wraps
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from django.contrib import admin
-from django.contrib.admin.options import IncorrectLookupParameters
 from django.core.validators import EMPTY_VALUES
 from django.db import models
 from django.http import HttpRequest
@@ -110,7 +110,15 @@ class _RefColumns(_Admin):
 
     def get_changelist_instance(self, request: HttpRequest) -> ChangeList:
         changes = super().get_changelist_instance(request)
-        self._label_editable_choices(request, changes)
+        if labels := self._labels_for_viewer(request):
+            # An editor's link counts the column of checkboxes, so for a viewer it may sort by a field without a column.
+            unsortable = [name for name, column in labels.items() if column.admin_order_field is None]
+            corrected = _sorted_without(request, changes.list_display, unsortable)
+            if corrected is not request:
+                changes = super().get_changelist_instance(corrected)
+            changes.list_display = [labels.get(item, item) for item in changes.list_display]
+            if changes.sortable_by:
+                changes.sortable_by = [labels.get(item, item) for item in changes.sortable_by]
         listed = {getattr(item, "__name__", item) for item in changes.list_display}
         if shown := [field.name for field in ref_fields(self.model) if field.name in listed]:
             rows: models.QuerySet[Any] | list[Any] = changes.result_list
@@ -121,23 +129,29 @@ class _RefColumns(_Admin):
                     setattr(row, UNREADABLE, True)
         return changes
 
-    def _label_editable_choices(self, request: HttpRequest, changes: ChangeList) -> None:
-        """Shows the choices in `list_editable` as labels to a user who may only view them. Django would show "-".
+    def _labels_for_viewer(self, request: HttpRequest) -> dict[Any, Any]:
+        """Returns, by name, a function that shows each choice in `list_editable` to a user who may only view it.
 
-        This can't happen in `get_list_display`, because a project's override may hide these columns by name.
+        Django would show "-". `get_list_display` can't use them, because a project's override may hide columns by name.
         """
         editable = [field for field in ref_fields(self.model) if field.name in self.list_editable]
-        labels: dict[Any, Any] = {field.name: _column(field) for field in editable if field.choices is not None}
+        labels = {field.name: _column(field) for field in editable if field.choices is not None}
         if not labels or not hasattr(request, "user") or self.has_change_permission(request):
-            return
-        # An editor's link counts the column of checkboxes, so for a viewer it may sort by a field without a column.
-        positions = changes.get_ordering_field_columns()
-        sorted_by = [item for position, item in enumerate(changes.list_display) if position in positions]
-        if any(field.columns is None and field.name in sorted_by for field in editable):
-            raise IncorrectLookupParameters
-        changes.list_display = [labels.get(item, item) for item in changes.list_display]
-        if changes.sortable_by:
-            changes.sortable_by = [labels.get(item, item) for item in changes.sortable_by]
+            return {}
+        return labels
+
+
+def _sorted_without(request: HttpRequest, list_display: Any, names: list[str]) -> HttpRequest:
+    """Returns the request, or a copy that doesn't sort the change list by the columns with these names."""
+    positions = [str(position) for position, item in enumerate(list_display) if item in names]
+    order = request.GET.get("o", "").split(".")
+    kept = [each for each in order if each.removeprefix("-") not in positions]
+    if kept == order:
+        return request
+    copied: Any = copy(request)
+    copied.GET = request.GET.copy()
+    copied.GET["o"] = ".".join(kept)
+    return cast("HttpRequest", copied)
 
 
 def _overrides_field_hooks(base: type) -> bool:

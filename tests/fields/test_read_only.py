@@ -151,13 +151,17 @@ def test_editable_choice_can_be_hidden_by_name(rf, permission):
     assert "Closed" not in page
 
 
-def test_editors_sorted_link_is_no_server_error_for_a_viewer(rf):
+def test_viewer_can_open_an_editors_sorted_link(rf):
     class Listing(Admin):
         list_display = ("title", "state")
         list_editable = ("state",)
+        search_fields = ("title",)
 
-    request = rf.get("/tickets/", {"o": "1"})  # for an editor, column 0 has the checkboxes
+    Ticket.objects.create(title="Printer", state="done")
+    Ticket.objects.create(title="Scanner")
+    request = rf.get("/", {"o": "1", "q": "Print"})  # for an editor, column 0 has the checkboxes
     request.user = User.objects.create(is_staff=True)
     request.user.user_permissions.add(Permission.objects.get(content_type__app_label="shop", codename="view_ticket"))
-    response = Listing(Ticket, site).changelist_view(request)
-    assert (response.status_code, response["Location"]) == (302, "/tickets/?e=1")
+    page = Listing(Ticket, site).changelist_view(request).render().text
+    assert "Closed" in page
+    assert "Scanner" not in page

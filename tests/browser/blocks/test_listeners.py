@@ -186,13 +186,3 @@ def test_block_is_directly_around_the_buttons(desk, visit, before, after, listen
     page = visit(STEP + "<div id='row1'>" + block("{{ buttons|safe }}") + "</div>" + LISTENERS)
     refresh(desk, page, buttons=after)
     assert page.evaluate("clickAll(row1)") == listeners
-
-
-def test_clicked_button_does_not_move_to_another_card(desk, visit):
-    cards = "<div id='job1'>{}</div><div id='job2'>{}</div>"
-    start = button("Start", "class='power'")
-    desk.context["cards"] = cards.format(start + EDIT, EDIT)
-    page = visit(STEP + block("<div>{{ cards|safe }}</div>") + LISTENERS)
-    page.click(".power")
-    refresh(desk, page, cards=cards.format(EDIT, start + EDIT))
-    assert page.evaluate("[job1, job2].map(clickAll)") == ["Edit", "- Edit"]

@@ -178,8 +178,13 @@ def test_clicked_toggle_stays_when_its_only_neighbour_goes_and_comes(desk, visit
         (f"<div>{EDIT}</div>", f"<div>Saved</div><div>{EDIT}</div>", "Edit"),
         (button("Ann", "class='lead'") + button("Bob"), button("Bob", "class='lead'") + button("Ann"), "Bob Ann"),
         switches("data-id='{}'"),
+        (
+            button(1, "class='up'") + button(2, "class='down'"),
+            button(2, "class='up'") + button(3, "class='down'"),
+            "1 2",
+        ),
     ],
-    ids=["message comes", "ranks change", "switches"],
+    ids=["message comes", "ranks change", "switches", "votes"],
 )
 def test_block_is_directly_around_the_buttons(desk, visit, before, after, listeners):
     desk.context["buttons"] = before

@@ -9,10 +9,7 @@ from tests.releases.stores import RELEASES
 
 pytestmark = pytest.mark.trial
 
-INTENDED = {
-    "reversal: conversion again": ([0, 9], "0.8.0 counted an increment twice after a reversal"),
-    "reversal: rollback into squashed migrations": ([0, [0, [[9]]]], "the column gets that corrected count"),
-}
+INTENDED = {}
 """For each step that differs: its new result, and the reason. Empty it when you record a release."""
 
 

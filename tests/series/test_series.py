@@ -95,6 +95,28 @@ class TestPoints:
             assert hours.total("1d", step="1d") == 1
             assert {point.time.weekday() for point in hours.points("4w", step="1w")} == {0}
 
+    @pytest.mark.parametrize("zone", ["UTC", "Europe/Berlin"])
+    @pytest.mark.parametrize("keep", [{"1h": "90d", "1d": "2y"}, {"1d": "2y", "1w": "9y"}, {"1h": "2y", "1w": "9y"}])
+    @pytest.mark.parametrize(("window", "step"), [("4w", "1w"), ("52w", "1w"), ("52w", "2w")])
+    def test_weeks_start_on_monday(self, zone, keep, window, step):
+        with timezone.override(zone):
+            sales = added(series(keep=keep), 1)
+            points = sales.points(window, step=step)
+            assert {point.time.weekday() for point in points} == {0}
+            assert points[-1].value == 1
+
+    def test_sunday_and_monday_are_in_different_weeks(self):
+        monday = (NOON - timedelta(days=NOON.weekday())).replace(hour=0)
+        sales = series(keep={"1d": "2y"})
+        added(sales, 1, at=monday - timedelta(seconds=1))
+        added(sales, 2, at=monday)
+        assert sales.points("2w", step="1w") == [(monday - timedelta(weeks=1), 1), (monday, 2)]
+
+    @pytest.mark.parametrize("keep", [{"1w": "9y"}, {"1d": "30d", "1w": "9y"}, {"1m": "1y", "1w": "9y"}])
+    def test_stored_weeks_start_on_thursday(self, keep):
+        points = added(series(keep=keep), 1).points("52w", step="1w")
+        assert {point.time.weekday() for point in points} == {3}
+
     def test_a_zone_with_half_hours_takes_the_finer_step(self):
         with timezone.override("Asia/Kolkata"):
             (today,) = added(series(), 1).points("1d", step="1d")

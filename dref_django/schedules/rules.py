@@ -43,7 +43,7 @@ class Outcome(StrEnum):
     """The function returned, or the task was enqueued."""
     FAILED = "failed"
     LOST = "lost"
-    """The run's host died or was cut off. The run may have done its work, in part or in whole."""
+    """The run's host died or was cut off, or its result was lost. It may have done its work, in part or in whole."""
     RETRIED = "retried"
     """The run was lost, and is started again."""
     MISSED = "missed"

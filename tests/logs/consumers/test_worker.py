@@ -10,7 +10,7 @@ from asgiref.sync import sync_to_async
 from dref_django import Log
 from dref_django.locks.inspection import break_lock
 from dref_django.logs.consumers import operations, worker
-from dref_django.logs.consumers.declared import consumers
+from dref_django.logs.consumers.declared import consumers, election_of
 from dref_django.logs.consumers.testing import consume
 from dref_django.management.dref import consume as command
 from tests.logs.conftest import filled
@@ -78,6 +78,27 @@ class TestWorkers:
                 until(lambda: not before.busy)
                 orders.append(3)
                 until(lambda: new.handled == [3])
+
+    def test_a_renamed_consumer_that_has_lost_one_election_gives_up_the_other(self, clock, orders):
+        entered = threading.Event()
+        go_on = threading.Event()
+        second = Handler()
+
+        @filled(orders, [1]).consumer("billing", formerly="invoices", backoff=0.001, time_limit=None)
+        def bill(event):
+            entered.set()
+            go_on.wait(PATIENCE)
+
+        with host() as first:
+            assert entered.wait(PATIENCE)
+            break_lock("dref.consumer:orders:billing", kind="election")
+            with host([replace(consumers()[0], handler=second)]):
+                until(election_of(orders, "billing").leader)
+                clock.advance(FOR_EVER / 2)  # the next renewal finds out
+                until(lambda: not first.workers[0]._elections[0].is_leader)
+                go_on.set()
+                orders.append(2)
+                until(lambda: 2 in second.handled)
 
     def test_an_operator_gets_a_running_consumer_past_an_event(self, orders):
         bill = billing(filled(orders, [1, 2]), bad=[1], backoff=FOR_EVER)

@@ -9,13 +9,13 @@ import re
 from collections.abc import Callable, Collection, Mapping
 from difflib import get_close_matches
 from typing import Any, Final
-from urllib.parse import SplitResult, parse_qsl, unquote, urlsplit
+from urllib.parse import SplitResult, parse_qsl, unquote, unquote_plus, urlsplit
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
 _SCHEME: Final = re.compile(r"([A-Za-z][A-Za-z0-9+]*)://")
-_REDIS_OPTIONS: Final = ("CLUSTER", "MAX_CONNECTIONS", "WAIT_REPLICAS", "SHARDED_NOTICES")
+REDIS_OPTIONS: Final = ("CLUSTER", "MAX_CONNECTIONS", "WAIT_REPLICAS", "SHARDED_NOTICES")
 _THIS_HOST: Final = ("", "localhost", "127.0.0.1", "::1")
 _ENCODE: Final = "Percent-encode special characters in the password: %40 for @, %2F for /, %23 for #, %3F for ?."
 
@@ -43,13 +43,22 @@ def entry_of(where: str, text: str, keys: Collection[str]) -> dict[str, Any]:
         query = {name.upper(): value for name, value in parse_qsl(url.query, keep_blank_values=True)}
         own = {key: query.pop(key) for key in keys if key in query}
         if kind == "redis":
-            _refuse_misspelt(query, [*keys, *_REDIS_OPTIONS])
+            _refuse_misspelt(query, [*keys, *REDIS_OPTIONS])
         return {"BACKEND": kind, **own, "OPTIONS": options_of(url, query)}
     except _Invalid as error:
         cause = str(error)
     except ValueError:
         cause = f"Its host or port is invalid. {_ENCODE}"
     raise ImproperlyConfigured(f"{where}: the {scheme}:// URL cannot be used. {cause}")
+
+
+def with_parameters(url: str, is_kept: Callable[[str], bool]) -> str:
+    """Returns the URL with only those query parameters whose names `is_kept` accepts. Their spelling is unchanged."""
+    address, _, query = url.partition("#")[0].partition("?")
+    kept = [each for each in query.split("&") if each and is_kept(unquote_plus(each.partition("=")[0]))]
+    if not kept:
+        return address
+    return f"{address}?{'&'.join(kept)}"
 
 
 def _split(scheme: str, rest: str) -> SplitResult:
@@ -82,8 +91,11 @@ def _memory(url: SplitResult, query: Mapping[str, str]) -> dict[str, Any]:
 def _redis(url: SplitResult, query: Mapping[str, str]) -> dict[str, Any]:
     if url.scheme != "unix" and not re.fullmatch(r"/?[0-9]*/?", url.path):  # redis-py would take database 0
         raise _Invalid("Its path must be the number of a database, as in redis://host:6379/1.")
-    whole = f"{url.scheme}://{url.netloc}{url.path}" + (f"?{url.query}" if url.query else "")
-    return {"URL": whole, **{name: query[name] for name in _REDIS_OPTIONS if name in query}}
+    options = {name: query[name] for name in REDIS_OPTIONS if name in query}
+    whole = f"{url.scheme}://{url.netloc}{url.path}?{url.query}"
+    # The parameters that have become keys or options are removed, or the backend would warn that it ignores them.
+    remaining = query.keys() - options.keys()
+    return {"URL": with_parameters(whole, lambda name: name.upper() in remaining), **options}
 
 
 def _raft(url: SplitResult, query: Mapping[str, str]) -> dict[str, Any]:

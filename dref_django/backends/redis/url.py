@@ -1,0 +1,97 @@
+"""Reads a Redis URL through redis-py, and reports the parts that it would misread or that the backend ignores.
+
+No message here shows a part of the URL that may be a password.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Callable
+from typing import Any, Final
+from urllib.parse import SplitResult, parse_qsl, urlsplit
+
+import redis.connection
+
+from dref_django.backends.settings import URL_KEYS
+from dref_django.backends.urls import REDIS_OPTIONS, with_parameters
+from dref_django.core.parsing import bare
+
+logger = logging.getLogger("dref_django")
+
+PARSE_URL: Final[Any] = redis.connection.parse_url  # without types
+ADVICE: Final = (
+    "Write redis://host:6379/1, rediss://... or unix:///path?db=1, and percent-encode special characters in the "
+    "password."
+)
+
+
+class InvalidUrl(Exception):
+    """A Redis URL is invalid. The message says what to change."""
+
+
+def parse(url: str, is_used: Callable[[str], bool]) -> dict[str, Any]:
+    """Returns the URL's connection arguments, with redis-py's names. Raises `InvalidUrl`.
+
+    `is_used` selects the query parameters to read. The others may have any value.
+    """
+    url = re.sub("^valkey", "redis", bare(url))
+    if not _is_valid(url, lambda name: False) or _has_cut_password(urlsplit(url), is_used):
+        raise InvalidUrl(ADVICE)
+    for name, _ in parse_qsl(urlsplit(url).query):
+        if is_used(name) and not _is_valid(url, name.__eq__):
+            raise InvalidUrl(f"Correct the value of its parameter {name!r}.")
+    return dict(PARSE_URL(with_parameters(url, is_used)))
+
+
+def _is_valid(url: str, is_used: Callable[[str], bool]) -> bool:
+    try:
+        PARSE_URL(with_parameters(url, is_used))
+    except (ValueError, AttributeError, TypeError):  # not shown: the error may contain the password
+        return False
+    return True
+
+
+def _has_cut_password(url: SplitResult, is_used: Callable[[str], bool]) -> bool:
+    """Whether an unencoded "/", "?" or "#" has cut the password, so that a part of it would be treated as the host.
+
+    The "@" that ends the password then comes later in the URL. It is allowed in a socket's name, in the value of a
+    parameter that we know, and after a database number.
+    """
+    if not url.netloc:
+        return False
+    if url.scheme == "unix":
+        is_in_path = "@/" in url.path
+    else:
+        is_in_path = "@" in url.path
+    if is_in_path or "@" in url.fragment:
+        return True
+    has_whole_address = re.fullmatch("/[0-9]+/?", url.path) or (url.scheme == "unix" and url.netloc.endswith("@"))
+    for parameter in url.query.split("&"):
+        name, _, value = parameter.partition("=")
+        is_expected = has_whole_address or is_used(name) or name.upper() in (*URL_KEYS, *REDIS_OPTIONS)
+        if "@" in name or ("@" in value and not is_expected):
+            return True
+    return False
+
+
+def warn_of_ignored_parts(url: str, is_used: Callable[[str], bool], setting: str) -> None:
+    """Logs a warning for each part of a valid URL that has no effect. `setting` names the backend's setting."""
+    parts = urlsplit(bare(url))
+    query = dict(parse_qsl(parts.query, keep_blank_values=True))
+    if parts.scheme != "unix" and "db" not in query and not re.fullmatch("/?[0-9]*/?", parts.path):
+        logger.warning("dref: %s: the path of the Redis URL is not a database number, as in redis://host/1.", setting)
+    for name in query:
+        if is_used(name):
+            continue
+        label = repr(name)
+        advice = "Remove it."
+        if name.upper() in URL_KEYS:
+            advice = f"It only works as {setting}[{name.upper()!r}]."
+        elif name.upper() in REDIS_OPTIONS:
+            advice = f"It only works as {setting}['OPTIONS'][{name.upper()!r}]."
+        elif "@" in parts.query or any("password" in each.lower() for each in query):
+            label = "(not shown, as it may be a part of a password)"
+        if name.upper() in ("KEY_PREFIX", "CODEC"):
+            advice += " Values that are already stored can't be read after you set that."
+        logger.warning("dref: %s: the Redis URL's parameter %s is ignored. %s", setting, label, advice)

@@ -7,7 +7,7 @@ import pytest
 from tests.support.processes import run_python
 
 PROGRAM = """
-import json, multiprocessing, os, pathlib, warnings
+import collections, json, multiprocessing, os, pathlib, warnings
 import django
 from django.conf import settings
 settings.configure(INSTALLED_APPS=["dref_django"], DREF_METRICS=True, DREF_BACKEND="memory")
@@ -32,7 +32,9 @@ class Queue:
 def scrape():
     families = text_string_to_metric_families(metrics.scrape(RequestFactory().get("/")).content.decode())
     samples = [sample for family in families for sample in family.samples]
-    found = {sample.labels.get("command", sample.name): sample.value for sample in samples}
+    found = collections.Counter()
+    for sample in samples:
+        found[sample.labels.get("command", sample.name)] += sample.value
     assert len(samples) == len({(sample.name, str(sample.labels)) for sample in samples})
     return found
 

@@ -1,0 +1,41 @@
+"""The health check notices a read-only PostgreSQL, and gives up no connection that it cannot replace."""
+
+import psycopg
+import pytest
+from django.db import connections
+
+from dref_django.monitoring import health
+from tests.support.kinds import installed, make
+from tests.support.patience import PATIENCE
+
+
+@pytest.fixture
+def alter(request, postgres_server, own_postgres_tables):
+    """Installs a backend whose database is read-only. Returns a function that runs ALTER DATABASE on it."""
+    name = connections.settings[own_postgres_tables]["NAME"]
+    with psycopg.connect(postgres_server.url, autocommit=True) as admin:
+
+        def alter(change):
+            admin.execute(f"ALTER DATABASE {name} {change}")
+
+        alter("SET default_transaction_read_only = on")
+        with installed(make("postgres", request, options={"DATABASE_ALIAS": own_postgres_tables})):
+            yield alter
+
+
+def problems():
+    found = health.check(timeout=PATIENCE)
+    assert found.state != "DOWN", found.reasons
+    return [each.reason for each in found.findings if each.probe.name == "writes"]
+
+
+def test_the_first_check_after_the_database_is_writable_again_finds_no_problem(alter):
+    assert ["is read-only" in each for each in problems()] == [True]
+    alter("RESET ALL")
+    assert problems() == problems() == []
+
+
+def test_a_read_only_server_that_accepts_no_new_connection_is_not_down(alter):
+    before = problems()
+    alter("ALLOW_CONNECTIONS false")
+    assert problems() == problems() == before != []

@@ -1,0 +1,79 @@
+"""A fork waits for our threads that are inside SQLite, and they go on afterwards."""
+
+from tests.support.forked import run
+
+PRELUDE = """
+import asyncio, os, sqlite3, threading
+from dref_django.backends.raft.disk.disk_thread import Disk
+from dref_django.core.process import lifecycle, sqlite_forks
+
+inside = threading.Event()
+forking = threading.Event()
+lifecycle.register(lifecycle.Stage.LIVE, before_fork=forking.set)
+disk = Disk("disk", uses_sqlite=True)
+
+def on_disk(function):
+    async def call():
+        return await disk.run(function)
+    return asyncio.run(call())
+
+def start_on_disk(function):
+    threading.Thread(target=on_disk, args=[function], daemon=True).start()
+    inside.wait()
+
+def fork(in_child=lambda: None):
+    if not (pid := os.fork()):
+        in_child()
+        os._exit(0)
+    assert os.waitpid(pid, 0)[1] == 0
+"""
+
+
+def succeeds(program):
+    done = run(PRELUDE + program + "\nassert on_disk(lambda: 7) == 7")
+    assert done.returncode == 0, done.stderr
+
+
+def test_child_can_write_to_a_database_that_a_thread_was_writing(tmp_path):
+    succeeds(f"""
+sqlite_forks.LONGEST_WAIT = 60
+
+def write(meanwhile=lambda: None):
+    database = sqlite3.connect({str(tmp_path / "db")!r}, timeout=0, isolation_level=None)
+    database.execute("BEGIN EXCLUSIVE")
+    meanwhile()
+    database.execute("COMMIT")
+    database.close()
+
+def until_the_fork():
+    inside.set()
+    forking.wait()
+
+start_on_disk(lambda: write(until_the_fork))
+fork(write)
+""")
+
+
+def test_fork_goes_ahead_while_a_disk_hangs():
+    succeeds("""
+sqlite_forks.LONGEST_WAIT = 0.05
+forked = threading.Event()
+start_on_disk(lambda: (inside.set(), forked.wait()))
+fork()
+forked.set()
+""")
+
+
+def test_disk_goes_on_after_an_exception_has_skipped_the_end_of_a_fork():
+    succeeds("""
+sqlite_forks.LONGEST_WAIT = 0.05
+sqlite_forks._pause()
+""")
+
+
+def test_hooks_that_wait_for_the_disk_run_before_it_is_paused():
+    succeeds("""
+sqlite_forks.LONGEST_WAIT = 3600
+lifecycle.register(lifecycle.Stage.STREAMS, before_fork=lambda: on_disk(lambda: None))
+fork()
+""")

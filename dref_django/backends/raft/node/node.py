@@ -48,6 +48,9 @@ COLLECT: Final = 1.0
 """Seconds between two checks for expired data."""
 TRANSFER_TIMEOUT: Final = 1.0
 """Seconds that a graceful stop waits for another leader."""
+WRITES_TIMEOUT: Final = 0.25
+"""Seconds that a graceful stop waits for the writes in progress. No lease can be renewed meanwhile."""
+WRITES_PAUSE: Final = 0.002
 QUESTION, ANSWER = 1, 2
 """The first byte of a frame between two nodes. A frame that starts as a msgpack array is a message of the core."""
 LIST: Final = range(0x90, 0xA0)
@@ -67,6 +70,7 @@ class Node:
         self._health = MemberHealth(driver, self._relay, self._send_question)
         self._open: set[tuple[str, int]] = set()  # relayed questions that this node works on: sender and number
         self._is_behind = False  # whether the cluster goes on without this node, whose disk hangs
+        self._is_stopping = False
         self._last_leader = ""
         self._began = asyncio.get_running_loop().time()
         self._handed_over = asyncio.Event()
@@ -105,6 +109,8 @@ class Node:
         match question.ask:
             case Ask.BATCH | Ask.QUERY | Ask.OPEN if stall := self._health.stall:
                 answered(Answer.LATER, stall.encode())  # so that the client knows that nothing was changed
+            case Ask.BATCH if self._is_stopping:
+                answered(Answer.LATER, b"")
             case Ask.BATCH:
                 driver.batch(BatchRequest(*question.body), answered)
             case Ask.QUERY:
@@ -295,3 +301,14 @@ class Node:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(TRANSFER_TIMEOUT):
                 await self._handed_over.wait()
+
+    async def finish_writes(self) -> None:
+        """Answers the writes in progress, and leaves all later ones to the node's next process.
+
+        That process could not repeat a large answer, because sessions do not store it.
+        """
+        self._is_stopping = True
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(WRITES_TIMEOUT):
+                while self.driver.is_writing:  # noqa: ASYNC110 - an event would cost every write
+                    await asyncio.sleep(WRITES_PAUSE)

@@ -6,15 +6,14 @@ import textwrap
 
 import pytest
 
-from tests.fields.site import Site
+from tests.fields.removal import add_the_pages_function, convert_by_the_page
+from tests.fields.site import Site, sqlite
 from tests.fields.test_migration_guard import COLUMN, COPY, DROP, FINISH, REF
 from tests.releases.stores import new_database
-from tests.support.examples import ROOT
 from tests.support.patience import PATIENCE
 
 pytestmark = pytest.mark.trial
 
-PAGE = (ROOT / "docs/operations/removing.md").read_text()
 TOOLS = """
 def sql(text):
     with django.db.connection.cursor() as cursor:
@@ -150,10 +149,7 @@ def test_the_page_takes_all_values_along(request, site, backend, mirror):
 
     (site.folder / "shop" / "models.py").write_text(f"from django.db import models\n{COLUMN}")
     run(site, 'succeeds("makemigrations shop --name column --noinput")')
-    (made,) = files.glob("*_column.py")
-    (function,) = re.findall(r"```python\n(.*?) *```", PAGE, re.DOTALL)
-    (operation,) = re.findall(r"`(migrations\.RunPython\(.*?)`", PAGE)
-    made.write_text(f"{textwrap.dedent(function)}{made.read_text()}    operations.append({operation})\n")
+    add_the_pages_function(site)
     run(site, 'assert "was a ref field" not in succeeds("migrate")')
 
     old = files / "0002_ref.py"
@@ -170,6 +166,47 @@ def test_the_page_takes_all_values_along(request, site, backend, mirror):
         django.db.connection.creation.destroy_test_db(django.db.connection.creation.create_test_db(0), 0)
     """
     run(site, without_package, INSTALLED_APPS=["shop"])
+
+
+@pytest.mark.parametrize("migrated_as", ["eu", "eu_owner"], ids=["own alias", "second alias"])
+def test_each_database_keeps_its_own_values(site, migrated_as):
+    site.settings["DATABASES"] |= {"eu": sqlite("eu.db"), "eu_owner": sqlite("eu.db")}
+    site.models(REF)
+    fill = """
+        succeeds("makemigrations shop"), succeeds("migrate"), succeeds("migrate --database eu")
+        for alias, views in [("default", 500), ("eu", 7), ("eu", 9)]:
+            Article.objects.using(alias).create().views.increment(views)
+    """
+    run(site, fill)
+    convert_by_the_page(site)
+    program = f"""
+        succeeds("migrate"), succeeds("migrate --database {migrated_as}")
+        views = Article.objects.order_by("pk").values_list("views", flat=True)
+        found = [list(views.using(alias)) for alias in ("default", "eu")]
+        assert found == [[500], [7, 9]], found
+    """
+    run(site, program)
+
+
+ARTICLES_IN_EU = """
+class Router:
+    def db_for_write(self, model, **hints):
+        return "eu" if model._meta.model_name == "article" else None
+    db_for_read = db_for_write
+    def allow_migrate(self, db, app_label, model_name=None, **hints):
+        return (db == "eu") == (model_name == "article")
+"""
+
+
+def test_values_are_copied_where_a_router_puts_the_model(site):
+    (site.folder / "shop" / "routers.py").write_text(ARTICLES_IN_EU)
+    site.settings["DATABASES"]["eu"] = sqlite("eu.db")
+    site.settings["DATABASE_ROUTERS"] = ["shop.routers.Router"]
+    migrate = 'succeeds("migrate"), succeeds("migrate --database eu")'
+    site.models(REF)
+    run(site, f'succeeds("makemigrations shop"), {migrate}, Article.objects.create().views.set(7)')
+    convert_by_the_page(site)
+    run(site, f"{migrate}; assert Article.objects.get().views == 7")
 
 
 def test_obvious_way_out_warns_without_asking_the_backend(site):

@@ -1,0 +1,42 @@
+"""With django-tenants, the manual's migration from a ref field to a column gives each tenant its own values."""
+
+from tests.fields.removal import convert_by_the_page
+from tests.fields.site import Site
+from tests.releases.stores import new_database
+
+SHARED_APPS = ["django_tenants", "dref_django", "tests.ecosystem.customers"]
+SETTINGS = {
+    "SHARED_APPS": SHARED_APPS,
+    "TENANT_APPS": ["shop"],
+    "INSTALLED_APPS": [*SHARED_APPS, "django.contrib.contenttypes", "shop"],
+    "DATABASE_ROUTERS": ["django_tenants.routers.TenantSyncRouter"],
+    "TENANT_MODEL": "customers.Client",
+    "TENANT_DOMAIN_MODEL": "customers.Domain",
+    "DREF_FIELD_NAMESPACE": "tests.ecosystem.tenants.namespace",
+}
+FILL = """
+    manage("makemigrations shop"), manage("migrate_schemas --shared")
+    for name, counts in {"north": [500], "south": [7, 9], "empty": []}.items():
+        with Client.objects.create(schema_name=name):
+            for views in counts:
+                Article.objects.create().views.increment(views)
+"""
+MIGRATE = """
+    manage("migrate_schemas")
+    found = {}
+    for tenant in Client.objects.all():
+        with tenant:
+            found[tenant.schema_name] = [article.views for article in Article.objects.order_by("pk")]
+    assert found == {"north": [500], "south": [7, 9], "empty": []}, found
+"""
+
+
+def test_each_tenant_keeps_its_own_values(tmp_path, redis_server, postgres_server):
+    site = Site(tmp_path, redis_server.url)
+    with new_database(postgres_server.url) as database:
+        site.settings |= SETTINGS
+        site.settings["DATABASES"] = {"default": {**database, "ENGINE": "django_tenants.postgresql_backend"}}
+        site.models("class Article(models.Model):\n    views = DRefCounterField()")
+        site.run(FILL)
+        convert_by_the_page(site)
+        site.run(MIGRATE)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from http.cookies import Morsel
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -189,3 +190,30 @@ async def test_in_coroutines() -> None:
     assert (await client.get("/async/")).content == b"old"
     await client.aforce_login(user)
     assert (await client.get("/async/")).content == b"new"
+
+
+@pytest.mark.django_db
+def test_user_as_the_key_of_a_mapping_is_that_user():
+    users = User.objects.bulk_create(User(username=f"user {number}") for number in range(20))
+    flag = Flag("new-checkout")
+    flag.roll_out(percent=50)
+    assert [flag.on({"key": user}) for user in users] == [flag.on(user) for user in users]
+    flag.roll_out(percent=100, exclude_users=[users[0]])
+    assert [flag.on({"key": user, "country": "de"}) for user in users[:2]] == [False, True]
+
+
+@pytest.mark.django_db
+def test_customer_as_the_key_is_not_the_user_with_the_same_number():
+    staff = User.objects.create(username="ann", is_staff=True)
+    flag = Flag("new-checkout")
+    flag.roll_out(staff=True)
+    assert not flag.on({"key": SimpleNamespace(pk=staff.pk, is_authenticated=True)})
+
+
+@pytest.mark.parametrize("key", [None, AnonymousUser()])
+def test_guest_as_the_key_of_a_mapping_has_no_share_of_a_percentage(key):
+    flag = Flag("new-checkout")
+    flag.roll_out(percent=99)
+    assert not flag.on({"key": key})
+    flag.roll_out(percent=100, exclude_users=[7], where={"signed_in": False})
+    assert flag.on({"key": key})

@@ -242,6 +242,19 @@ def test_field_keeps_its_change_event_when_rows_move_without_move_before(desk, v
     assert page.evaluate("saved") == ["typed"]
 
 
+def test_frame_and_scroll_position_survive_a_dropped_button_without_move_before(desk, visit):
+    card = """<div>
+        <button>Details</button>
+        {% if not step %}<button>Cancel</button>{% endif %}
+        <pre style="height: 60px; overflow: auto">LINES</pre>
+        <iframe></iframe>
+    </div><h1>{{ step }}</h1>"""
+    page = visit("<script>delete Element.prototype.moveBefore</script>" + block(card.replace("LINES", "line\n" * 50)))
+    page.evaluate("document.querySelector('pre').scrollTop = 300; frames[0].isSame = true")
+    refresh(desk, page)
+    assert page.evaluate("[document.querySelector('pre').scrollTop, frames[0].isSame]") == [300, True]
+
+
 def test_entry_does_not_go_to_an_item_that_only_hx_vals_names(desk, visit):
     page = visit(STEP + block("""<p><input name="note" hx-post="/save/" hx-vals='{"pk": {{ rows.0 }}}'></p>"""))
     write(page, "input", "for 3")

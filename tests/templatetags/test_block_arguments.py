@@ -6,7 +6,7 @@ import pytest
 from django.core.paginator import Paginator
 from django.template import TemplateSyntaxError
 
-from dref_django import Counter, track
+from dref_django import Counter, Flag, track
 from dref_django.tags.mistakes import warn_once
 from dref_django.testing import isolate
 from tests.templatetags.test_block import render, states
@@ -104,3 +104,16 @@ def test_timed_block_follows_a_foreign_key(caplog, settings):
     assert "does not follow" not in caplog.text
     render("{% dref order.customer.name %}", order=order)
     assert "does not follow" in caplog.text
+
+
+@pytest.mark.parametrize("name", ["beta", "dref.flag:beta", "dref.presence:desk"])
+@pytest.mark.parametrize(("every", "warns"), [("", True), ("every=5", False)])
+def test_block_that_would_miss_changes_asks_for_a_timer(name, every, warns, caplog):
+    Flag("beta").roll_out(percent=100)
+    render("{% dref_block name " + every + " %}{% if_flag 'beta' %}{% endif_flag %}{% enddref_block %}", name=name)
+    assert ("Add every=" in caplog.text) is warns
+
+
+def test_block_on_a_flag_without_a_rollout_gets_no_warning(caplog):
+    render("{% dref_block sale %}{% if_flag sale %}{% endif_flag %}{% enddref_block %}", sale=Flag("sale"))
+    assert "every=" not in caplog.text

@@ -44,6 +44,18 @@ def test_list_shows_for_whom_each_is_on(superuser: Client) -> None:
     assert superuser.get(change_url("unknown-here")).status_code == 200
 
 
+def test_says_when_an_off_will_end(superuser):
+    checkout = Flag("new-checkout")
+    checkout.set(True, ttl=3600)
+    page = superuser.get(change_url("new-checkout"))
+    answer = superuser.post(change_url("new-checkout"), form(page, state="off"), follow=True)
+    ending = r"off for everybody \(Time to live: 3\d\d\d s\)"
+    assert re.search(f"The flag new-checkout is {ending}", text_of(answer))
+    assert re.search(ending, text_of(superuser.get(FLAGS)))
+    checkout.set(False)
+    assert "Time to live" not in text_of(superuser.get(FLAGS))
+
+
 def test_rolls_out_and_says_who_did(client_of: ClientOf) -> None:
     checkout, client = Flag("new-checkout"), client_of("changer")
     page = client.get(change_url("new-checkout"))

@@ -75,7 +75,7 @@ class ArticleAdmin(ArticleBase):
     def live_score(self, article: Article) -> SafeString:
         return dref(article.score, format="number", empty="0")
 
-    @admin.action(description="Proofread, half a minute, one at a time", permissions=["change"])
+    @admin.action(description="Proofread (holds a lock for 30 seconds)", permissions=["change"])
     def proofread(self, request: HttpRequest, articles: QuerySet[Article]) -> None:
         """It outlives the request, and holds a lock: there is something to see, and to break, on the page of locks."""
 
@@ -83,10 +83,10 @@ class ArticleAdmin(ArticleBase):
             try:
                 proofread()
             except DRefError as error:
-                logger.warning("demo: proofreading was given up: %s", error)
+                logger.warning("demo: proofreading failed: %s", error)
 
         threading.Thread(target=run, name="demo-proofread", daemon=True).start()
-        messages.info(request, "Proofreading begins once nobody else proofreads. See the page of locks.")
+        messages.info(request, "Proofreading begins when its lock is free. The Locks page shows who holds it.")
 
 
 @admin.register(LogEntry)

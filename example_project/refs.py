@@ -85,7 +85,9 @@ class ShopSettings:
 
     verbose_name = "The tea shop"
 
-    slogan = DRef("demo.settings.slogan", "Fresh leaves, sent today.", help_text="On top of the shop.", history=20)
+    slogan = DRef(
+        "demo.settings.slogan", "Fresh leaves, sent today.", help_text="Shown at the top of the shop.", history=20
+    )
     tasting_box = DRef(
         "demo.settings.tasting-box",
         Decimal("39.95"),
@@ -98,13 +100,13 @@ class ShopSettings:
         "demo.settings.sold-out",
         set,
         type=set[Item],
-        validators=[MaxLengthValidator(len(Item) - 1, "Leave something to sell.")],
+        validators=[MaxLengthValidator(len(Item) - 1, "At least one item must stay on sale.")],
     )
     customers = DRef[list[str]](
         "demo.settings.customers",
         ["Ada", "Bruno", "Chiara", "Dmitri", "Esi", "Farid", "Hiro", "Inés"],
         type=list[str],
-        validators=[MinLengthValidator(1, "Name at least one.")],
+        validators=[MinLengthValidator(1, "Enter at least one customer.")],
     )
     packing = DRef(
         "demo.settings.packing",

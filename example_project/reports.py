@@ -59,7 +59,7 @@ def _start(name: str, timeout: str) -> None:
         try:
             _write(name, timeout)
         except DRefError as error:
-            logger.warning("demo: the report was given up: %s", error)
+            logger.warning("demo: the report failed: %s", error)
 
     threading.Thread(target=run, name="demo-report", daemon=True).start()
 

@@ -76,7 +76,7 @@ def _start(job: Callable[[], None]) -> HttpResponse:
         try:
             job()
         except DRefError as error:  # also if it runs already
-            logger.warning("demo: %s was given up: %s", job.__name__, error)
+            logger.warning("demo: %s failed: %s", job.__name__, error)
         finally:
             connections.close_all()
 

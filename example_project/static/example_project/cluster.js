@@ -37,7 +37,7 @@ function showMessage(message, { gap }) {
   const atEnd = log.scrollTop + log.clientHeight >= log.scrollHeight - 8;
   const line = message
     ? make("li", "", make("b", message.by), " ", make("time", message.at), make("span", message.text))
-    : make("li", gap ? "Some messages are gone." : "A message cannot be shown.");
+    : make("li", gap ? "Some messages are no longer available." : "A message cannot be shown.");
   find("silence")?.remove();
   find("chat").append(line);
   if (atEnd) log.scrollTop = log.scrollHeight;

@@ -7,6 +7,7 @@ from decimal import Decimal
 from django.db import models
 
 from dref_django.fields import DRefCounterField, DRefField, DRefFlagField
+from tests.ecosystem.twins.kinds import FIELDS
 
 LETTERS = [("a", "Alpha"), ("b", "Beta")]
 LEVELS = [(0, "Low"), (1, "High")]
@@ -46,3 +47,6 @@ add("list", [[], ["a"]], models.JSONField, default=list, blank=True)
 add("dict", [{}, {"a": 1}], models.JSONField, default=dict, blank=True)
 add("date", [DAY], models.DateField, default=date.min)
 add("decimal", [PRICE], models.DecimalField, default=Decimal(0), column_options={"max_digits": 5, "decimal_places": 2})
+
+Kinds = type("Kinds", (models.Model,), {"__module__": __name__} | {name: field for name, (field, _) in FIELDS.items()})
+"""One model with a ref field of every type. It has no twin."""

@@ -17,7 +17,7 @@ from dref_django.rollouts.testing import override_flag
 from dref_django.streams import downtime
 from dref_django.streams.hub import get_hub
 from dref_django.streams.shown import MAX_CHANGES
-from tests.fields.shop.models import Article
+from tests.fields.shop.models import Article, Ticket
 from tests.support.kinds import installed, make
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
@@ -126,6 +126,22 @@ def test_page_prefers_the_mirrored_column_to_the_default(request, server, django
             assert shown(rows.only("title")) == ["1/False/0"] * 2
 
 
+LABELS = Template("{% for row in rows %}{{ row.state }}/{{ row.get_state_display }} {% endfor %}")
+
+
+def test_page_shows_the_label_of_the_value_but_python_gets_the_error(request):
+    with RedisServer() as server:
+        with installed(make("redis", request, options={"URL": server.url})) as backend:
+            Ticket.objects.bulk_create(Ticket(state="done") for _ in range(2))
+        server.key_prefix = backend.params.key_prefix
+        server.stop()
+        with new_worker(request, server, timeout=0.1):
+            rows = list(Ticket.objects.all())
+            assert LABELS.render(Context({"rows": rows})).split() == ["new/Just", "opened"] * 2
+            with pytest.raises(Unavailable):
+                rows[0].get_state_display()
+
+
 @pytest.fixture
 def worker(request, monkeypatch):
     """Yields a running backend with two rows, and a function that begins its outage."""
@@ -213,3 +229,23 @@ def test_overridden_flag_ignores_a_newer_column(worker):
     assert not row.hot.peek()
     with override_flag(row.hot, True):
         assert async_to_sync(row.hot.apeek)()
+
+
+def test_async_page_shows_the_label_of_a_choice(worker):
+    async def view(rows):
+        return Template("{{ rows.0.get_state_display }}").render(Context({"rows": rows}))
+
+    Ticket.objects.bulk_create(Ticket(state="done") for _ in range(2))
+    assert async_to_sync(view)(list(Ticket.objects.all())) == "Closed"
+    assert async_to_sync(view)([Ticket.objects.first()]) == "Closed"
+
+
+def test_outage_shows_the_label_of_the_last_value(worker, monkeypatch):
+    backend, stop = worker
+    Ticket.objects.bulk_create(Ticket(state="done") for _ in range(2))
+    assert LABELS.render(Context({"rows": Ticket.objects.all()})).split() == ["done/Closed"] * 2
+    stop()
+    give_up(backend)
+    later = downtime.clock() + FOR_EVER
+    monkeypatch.setattr(downtime, "clock", lambda: later)
+    assert LABELS.render(Context({"rows": Ticket.objects.all()})).split() == ["done/Closed"] * 2

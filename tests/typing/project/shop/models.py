@@ -6,6 +6,7 @@ from typing import ClassVar, assert_type
 
 from django.db import models
 from django.db.models import F
+from django.utils.translation import gettext_lazy as _
 
 from dref_django import Counter, FencedModel, Flag
 from dref_django.fields import (
@@ -24,11 +25,11 @@ from dref_django.fields import (
 
 class Article(models.Model):
     title = models.CharField(max_length=200)
-    views = DRefCounterField()
+    views = DRefCounterField(_("views"))
     score = DRefCounterField("Score", mirror=True)
-    featured = DRefFlagField(default=False)
-    reactions = DRefField(default=dict, type=dict[str, int])
-    labels: DRefField[list[str]] = DRefField(default=list)
+    featured = DRefFlagField(_("featured"), default=False)
+    reactions = DRefField(_("reactions"), default=dict, type=dict[str, int])
+    labels: DRefField[list[str]] = DRefField(verbose_name=_("labels"), default=list)
 
     objects: ClassVar[DRefManager[Article]] = DRefManager()
 

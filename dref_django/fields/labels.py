@@ -1,0 +1,52 @@
+"""`get_FOO_display()` of a ref field with choices."""
+
+from __future__ import annotations
+
+from functools import partial, partialmethod
+from typing import TYPE_CHECKING, Any
+
+from django.core.exceptions import SynchronousOnlyOperation
+from django.db import models
+
+from dref_django.exceptions import DRefError
+from dref_django.refs import in_templates
+
+if TYPE_CHECKING:
+    from .definitions import DRefField
+
+
+def display_method(field: DRefField[Any]) -> partialmethod[str]:
+    """Returns the model's `get_FOO_display()`. Like that of a column, it is a `partialmethod`."""
+    return _DisplayMethod(_label, field=field)
+
+
+def _label(row: models.Model, field: DRefField[Any], *, in_template: bool = False) -> str:
+    """Returns the label of the row's choice.
+
+    If the value cannot be read, a template gets the label of what `{{ row.FOO }}` shows. That may be the default, so
+    other callers, such as an export, get the exception.
+    """
+    try:
+        value = field.value_from_object(row)
+    except (DRefError, SynchronousOnlyOperation):
+        if not in_template:
+            raise
+        value = in_templates.value_of(getattr(row, field.name))
+    return str(dict(field.flatchoices).get(value, value))
+
+
+class _DisplayMethod(partialmethod[str]):
+    def __get__(self, row: Any, owner: Any = None) -> Any:
+        if row is None:
+            return super().__get__(row, owner)
+        return _BoundDisplay(_label, row, **self.keywords)
+
+
+class _BoundDisplay(partial[str]):
+    """The method of one row. Each access to the attribute makes a new one."""
+
+    @property
+    def do_not_call_in_templates(self) -> bool:
+        """Lets Django's templates call the method, and notes that a template is the caller, as `RowRef` does."""
+        self.keywords["in_template"] = True
+        return False

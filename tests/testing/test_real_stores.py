@@ -1,5 +1,6 @@
 """However a project runs its tests, its real stores stay unchanged. Each run uses all durable backends at once."""
 
+import psycopg
 import pytest
 
 from tests.support.patience import PATIENCE
@@ -12,6 +13,39 @@ from shop.refs import *
 
 class Migration(migrations.Migration):
     operations = [migrations.RunPython(lambda *_: [Counter("migrated", using=each).set(1) for each in sold])]
+"""
+TABLE = "CREATE TABLE shop_article (id serial PRIMARY KEY, views_mirror bigint, views_version bigint)"
+MODELS = """
+from django.db import models
+from dref_django.fields import DRefCounterField
+
+class Article(models.Model):
+    id = models.AutoField(primary_key=True)
+    views = DRefCounterField(mirror=True, using="redis")
+
+def popular():
+    return list(Article.objects.filter(views__gt=100).values_list("pk", flat=True))
+"""
+TABLE_MIGRATION = f"""
+from django.db import migrations
+
+class Migration(migrations.Migration):
+    dependencies = [("shop", "0001_initial")]
+    operations = [migrations.RunSQL({TABLE!r})]
+"""
+QUERY = "from shop.models import popular\npopular()"
+QUERY_AT_IMPORT = "import sys\nfrom shop.models import *\nif 'pytest' not in sys.modules: popular()  # pytest blocks it"
+FILTERS = """
+from shop.models import Article, popular
+
+class Filters:
+    def test_filter(self):
+        article = Article.objects.create()
+        article.views.set(101)
+        assert article.pk in popular()
+        article.views.delete()
+        assert article.pk not in popular()
+        article.delete()
 """
 TESTS = f"""
 import atexit, unittest
@@ -35,7 +69,8 @@ class Sells:
 
     test_again = test_it
 
-class Joins(Sells):
+{FILTERS}
+class Joins(Sells, Filters):
     def test_join(self):
         with self.assertRaises(ZeroDivisionError), atomic(), join_transaction():
             sold["default"].increment() / 0
@@ -68,6 +103,14 @@ class Plain(DiscoverRunner): pass
 class Extending(DiscoverRunner):
     def setup_databases(self, **options):
         return super().setup_databases(**options)
+
+class Existing(DiscoverRunner):
+    def setup_databases(self, **options): return []
+
+if __name__ == "__main__":
+    import django
+    django.setup()
+    raise SystemExit(DiscoverRunner().run_tests([]))
 """
 RUNS = {
     "no database": ("manage.py test", "fork", WRITES, ""),
@@ -84,20 +127,55 @@ RUNS = {
 SLOW = [pytest.param(name, marks=pytest.mark.trial) for name in RUNS if name != "no database"]
 
 
+@pytest.fixture
+def columns(project, postgres_server, own_postgres_tables):
+    """Gives the project a mirrored field, and a row in the site's database. Yields a function that reads the rows."""
+    project.add("shop/models.py", MODELS)
+    project.add("shop/migrations/0001_initial.py", MIGRATION)
+    project.add("shop/migrations/0002_article.py", TABLE_MIGRATION)
+    with psycopg.connect(postgres_server.url, dbname=own_postgres_tables, autocommit=True) as connection:
+        connection.execute(TABLE)
+        connection.execute("INSERT INTO shop_article VALUES (0, 900, 1)")
+        yield lambda: connection.execute("SELECT * FROM shop_article").fetchall()
+
+
 @pytest.mark.parametrize("name", ["no database", *SLOW])
-def test_the_stores_are_unchanged(project, name):
+def test_the_stores_are_unchanged(project, columns, name):
     command, workers, start_up, more_tests = RUNS[name]
     project.add("shop/refs.py", start_up)
-    project.add("shop/migrations/0001_initial.py", MIGRATION)
+    project.add("shop/refs.py", QUERY)
     project.add("shop/test_it.py", TESTS + more_tests)
+    project.add("shop/test_it.py", QUERY_AT_IMPORT)
     project.add("runner.py", RUNNER)
     before = project.contents()
     done = project.run(command, WORKERS=workers)
     assert project.contents() == before
+    assert columns() == [(0, 900, 1)]
     assert done.returncode == 0, done.stdout
     assert "Ran 0 tests" not in done.stdout
     assert "real values" not in done.stdout
     assert "Traceback" not in done.stdout
+
+
+@pytest.mark.trial
+@pytest.mark.parametrize(
+    ("command", "setting", "bases"),
+    [
+        pytest.param("manage.py test", "DREF_TEST_BACKEND = 'memory'", "test.TestCase", id="named test backend"),
+        pytest.param("runner.py", "", "test.TestCase", id="own script"),
+        pytest.param("manage.py test --testrunner runner.Existing", "", "test.TestCase", id="existing, rolled back"),
+        pytest.param("manage.py test --testrunner runner.Existing", "", "unittest.TestCase", id="existing, committed"),
+    ],
+)
+def test_other_suites_filter_without_changing_the_columns_of_the_site(project, columns, command, setting, bases):
+    project.add("conf.py", setting)
+    project.add("runner.py", RUNNER)
+    project.add("shop/test_it.py", f"import unittest\nfrom django import test\n{QUERY}\n{FILTERS}")
+    project.add("shop/test_it.py", f"class Tests(Filters, {bases}): pass")
+    done = project.run(command)
+    assert columns() == [(0, 900, 1)]
+    assert done.returncode == 0, done.stdout
+    assert "Ran 1 test" in done.stdout
 
 
 @pytest.mark.trial

@@ -190,3 +190,13 @@ def test_start_up_needs_no_database_if_only_the_tests_use_postgres(project):
     assert done.returncode == 0, done.stdout
     assert "memory instead of DREF_TEST_BACKEND" in done.stdout
     assert project.contents() == before
+
+
+@pytest.mark.trial
+def test_start_up_starts_no_flusher(project, columns):
+    project.add("shop/refs.py", "from dref_django.fields import start_mirrors\nstart_mirrors()")
+    project.add("shop/refs.py", "import threading\nprint([each.name for each in threading.enumerate()])")
+    done = project.run("manage.py test")
+    assert "MainThread" in done.stdout
+    assert "dref-mirror" not in done.stdout
+    assert columns() == [(0, 900, 1)]

@@ -15,10 +15,13 @@ from dref_django.backends.raft import feeds
 from dref_django.backends.raft.cluster.founding import News
 from dref_django.backends.raft.cluster.network import NEWS, Network
 from dref_django.backends.raft.cluster.recovery import recover
+from dref_django.backends.raft.encoding import encode_commands
 from dref_django.backends.raft.feeds import Subscriber
 from dref_django.backends.raft.node.host import Host
 from dref_django.backends.raft.node.host_lock import HostLock
 from dref_django.backends.raft.options import RaftOptions, read_options
+from dref_django.backends.raft.requests import Ask, Question
+from dref_django.core.commands import Read
 from tests.support.patience import PATIENCE
 
 
@@ -53,6 +56,19 @@ async def test_subscriber_gets_a_new_epoch_after_a_recovery(options: RaftOptions
     async with running(options) as (_, epochs):
         while await epochs.get() == before:  # the log is replayed under the old one
             pass
+
+
+async def test_only_voter_answers_a_read_at_once_unless_it_is_writing(options: RaftOptions) -> None:
+    read = Question(Ask.QUERY, ("", None, encode_commands([Read("n")]), 0))
+    answers: asyncio.Queue[str] = asyncio.Queue()
+    async with running(options) as (host, epochs):
+        await epochs.get()
+        host.ask(Question(Ask.OPEN), lambda *_: answers.put_nowait("write"))
+        host.ask(read, lambda *_: answers.put_nowait("read"))
+        assert answers.empty()
+        assert {await answers.get(), await answers.get()} == {"read", "write"}
+        host.ask(read, lambda answer, _: answers.put_nowait(answer.name))
+        assert answers.get_nowait() == "DONE"
 
 
 @pytest.mark.parametrize(("has_state", "answers"), [(False, 1), (True, 0)])

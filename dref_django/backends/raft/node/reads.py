@@ -1,6 +1,7 @@
 """Serves a leader's reads without the log.
 
-The core confirms that this node still leads (ReadIndex); then the state machine is queried at the leader's time.
+The core confirms that this node still leads (ReadIndex); then the state machine is queried at the leader's time. A
+cluster's only voter needs no confirmation, because no other node can be elected.
 """
 
 from __future__ import annotations
@@ -46,6 +47,11 @@ class Reads:
         for query in queued:
             self._open[query] = None
             raft.read(query, query.witness)
+
+    def serve_at_once(self, query: PendingRead, machine: StateMachine, now: Callable[[], int]) -> None:
+        """Answers a read that needs no confirmation of leadership."""
+        self._open[query] = None
+        self.serve(query, machine, now)
 
     def serve(self, query: PendingRead, machine: StateMachine, now: Callable[[], int]) -> None:
         """Answers a read once leadership is confirmed. If its data has just expired, first commits a Raft log entry

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from urllib.parse import urlparse
 
@@ -14,12 +15,15 @@ class Servers:
     redis: str
     postgres: str
     pids: tuple[int, ...] = ()
+    data_dir: str = ""
+    """The folder of a single Raft node, which runs inside the site's processes."""
 
 
-def set_up(*apps: str, round_trip: float = 0) -> Servers:
+def set_up(*apps: str, round_trip: float = 0, backends: Mapping[str, object] | None = None) -> Servers:
     """Starts Redis (without persistence) and PostgreSQL, configures Django with a backend alias for each, migrates.
 
-    With `round_trip` (seconds), all connections go through a proxy that adds this delay.
+    With `round_trip` (seconds), all connections go through a proxy that adds this delay. `backends` are further
+    aliases.
     """
     from django.core.management import call_command
 
@@ -32,12 +36,12 @@ def set_up(*apps: str, round_trip: float = 0) -> Servers:
     servers = Servers(redis.url, postgres.url, (redis.pid, postgres.pid))
     if round_trip:
         servers = delayed(servers, round_trip)
-    configure(servers, *apps)
+    configure(servers, *apps, backends=backends)
     call_command("migrate", verbosity=0)
     return servers
 
 
-def configure(servers: Servers, *apps: str, **more: object) -> None:
+def configure(servers: Servers, *apps: str, backends: Mapping[str, object] | None = None, **more: object) -> None:
     import django
     from django.conf import settings
 
@@ -63,6 +67,7 @@ def configure(servers: Servers, *apps: str, **more: object) -> None:
             "default": "memory",
             "redis": {"BACKEND": "redis", "OPTIONS": {"URL": servers.redis}},
             "postgres": "postgres",
+            **(backends or {}),
         },
     )
     for name, value in more.items():

@@ -1,7 +1,7 @@
 """What does a whole request cost that loads a row, counts a view and asks two flags, beside F() + 1 with django-waffle?
 
 One worker of each server has all views (`whole_requests_site`), and the clients ask for 1,000 articles.
-The processor time of the HTTP clients is not counted.
+That worker also runs the Raft node. The processor time of the HTTP clients is not counted.
 """
 
 from __future__ import annotations
@@ -11,9 +11,11 @@ import socket
 import statistics
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
+from dataclasses import replace
 from functools import partial
 from http.client import HTTPConnection
 from typing import Final
@@ -29,13 +31,21 @@ HEAD: Final = ("µs of processor, worker + servers", "ratio by processor", "µs 
 VARIABLE: Final = "DREF_BENCHMARK_SITE"
 VIEWS: Final = {
     "plain": "F() + 1, django-waffle",
+    "raft": "dref_django on Raft",
     "redis": "dref_django on Redis",
     "postgres": "dref_django on PostgreSQL",
 }
 
 
 def main() -> None:
-    servers = harness.set_up("waffle")
+    servers = harness.set_up("waffle", backends={"raft": "memory"})  # or this process would run the node
+    with tempfile.TemporaryDirectory() as data_dir:
+        servers = replace(servers, data_dir=data_dir)
+        fill(servers)
+        measure(servers)
+
+
+def fill(servers: harness.Servers) -> None:
     from django.db import connection
     from waffle.models import Switch
 
@@ -51,7 +61,22 @@ def main() -> None:
     for flags in whole_requests_site.flags.values():
         for flag in flags:
             flag.set(True)
+    program = f"from {__name__} import fill_raft; fill_raft()"
+    subprocess.run([sys.executable, "-c", program], env=environment("script", servers), check=True)
 
+
+def fill_raft() -> None:
+    """Runs in a process of its own, which leaves the node to the web server when it exits."""
+    configure()
+    from benchmarks.whole_site import whole_requests_site
+
+    for pk in articles.KEYS:
+        whole_requests_site.Article.views_on_raft.at(pk).set(1)
+    for flag in whole_requests_site.flags["raft"]:
+        flag.set(True)
+
+
+def measure(servers: harness.Servers) -> None:
     rows: list[Sequence[str]] = []
     for kind in ("gunicorn", "uvicorn"):
         with serving(kind, servers) as (port, pid):
@@ -91,12 +116,15 @@ def serving(kind: str, servers: harness.Servers) -> Iterator[tuple[int, int]]:
             "uvicorn": ["--fd", str(number), "--lifespan", "off", "--factory", f"{__name__}:application"],
         }
         command = [sys.executable, "-m", kind, "--log-level", "error", *arguments[kind]]
-        environment = {**os.environ, VARIABLE: f"{kind} {servers.redis} {servers.postgres}"}
-        with subprocess.Popen(command, pass_fds=[number], env=environment) as process:
+        with subprocess.Popen(command, pass_fds=[number], env=environment(kind, servers)) as process:
             try:
                 yield listener.getsockname()[1], process.pid
             finally:
                 process.terminate()
+
+
+def environment(kind: str, servers: harness.Servers) -> dict[str, str]:
+    return {**os.environ, VARIABLE: f"{kind} {servers.redis} {servers.postgres} {servers.data_dir}"}
 
 
 def visit(port: int, path: str, clients: int, requested: Iterator[int]) -> int:
@@ -116,16 +144,23 @@ def visit(port: int, path: str, clients: int, requested: Iterator[int]) -> int:
 
 def application() -> object:
     """Sets Django up in the worker, as a project's wsgi.py or asgi.py does."""
-    from django.conf import settings
     from django.core.asgi import get_asgi_application
     from django.core.wsgi import get_wsgi_application
 
-    kind, redis, postgres = os.environ[VARIABLE].split()
+    return get_wsgi_application() if configure() == "gunicorn" else get_asgi_application()
+
+
+def configure() -> str:
+    """Configures Django as the environment says, and returns the kind of this process."""
+    from django.conf import settings
+
+    kind, redis, postgres, data_dir = os.environ[VARIABLE].split(maxsplit=3)
+    raft = {"BACKEND": "raft", "OPTIONS": {"DATA_DIR": data_dir}}
     more = {
         "ROOT_URLCONF": "benchmarks.whole_site.whole_requests_site",
         "ALLOWED_HOSTS": ["127.0.0.1"],
         "WAFFLE_CACHE_NAME": "redis",
     }
-    harness.configure(harness.Servers(redis, postgres), "waffle", **more)
+    harness.configure(harness.Servers(redis, postgres), "waffle", backends={"raft": raft}, **more)
     settings.DATABASES["default"]["OPTIONS"] = {"pool": {"min_size": 16}}
-    return get_wsgi_application() if kind == "gunicorn" else get_asgi_application()
+    return kind

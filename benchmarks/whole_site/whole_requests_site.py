@@ -21,6 +21,7 @@ class Article(models.Model):
     clicks = models.BigIntegerField(default=0)
     views_on_redis = DRefCounterField(using="redis")
     views_on_postgres = DRefCounterField(using="postgres")
+    views_on_raft = DRefCounterField(using="raft")
 
     class Meta:
         app_label = "bench"
@@ -30,7 +31,7 @@ class Article(models.Model):
 
 
 articles: Any = Article._default_manager
-flags = {using: [Flag(name, using=using) for name in FLAGS] for using in ("redis", "postgres")}
+flags = {using: [Flag(name, using=using) for name in FLAGS] for using in ("raft", "redis", "postgres")}
 
 
 def switches() -> list[bool]:

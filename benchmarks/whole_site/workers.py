@@ -2,7 +2,7 @@
 
 Each site (`workers_site`) has its own gunicorn and its own servers. One of ours and the site with a column
 take turns, and all that their processes do in that time is counted. Each request has a new connection,
-which Linux gives to a random worker.
+which Linux gives to a random worker. On Raft, one of the workers runs the node.
 
 `python -m benchmarks.whole_site.workers 8 100` measures other numbers of workers.
 """
@@ -14,11 +14,12 @@ import json
 import os
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from http.client import HTTPConnection
 from typing import Final, NamedTuple
 
@@ -44,6 +45,9 @@ PATIENCE: Final = 300.0
 """Seconds in which all workers must have answered."""
 PEER: Final = Kind("column", "column")
 SITES: Final = {
+    Kind("raft", "field"): "Raft",
+    Kind("raft", "field", mirror=True): "Raft, with a mirror",
+    Kind("raft", "result"): "Raft, showing the result",
     Kind("redis", "field"): "Redis",
     Kind("redis", "field", mirror=True): "Redis, with a mirror",
     Kind("redis", "result"): "Redis, showing the result",
@@ -153,12 +157,14 @@ def start_servers(kind: Kind, stack: ExitStack) -> harness.Servers:
     if kind.store in ("column", "redis"):
         redis = stack.enter_context(RedisServer(appendonly=False))
         servers = harness.Servers(redis.url, postgres.url, (redis.pid, postgres.pid))
+    if kind.store == "raft":
+        servers = replace(servers, data_dir=stack.enter_context(tempfile.TemporaryDirectory()))
     subprocess.run([sys.executable, "-m", workers_site.__name__], env=environment(kind, servers), check=True)
     return servers
 
 
 def environment(kind: Kind, servers: harness.Servers) -> dict[str, str]:
-    return {**os.environ, workers_site.VARIABLE: json.dumps([kind, servers.redis, servers.postgres])}
+    return {**os.environ, workers_site.VARIABLE: json.dumps([kind, servers.redis, servers.postgres, servers.data_dir])}
 
 
 @contextmanager

@@ -9,12 +9,12 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import urlparse
 
 VARIABLE: Final = "DREF_BENCHMARK_SITE"
-"""A JSON list of the site's `Kind`, the URL of Redis and that of PostgreSQL."""
+"""A JSON list of the site's `Kind`, the URLs of Redis and PostgreSQL, and Raft's DATA_DIR."""
 
 
 class Kind(NamedTuple):
     store: str
-    """Where the counts are: "column", "redis", "postgres", or "second" for a second database."""
+    """Where the counts are: "column", "raft", "redis", "postgres", or "second" for a second database."""
     view: str
     """The name of a view in `views.py`."""
     mirror: bool = False
@@ -24,7 +24,7 @@ def configure() -> Kind:
     import django
     from django.conf import settings
 
-    fields, redis, postgres = json.loads(os.environ[VARIABLE])
+    fields, redis, postgres, data_dir = json.loads(os.environ[VARIABLE])
     kind = Kind(*fields)
     url = urlparse(postgres)
     database = {
@@ -49,7 +49,8 @@ def configure() -> Kind:
         options["CACHES"] = {"default": {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": redis}}
     else:
         options["INSTALLED_APPS"].append("dref_django")
-        options["DREF_BACKENDS"] = {"default": redis if kind.store == "redis" else "postgres"}
+        backends = {"raft": {"BACKEND": "raft", "OPTIONS": {"DATA_DIR": data_dir}}, "redis": redis}
+        options["DREF_BACKENDS"] = {"default": backends.get(kind.store, "postgres")}
     if kind.store == "second":
         options["DATABASES"]["counts"] = {**database, "NAME": "counts"}
         options["DREF_BACKENDS"]["counts"] = {"BACKEND": "postgres", "OPTIONS": {"DATABASE_ALIAS": "counts"}}
@@ -64,7 +65,11 @@ def application() -> object:
     from django.core.wsgi import get_wsgi_application
 
     kind = configure()
-    clients = {"column": "django_redis.client", "redis": "dref_django.backends.redis"}
+    clients = {
+        "column": "django_redis.client",
+        "raft": "dref_django.backends.raft.backend",
+        "redis": "dref_django.backends.redis",
+    }
     import_module(clients.get(kind.store, "dref_django.backends.postgres"))
     import_module(settings.ROOT_URLCONF)
     return get_wsgi_application()

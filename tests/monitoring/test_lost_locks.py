@@ -4,7 +4,7 @@ import threading
 
 import pytest
 
-from dref_django import DRef, Election, LockLost, Presence, ReadWriteLock, Semaphore, lock
+from dref_django import DRef, Election, LockLost, Partitions, Presence, ReadWriteLock, Semaphore, lock
 from dref_django.core.commands import Break
 from dref_django.locks.renewal import renewer_of
 from dref_django.monitoring import metrics
@@ -69,6 +69,14 @@ def test_presence_is_not_a_lock(any_backend, lost):
     wait_until(lambda: renewer.count() == 1, "the lease", PATIENCE)
     renewer.lose_all("the connection has ended")
     assert sum(lost().values()) == 0
+
+
+def test_taking_part_in_partitions_is_not_a_lock(any_backend, lost):
+    renewer = renewer_of(any_backend)
+    with Partitions("shards", 1):
+        wait_until(lambda: renewer.count() == 2, "the membership and the partition", PATIENCE)
+        renewer.lose_all("the connection has ended")
+    assert sum(lost().values()) == 1
 
 
 def test_a_place_in_a_queue_is_not_a_lock(any_backend, lost):

@@ -46,6 +46,10 @@ class _BoundDisplay(partial[str]):
     """The method of one row. Each access to the attribute makes a new one."""
 
     @property
+    def __self__(self) -> Any:
+        return self.args[0]
+
+    @property
     def do_not_call_in_templates(self) -> bool:
         """Lets Django's templates call the method, and notes that a template is the caller, as `RowRef` does."""
         self.keywords["in_template"] = True

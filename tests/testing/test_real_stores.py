@@ -2,7 +2,9 @@
 
 import psycopg
 import pytest
+from django.db import connections
 
+from dref_django.backends import isolation
 from tests.support.patience import PATIENCE
 
 READS = "for each in sold.values(): each.peek()\nSTARTED = 0"
@@ -200,3 +202,11 @@ def test_start_up_starts_no_flusher(project, columns):
     assert "MainThread" in done.stdout
     assert "dref-mirror" not in done.stdout
     assert columns() == [(0, 900, 1)]
+
+
+@pytest.mark.parametrize(
+    ("name", "is_temporary"), [("t.db", True), ("t_2.db", True), (":memory:", True), ("t_shop.db", False)]
+)
+def test_parallel_copies_of_a_database_file_are_temporary(name, is_temporary, monkeypatch):
+    monkeypatch.setitem(connections.settings, "other", {"NAME": name, "TEST": {"NAME": "t.db"}})
+    assert isolation.is_temporary("other") is is_temporary

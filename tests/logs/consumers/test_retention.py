@@ -55,9 +55,10 @@ class TestInMemory:
         drain()
         assert stored_bounds() == DEFAULT
 
-    def test_consumer_that_needs_less_takes_nothing_from_other_readers(self):
+    @pytest.mark.parametrize("limits", [{"keep": 100}, {"max_bytes": 100_000}])
+    def test_consumer_that_needs_less_takes_nothing_from_other_readers(self, limits):
         Log("orders").append(1)
-        billing(Log("orders", keep=100))
+        billing(Log("orders", **limits))
         drain()
         assert stored_bounds() == DEFAULT
 

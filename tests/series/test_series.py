@@ -96,7 +96,7 @@ class TestPoints:
             assert {point.time.weekday() for point in hours.points("4w", step="1w")} == {0}
 
     @pytest.mark.parametrize("zone", ["UTC", "Europe/Berlin"])
-    @pytest.mark.parametrize("keep", [{"1h": "90d", "1d": "2y"}, {"1d": "2y", "1w": "9y"}, {"1h": "2y", "1w": "9y"}])
+    @pytest.mark.parametrize("keep", [{"1h": "90d", "1d": "2y"}, {"1d": "2y"}])
     @pytest.mark.parametrize(("window", "step"), [("4w", "1w"), ("52w", "1w"), ("52w", "2w")])
     def test_weeks_start_on_monday(self, zone, keep, window, step):
         with timezone.override(zone):
@@ -112,7 +112,7 @@ class TestPoints:
         added(sales, 2, at=monday)
         assert sales.points("2w", step="1w") == [(monday - timedelta(weeks=1), 1), (monday, 2)]
 
-    @pytest.mark.parametrize("keep", [{"1w": "9y"}, {"1d": "30d", "1w": "9y"}, {"1m": "1y", "1w": "9y"}])
+    @pytest.mark.parametrize("keep", [{"1w": "9y"}, {"1d": "30d", "1w": "9y"}, {"1d": "2y", "1w": "9y"}])
     def test_stored_weeks_start_on_thursday(self, keep):
         points = added(series(keep=keep), 1).points("52w", step="1w")
         assert {point.time.weekday() for point in points} == {3}

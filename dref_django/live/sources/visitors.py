@@ -1,7 +1,8 @@
 """Evaluates flags for the visitor of a websocket or event stream, with what `MIDDLEWARE` sets on a request.
 
 Most websockets skip `MIDDLEWARE`, so that a page view passes it only once. It runs after all if the function in
-`DREF_VISITOR_ATTRIBUTES` looks for an attribute that the request lacks.
+`DREF_VISITOR_ATTRIBUTES` looks for an attribute that the request lacks, and again after each recheck if it has set that
+attribute.
 """
 
 from __future__ import annotations
@@ -26,27 +27,34 @@ _OF_CONNECTION: Final = ("user", "auser", "resolver_match", "LANGUAGE_CODE")
 
 
 class _BareRequest(ASGIRequest):
-    """A request that has not passed `MIDDLEWARE`. It notes whether it was asked for an attribute that it lacks."""
+    """A request that has not passed `MIDDLEWARE`. It notes the attributes that it was asked for, but lacks."""
 
-    has_missed = False
+    missed: frozenset[str] = frozenset()
 
     def __getattr__(self, name: str) -> NoReturn:
-        # Visitors look for "auth" in every request, and private names are usually caches.
-        if name != "auth" and not name.startswith("_"):
-            self.has_missed = True
+        if not _is_lasting(name):
+            self.missed |= {name}
         raise AttributeError(f"the request of a live page has no attribute {name!r}")
 
 
 class _ProvisionalVisitor(RequestVisitor):
-    """The visitor of a `_BareRequest`. Once `needs_middleware` is true, its decisions must be discarded."""
+    """The visitor of a `_BareRequest`. Once `needs_middleware` is true, its decisions must be discarded.
 
-    def __init__(self, request: _BareRequest) -> None:
+    `earlier` is the last request that has passed the middleware, or None.
+    """
+
+    def __init__(self, request: _BareRequest, earlier: Any) -> None:
         super().__init__(request)
         self._bare = request
+        self._earlier = earlier
 
     @property
     def needs_middleware(self) -> bool:
-        return self._bare.has_missed
+        """Whether an attribute was missed that the middleware may set."""
+        missed = self._bare.missed
+        if missed and self._earlier is not None:
+            return not missed.isdisjoint(dir(self._earlier))
+        return bool(missed)
 
     def attribute(self, name: str) -> Any:
         try:
@@ -65,12 +73,17 @@ class PageVisitor:
         self._login = login
         self._user = user
         self._may_run_middleware = True
+        self._used: Any = None
+        """The last request of the login from which a visitor was made."""
+        self._outdated: Any = None
+        """What `_used` was at the last recheck."""
         self._visitor: Visitor | None = None
         """The visitor, cached with its groups and attributes until the user is reloaded."""
 
     def change_user(self, user: Any) -> None:
         self._user = user
         self._visitor = None
+        self._outdated = self._used
 
     async def decide(self, flag: Flag) -> Decision | None:
         """Returns whether the flag is on for the visitor, or None if that needs `MIDDLEWARE`, which is failing."""
@@ -83,41 +96,61 @@ class PageVisitor:
             decision = await in_thread(flag.explain, visitor)
         if not (isinstance(visitor, _ProvisionalVisitor) and visitor.needs_middleware):
             return decision
+        self._visitor = None  # also if the middleware fails, since other flags may not need it
         if not await self._run_middleware():
             return None
-        self._visitor = None
         return await self.decide(flag)
 
     def _new_visitor(self) -> Visitor:
         scope = {**self._scope, "user": self._user}
-        if self._login.request is not None:
-            return RequestVisitor(_merged(self._login.request, request_of(scope)))
-        if self._may_run_middleware:
-            return _ProvisionalVisitor(request_of(scope, _BareRequest))
-        return RequestVisitor(request_of(scope))
+        passed = self._login.request
+        self._used = passed
+        if self._may_run_middleware and (passed is None or passed is self._outdated):
+            return _ProvisionalVisitor(_bare_request(scope, passed), passed)
+        if passed is None:
+            return RequestVisitor(request_of(scope))
+        return RequestVisitor(_whole_request(scope, passed))
 
     async def _run_middleware(self) -> bool:
-        """Gives the login a request that has passed `MIDDLEWARE`, or else logs why there is none.
+        """Gives the login a new request that has passed `MIDDLEWARE`, or else logs why that is not possible.
 
         Returns False after a server error, which may be over at the next try.
         """
         problem = self._login.rejection
-        if not problem and self._login.request is None:
+        if not problem:
             visit = await handshake.serve(self._scope, is_recheck=True)
             if visit.status >= 500:
                 report(f"flags are stale on a live page, because MIDDLEWARE answered with status {visit.status}")
                 return False
             problem = self._login.take_request(visit)
-        self._may_run_middleware = False
         if problem:
-            report(f"on a live page, the function of {SETTING} lacks what MIDDLEWARE sets, because {problem}")
+            self._may_run_middleware = False
+            report(f"on a live page, the function of {SETTING} lacks what MIDDLEWARE sets now, because {problem}")
         return True
 
 
-def _merged(passed: Any, bare: ASGIRequest) -> Any:
+def _is_lasting(name: str) -> bool:
+    """Whether a request's attribute is never a reason to run the middleware.
+
+    Visitors look for "auth" in every request, and private names are usually caches.
+    """
+    return name == "auth" or name.startswith("_")
+
+
+def _bare_request(scope: Mapping[str, Any], earlier: Any) -> _BareRequest:
+    """Returns a request without the attributes that the middleware has set on an `earlier` one, which may be None."""
+    request: _BareRequest = request_of(scope, _BareRequest)
+    if earlier is not None:
+        for name, value in vars(_whole_request(scope, earlier)).items():
+            if name in vars(request) or name == "session" or _is_lasting(name):
+                setattr(request, name, value)
+    return request
+
+
+def _whole_request(scope: Mapping[str, Any], passed: Any) -> Any:
     """Returns a copy of a request that has `passed` the middleware, for the current user of the connection."""
     request = copy(passed)
-    vars(request).update({name: value for name, value in vars(bare).items() if name in _OF_CONNECTION})
+    vars(request).update({name: value for name, value in vars(request_of(scope)).items() if name in _OF_CONNECTION})
     # Our own entries are about the response, such as its cookie, and that was sent long ago.
     request.META = {key: value for key, value in passed.META.items() if not key.startswith("dref_django.")}
     return request

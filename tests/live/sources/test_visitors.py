@@ -4,6 +4,7 @@ import json
 from urllib.parse import urlencode
 
 import pytest
+from django.contrib.auth.models import User
 from django.http import HttpResponse
 
 from dref_django import Flag, is_refresh
@@ -24,6 +25,10 @@ def strict(request):
 
 def lenient(request):
     return {"company": getattr(request, "company", None)}
+
+
+def optional(request):
+    return {"company": getattr(request, "parent_company", None) or request.user.last_name}
 
 
 def of_session(request):
@@ -99,6 +104,38 @@ async def test_event_stream_gets_the_attributes_of_its_request(opened, function,
     assert b'"text":"true"' in event
     await stream.send_input({"type": "http.disconnect"})
     await stream.wait(TIMEOUT)
+
+
+@with_any_claim
+async def test_changed_attribute_arrives_with_a_recheck(ann, opened, install, limits, claim):
+    limits(RECHECK=0.05)
+    companies = ["acme"]
+    install(lambda request, get_response: setattr(request, "company", companies[-1]) or get_response(request))
+    rights = await opened(ann, lenient, where={"company": "acme"})
+    async with socket(ann, **claim) as client:
+        assert await first_value(client, rights) is True
+        companies.append("other")
+        await client.until(NAME, False)
+
+
+async def test_middleware_is_not_asked_again_for_an_attribute_that_it_does_not_set(ann, opened, paths, limits):
+    limits(RECHECK=0.05)
+    rights = await opened(ann, optional, where={"company": "acme"})
+    async with socket(ann, **WITH_TOKENS) as client:
+        assert await first_value(client, rights) is False
+        await User.objects.aupdate(last_name="acme")
+        await client.until(NAME, True)
+    assert paths == ["/page/", "/dref/ws/"]
+
+
+async def test_flag_can_be_switched_off_while_the_middleware_fails(ann, opened, paths, install):
+    rights = await opened(ann, lenient, where={"company": "acme"})
+    install(lambda request, get_response: HttpResponse(status=503))
+    async with socket(ann, **WITH_TOKENS) as client:
+        await client.watch(NAME, rights=rights)
+        await client.expect("error", code="back-end", names=[NAME])
+        await Flag("beta").aset(False)
+        await client.until(NAME, False)
 
 
 async def test_flag_is_stale_while_the_middleware_fails(ann, opened, paths, install, limits):

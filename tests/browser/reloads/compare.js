@@ -2,6 +2,7 @@
 window.download = async (url) => { const response = await fetch(url); return response.ok && response.text(); };
 window.complete = async (page) => {
   page.querySelector("tbody").innerHTML = await download("/rows/");
+  page.querySelector("aside").innerHTML = JSON.parse(await download("/json/")).parts[0];
   page.body.append(page.getElementById("later").content.cloneNode(true));
 };
 window.shown = (node) => node.nodeType === Node.TEXT_NODE ? node.data : node.nodeType !== Node.ELEMENT_NODE || node.hidden ? ""

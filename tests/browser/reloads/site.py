@@ -12,6 +12,7 @@ from tests.settings import MIDDLEWARE, TEMPLATES
 
 HERE = Path(__file__).parent
 ROWS = '{% load dref %}<tr data-case="row" {% dref_attr refs.bool "title" "off" True="on" %}><td></td></tr>'
+IN_JSON = '{% load dref %}<p data-case="fragment in JSON">{% dref step|add:2 %}</p>'
 TRANSPORTS = {"websocket": {}, "events": {"URL": "", "EVENTS_URL": "/events/"}, "poll": {"URL": ""}}
 
 urlpatterns = []
@@ -61,7 +62,7 @@ def add_views():
     from django.contrib import auth
     from django.contrib.auth.models import User
     from django.core import management, signing
-    from django.http import HttpResponse, HttpResponseForbidden
+    from django.http import HttpResponse, HttpResponseForbidden, JsonResponse
     from django.template import engines
     from django.urls import include, path
 
@@ -71,13 +72,15 @@ def add_views():
 
     columns = [(HERE / "column.html").read_text().replace("KIND", kind) for kind in models.COLUMNS]
     whole = (HERE / "page.html").read_text() + "".join(columns)
-    templates = {"": engines["django"].from_string(whole), "rows": engines["django"].from_string(ROWS)}
+    sources = {"": whole, "rows": ROWS, "json": IN_JSON}
+    templates = {name: engines["django"].from_string(source) for name, source in sources.items()}
 
     def page(request, name=""):
         if not request.user.is_authenticated and "customer" not in request.session:
             return HttpResponseForbidden()
         rows = models.Row.objects.in_bulk()
-        return HttpResponse(templates[name].render({**vars(models), "row": rows.get(1), "other": rows[2]}, request))
+        html = templates[name].render({**vars(models), "row": rows.get(1), "other": rows[2]}, request)
+        return JsonResponse({"parts": [html]}) if name == "json" else HttpResponse(html)
 
     def store(position, ttl=None):
         values = {kind: (*pair, None)[position] for kind, pair in models.VALUES.items()}
@@ -132,6 +135,7 @@ def add_views():
         [
             path("", page),
             path("rows/", page, {"name": "rows"}),
+            path("json/", page, {"name": "json"}),
             path("do/<action>/", do),
             path("events/", events),
             path("dref/", include("dref_django.urls")),

@@ -13,6 +13,7 @@ def test_busy_host(tmp_path):
     assert all(seen[each] for each in ("exit", "kill", "fork", "command", "takeover"))
 
 
-def test_busy_host_is_safe_beside_the_last_release(tmp_path):
+def test_busy_host_is_safe_beside_the_last_release(tmp_path, monkeypatch):
+    monkeypatch.delenv("PYTHONDONTWRITEBYTECODE", raising=False)  # or each process compiles the release again
     release = unpack(RELEASES[-1], "package", tmp_path / "release")
     assert run(tmp_path, seed=2, steps=12, trees=(ROOT, release))["takeover"]

@@ -40,14 +40,16 @@ class BusyHost:
         self._running = {}  # by the name of its lock, which begins with its kind
         self._host = None
         self._doubtful = 0  # writes that may have been applied without an acknowledgement
-        # An earlier release keeps some locks of dead processes until they expire, which is safe.
-        self._frees_at_once = len(trees) == 1 and hasattr(os, "pidfd_open")
+        # Beside an earlier release only safety counts: its children may hang, and dead holders may keep their locks.
+        is_mixed = len(trees) > 1
+        self._steps = [step for step in STEPS if not (is_mixed and step == "fork")]
+        self._frees_at_once = not is_mixed and hasattr(os, "pidfd_open")
         for kind in KINDS:
             self._start(kind)
         self._check_living()
 
     def step(self):
-        step = self._chance.choice(STEPS)
+        step = self._chance.choice(self._steps)
         name = self._chance.choice(list(self._running))
         if self._chance.random() < 0.5:
             name = self._host

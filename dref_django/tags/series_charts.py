@@ -137,6 +137,7 @@ def _value(chart: Chart) -> dict[str, Any] | None:
     if time.monotonic() - _failed_at.get(backend, -math.inf) < REST:
         return None
     limit = LONGEST_BLOCK if is_in_loop() else max(LONGEST_BLOCK, backend.params.timeout / 2)
+    limit = backend.brief_timeout(limit)
     try:
         return event_loop.submit(adrive(backend, chart.value())).result(limit)
     except (DRefError, TimeoutError) as error:

@@ -28,6 +28,7 @@ from dref_django.backends.raft.requests import Answer, Ask, Question, ignore
 from dref_django.backends.raft.transport import Acceptor
 from dref_django.core.commands import Add, Read, Write
 from dref_django.exceptions import Unavailable
+from tests.fields.shop.models import Article
 from tests.support.children import Child
 from tests.support.kinds import installed
 from tests.support.patience import FOR_EVER, PATIENCE
@@ -78,6 +79,17 @@ class TestLoneCommand:
         monkeypatch.setattr(attachment, "SHORT_LIVED_WAIT", 0.2)
         with installed(start("manage.py"), "command"):
             assert show(DRef("likes", 0, using="command")) == "7"
+
+    @pytest.mark.django_db
+    def test_shows_the_stored_values_of_a_list_of_rows(self, start, monkeypatch):
+        with installed(start()):
+            Article.objects.bulk_create(Article(title="News") for _ in range(2))
+            for article in Article.objects.all():
+                article.views.increment(7)
+        monkeypatch.setattr("dref_django.fields.peers.LONGEST_BLOCK", 0.01)
+        monkeypatch.setattr(attachment, "SHORT_LIVED_WAIT", 0.2)
+        with installed(start("manage.py")):
+            assert [str(article.views) for article in Article.objects.all()] == ["7", "7"]
 
     def test_only_a_new_command_waits_longer_for_a_template(self, start):
         assert start("manage.py").brief_timeout(1) > 1

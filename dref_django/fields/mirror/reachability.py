@@ -10,6 +10,7 @@ from django.db import connections
 
 from dref_django.core.concurrency.threads import start_thread
 from dref_django.core.concurrency.waker import Waker
+from dref_django.core.process.sqlite_forks import delaying_forks
 
 logger = logging.getLogger("dref_django")
 
@@ -57,5 +58,6 @@ class DatabaseProbe:
         except Exception as error:
             self._answer = f"{type(error).__name__}: {error}"
         finally:
-            connections.close_all()
+            with delaying_forks(*connections.all(initialized_only=True)):
+                connections.close_all()
             done.set()

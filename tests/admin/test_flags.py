@@ -49,11 +49,11 @@ def test_says_when_an_off_will_end(superuser):
     checkout.set(True, ttl=3600)
     page = superuser.get(change_url("new-checkout"))
     answer = superuser.post(change_url("new-checkout"), form(page, state="off"), follow=True)
-    ending = r"off for everybody \(Time to live: 3\d\d\d s\)"
+    ending = r"off for everybody \(time to live: 3\d\d\d s\)"
     assert re.search(f"The flag new-checkout is {ending}", text_of(answer))
     assert re.search(ending, text_of(superuser.get(FLAGS)))
     checkout.set(False)
-    assert "Time to live" not in text_of(superuser.get(FLAGS))
+    assert "time to live" not in text_of(superuser.get(FLAGS))
 
 
 def test_rolls_out_and_says_who_did(client_of: ClientOf) -> None:

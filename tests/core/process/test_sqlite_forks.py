@@ -77,3 +77,25 @@ sqlite_forks.LONGEST_WAIT = 3600
 lifecycle.register(lifecycle.Stage.STREAMS, before_fork=lambda: on_disk(lambda: None))
 fork()
 """)
+
+
+def test_disk_goes_on_while_a_fork_waits_for_another_thread():
+    succeeds("""
+sqlite_forks.LONGEST_WAIT = 3600
+others = [sqlite_forks.ForkDelay() for _ in range(20)]
+
+def use_sqlite():
+    for other in others:
+        other.__enter__()
+    inside.set()
+    forking.wait()
+    for other in sqlite_forks._living():  # in the order in which the fork waits for them
+        if other in others:
+            for _ in range(5):
+                on_disk(lambda: None)
+            other.__exit__()
+
+threading.Thread(target=use_sqlite).start()
+inside.wait()
+fork()
+""")

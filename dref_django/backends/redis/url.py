@@ -56,7 +56,7 @@ def _has_cut_password(url: SplitResult, is_used: Callable[[str], bool]) -> bool:
     """Whether an unencoded "/", "?" or "#" has cut the password, so that a part of it would be treated as the host.
 
     The "@" that ends the password then comes later in the URL. It is allowed in a socket's name, in the value of a
-    parameter that we know, and after a database number.
+    parameter that we know or that is spelled like those of redis-py, and after a database number.
     """
     if not url.netloc:
         return False
@@ -64,29 +64,34 @@ def _has_cut_password(url: SplitResult, is_used: Callable[[str], bool]) -> bool:
         is_in_path = "@/" in url.path
     else:
         is_in_path = "@" in url.path
-    if is_in_path or "@" in url.fragment:
+    has_whole_address = re.fullmatch("/[0-9]+/? *", url.path) or (url.scheme == "unix" and url.netloc.endswith("@"))
+    if is_in_path or ("@" in url.fragment and not has_whole_address):
         return True
-    has_whole_address = re.fullmatch("/[0-9]+/?", url.path) or (url.scheme == "unix" and url.netloc.endswith("@"))
     for parameter in url.query.split("&"):
         name, _, value = parameter.partition("=")
-        is_expected = has_whole_address or is_used(name) or name.upper() in (*URL_KEYS, *REDIS_OPTIONS)
+        is_known = is_used(name) or name.upper() in (*URL_KEYS, *REDIS_OPTIONS)
+        is_expected = has_whole_address or is_known or re.fullmatch("[a-z]+(_[a-z]+)+", name)
         if "@" in name or ("@" in value and not is_expected):
             return True
     return False
 
 
-def warn_of_ignored_parts(url: str, is_used: Callable[[str], bool], setting: str) -> None:
+def warn_of_ignored_parts(url: str, is_used: Callable[[str], bool], setting: str, *, uses_tls: bool) -> None:
     """Logs a warning for each part of a valid URL that has no effect. `setting` names the backend's setting."""
     parts = urlsplit(bare(url))
     query = dict(parse_qsl(parts.query, keep_blank_values=True))
     if parts.scheme != "unix" and "db" not in query and not re.fullmatch("/?[0-9]*/?", parts.path):
         logger.warning("dref: %s: the path of the Redis URL is not a database number, as in redis://host/1.", setting)
     for name in query:
-        if is_used(name):
+        lacks_tls = name.startswith("ssl_") and not uses_tls
+        is_repeated = (name == "host" and parts.hostname) or (name == "port" and parts.port)
+        if is_used(name) and not lacks_tls and not is_repeated:
             continue
         label = repr(name)
         advice = "Remove it."
-        if name.upper() in URL_KEYS:
+        if lacks_tls:
+            advice = "The connection is not encrypted. For TLS, begin the URL with rediss://."
+        elif name.upper() in URL_KEYS:
             advice = f"It only works as {setting}[{name.upper()!r}]."
         elif name.upper() in REDIS_OPTIONS:
             advice = f"It only works as {setting}['OPTIONS'][{name.upper()!r}]."

@@ -84,6 +84,8 @@ class PageVisitor:
         self._user = user
         self._visitor = None
         self._outdated = self._used
+        if self._login.request is not None:  # a middleware that has admitted the visitor before may do so again
+            self._may_run_middleware = True
 
     async def decide(self, flag: Flag) -> Decision | None:
         """Returns whether the flag is on for the visitor, or None if that needs `MIDDLEWARE`, which is failing."""

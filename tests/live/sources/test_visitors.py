@@ -118,6 +118,24 @@ async def test_changed_attribute_arrives_with_a_recheck(ann, opened, install, li
         await client.until(NAME, False)
 
 
+async def test_one_refusal_does_not_freeze_an_attribute(ann, opened, install, limits):
+    answers = ["acme"]
+
+    @install
+    def throttled(request, get_response):
+        if answers[-1] == 429:
+            return HttpResponse(status=answers.pop())
+        request.company = answers[-1]
+        return get_response(request)
+
+    limits(RECHECK=0.05)
+    rights = await opened(ann, lenient, where={"company": "acme"})
+    async with socket(ann, **WITH_TOKENS) as client:
+        assert await first_value(client, rights) is True
+        answers.extend(["other", 429])
+        await client.until(NAME, False)
+
+
 async def test_middleware_is_not_asked_again_for_an_attribute_that_it_does_not_set(ann, opened, paths, limits):
     limits(RECHECK=0.05)
     rights = await opened(ann, optional, where={"company": "acme"})

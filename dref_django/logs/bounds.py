@@ -38,8 +38,6 @@ class Bounds(NamedTuple):
 
 
 DEFAULT: Final = Bounds(keep=10_000)
-ROOMY: Final = DEFAULT.keep * 4000
-"""The least `max_bytes` that counts as more than the default. Less could take events away from the log's readers."""
 
 
 class Terms(NamedTuple):

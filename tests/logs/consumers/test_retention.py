@@ -20,14 +20,13 @@ def stored_bounds():
 
 
 @pytest.mark.parametrize("earlier", [[], [1]])
-@pytest.mark.parametrize("limits", [{"keep": 1_000_000}, {"max_bytes": 50_000_000}])
-def test_consumers_limits_replace_the_default(every_backend, earlier, limits):
+def test_consumers_limits_replace_the_default(every_backend, earlier):
     writer = filled(Log("orders"), earlier)
-    bill = billing(Log("orders", **limits))
+    bill = billing(Log("orders", keep=1_000_000))
     drain()
     writer.append(2)
     drain()
-    assert stored_bounds() == Bounds(**limits)
+    assert stored_bounds() == MILLION
     assert bill.handled == [*earlier, 2]
 
 
@@ -61,6 +60,13 @@ class TestInMemory:
         billing(Log("orders", **limits))
         drain()
         assert stored_bounds() == DEFAULT
+
+    def test_limit_in_bytes_is_reported_instead_of_stored(self, caplog):
+        Log("orders").append(1)
+        billing(Log("orders", max_bytes=50_000_000))
+        drain()
+        assert stored_bounds() == DEFAULT
+        assert "although its consumer declares max_bytes=50000000" in caplog.text
 
     def test_running_consumer_stores_its_limits_again_after_the_log_was_deleted(self):
         bill = billing(Log("orders", keep=1_000_000))

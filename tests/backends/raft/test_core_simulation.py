@@ -91,6 +91,10 @@ def test_empty_hosts_displace_a_cluster_if_only_size_counts(monkeypatch: pytest.
         [Newcomers(seed).run() for seed in range(20)]
 
 
+def test_sole_voter_that_crashes_before_it_saves_its_term_has_not_led_it() -> None:
+    assert World(1789811679).run()["crashes"]
+
+
 def test_a_seed_replays_its_run() -> None:
     runs = []
     for _ in range(2):

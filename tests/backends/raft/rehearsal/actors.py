@@ -8,6 +8,7 @@ from collections import Counter, defaultdict
 from random import Random
 from typing import NamedTuple, cast
 
+from dref_django.backends.retry import ReplyLost
 from dref_django.core.commands import Acquire, Add, Command, Read, Release, Renew, Reply, Status, Write
 from dref_django.exceptions import DRefError
 from dref_django.locks.lease import MARGIN
@@ -72,6 +73,10 @@ class Play:
                 self.seen["refused until all are upgraded"] += 1
                 self._doubtful -= 1
                 continue
+            except ReplyLost as error:  # the same refusal, after an attempt whose answer was lost
+                if "Upgrade dref_django on" not in str(error):
+                    raise
+                replies = None
             if replies is None:
                 self.seen["outcomes unknown"] += 1
                 continue

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -59,6 +60,7 @@ class Host:
         """Gone for good, with its disk."""
         self._world = world
         self._inflight: Ready | None = None
+        self._check_when_saved: Callable[[], None] | None = None
         self._writes: dict[int, Waiter] = {}
         self._reads: dict[bytes, Read] = {}
 
@@ -197,7 +199,12 @@ class Host:
                 world.nemesis.elected(self)
             self.leads, self.leader = ready.role is Role.LEADER, ready.leader or ""
             world.trace(self, ready)
-            world.checkers.ready(self.name, ready, self.disk.written)
+            # A sole voter elects itself before its term is saved. If it crashes first, it has never led that term.
+            if ready.role is Role.LEADER and self.disk.written.hard_state.term < ready.term:
+                self._check_when_saved = partial(world.checkers.ready, self.name, ready, self.disk.written.copy())
+            else:
+                self._check_when_saved = None
+                world.checkers.ready(self.name, ready, self.disk.written)
             world.send(ready.early_messages)
             self.disk.save(ready)
             if ready.must_sync and (delay := world.sync_delay(self)):
@@ -220,6 +227,8 @@ class Host:
             return
         if ready.must_sync:
             self.disk.sync()
+        if self._check_when_saved is not None:
+            self._check_when_saved()
         world.send(ready.messages)
         if ready.snapshot:
             world.checkers.state(self.name, ready.snapshot)

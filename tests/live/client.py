@@ -10,6 +10,7 @@ from typing import Any, Self
 
 from channels.testing import WebsocketCommunicator
 
+from dref_django.live.access import handshake
 from dref_django.live.consumers import DRefConsumer
 from dref_django.live.policy import FOLLOW, WATCH, Policy
 from dref_django.live.protocol.wire import SUBPROTOCOL
@@ -64,6 +65,17 @@ class Closed(Exception):
         self.code = code
 
 
+async def _finish_handshakes() -> None:
+    """Waits for requests that are still passing `MIDDLEWARE`, as a recheck does even after its client has left.
+
+    If the end of the test cancelled one, Django would leave its body's file open, and the warning fails a later test.
+    """
+    code = handshake._run.__code__
+    running = [task for task in asyncio.all_tasks() if getattr(task.get_coro(), "cr_code", None) is code]
+    if running:
+        await asyncio.wait(running, timeout=TIMEOUT)
+
+
 class Client:
     """One websocket. Keeps the texts that it was sent, and applies splices to them."""
 
@@ -96,6 +108,7 @@ class Client:
     async def __aexit__(self, *exc_info: object) -> None:
         if exc_info[0] is None:
             await self._communicator.disconnect(timeout=TIMEOUT)
+            await _finish_handshakes()
         else:
             self._communicator.stop(exceptions=False)
 

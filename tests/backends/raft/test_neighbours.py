@@ -12,9 +12,9 @@ from itertools import count
 
 import msgpack
 import pytest
-from django.template import Context, Engine
+from django.template import Context, Engine, Template
 
-from dref_django import DRef
+from dref_django import DRef, Series
 from dref_django.backends import Params
 from dref_django.backends.raft.backend import RaftBackend
 from dref_django.backends.raft.client import attachment
@@ -90,6 +90,16 @@ class TestLoneCommand:
         monkeypatch.setattr(attachment, "SHORT_LIVED_WAIT", 0.2)
         with installed(start("manage.py")):
             assert [str(article.views) for article in Article.objects.all()] == ["7", "7"]
+
+    async def test_shows_the_stored_points_of_a_chart_in_an_event_loop(self, start, monkeypatch):
+        with installed(start()):
+            sales = Series("sales")
+            sales.add(731)
+            await sales.aflush()
+        monkeypatch.setattr("dref_django.tags.series_charts.LONGEST_BLOCK", 0.01)
+        monkeypatch.setattr(attachment, "SHORT_LIVED_WAIT", 0.2)
+        with installed(start("manage.py")):
+            assert "731" in Template("{% load dref %}{% dref_chart sales %}").render(Context({"sales": sales}))
 
     def test_only_a_new_command_waits_longer_for_a_template(self, start):
         assert start("manage.py").brief_timeout(1) > 1

@@ -24,6 +24,7 @@ DIFFERENCES = {
     "untyped": "A value of another kind may look wrong until the page is reloaded.",
     "ref field of a deleted row": "After its row is deleted, a ref field shows its default.",
     "room": "The server renders a room's values as a dash, until the page has connected.",
+    "late attribute": "An open page may then miss a value that the attribute gets later, until the page reconnects.",
     "flag of enum": "A member of a plain `Enum` counts as off if its value is 0 or an empty string",
 }
 """The cases that may break the rule, each with the manual's sentence about it."""

@@ -106,6 +106,17 @@ async def test_event_stream_gets_the_attributes_of_its_request(opened, function,
     await stream.wait(TIMEOUT)
 
 
+async def test_attribute_that_begins_as_none_arrives_with_a_recheck(ann, opened, install, limits):
+    limits(RECHECK=0.05)
+    companies = [None]
+    install(lambda request, get_response: setattr(request, "company", companies[-1]) or get_response(request))
+    rights = await opened(ann, lenient, where={"company": "acme"})
+    async with socket(ann, **WITH_TOKENS) as client:
+        assert await first_value(client, rights) is False
+        companies.append("acme")
+        await client.until(NAME, True)
+
+
 @with_any_claim
 async def test_changed_attribute_arrives_with_a_recheck(ann, opened, install, limits, claim):
     limits(RECHECK=0.05)

@@ -179,7 +179,7 @@ class Worker(Process):
 
     def send(self, *tasks: str) -> None:
         """Queues Python calls of tasks, such as `"increment.delay(10)"`, from a process of the site."""
-        program = "; ".join(["from tests.deployments.tasks import *", *tasks])
+        program = "; ".join(["from tests.deployments.tasks import *", *tasks, "deliver()"])
         subprocess.run([sys.executable, "-c", program], env=self.environment, check=True)
 
 

@@ -22,13 +22,15 @@ from tests.support.patience import PATIENCE  # noqa: E402
 
 FOLDER: Final = Path(os.environ["DREF_SITE_DIR"], "broker")
 """The broker is a folder, which needs no server."""
-FOLDER.mkdir(exist_ok=True)
+OUTBOX: Final = FOLDER / "outbox"
+"""Where messages are written. Kombu's reader doesn't wait for its writer, and a worker ends at an empty file."""
+OUTBOX.mkdir(parents=True, exist_ok=True)
 
 app = Celery("site", broker="filesystem://", set_as_current=False)
 app.conf.update(
     broker_transport_options={
         "data_folder_in": str(FOLDER),
-        "data_folder_out": str(FOLDER),
+        "data_folder_out": str(OUTBOX),
         "polling_interval": 0.05,
         "control_folder": str(FOLDER / "control"),
     },
@@ -42,6 +44,12 @@ visits = Counter("visits")
 counted = Counter("counted", flush_interval=3600)
 done = Counter("done")
 struck = Counter("struck")
+
+
+def deliver() -> None:
+    """Moves the messages that are written to where the worker reads them."""
+    for message in sorted(OUTBOX.iterdir()):
+        message.rename(FOLDER / message.name)
 
 
 @task

@@ -22,7 +22,10 @@ def test_tasks(backend: dict[str, Any], site_database: dict[str, str]) -> None:
         with Worker(backend, site_database) as worker, lock("held by the test", timeout=0) as held:
             calls = ["increment.delay(10)"] * TASKS + ["lock_rows.delay()"] * LIMITS + ["critical.delay()"] * TASKS
             worker.send(*calls)
-            wait_until(lambda: done.get() >= len(calls), "all tasks", 3 * PATIENCE)
+            try:
+                wait_until(lambda: done.get() >= len(calls), "all tasks", 3 * PATIENCE)
+            finally:
+                print(worker.log_tail(1000))
             assert Counter("visits").get() == 10 * TASKS
             assert Counter("struck").get() == LIMITS
             assert "Traceback" not in worker.log_tail(1000)

@@ -14,7 +14,7 @@ import msgpack
 import pytest
 from django.template import Context, Engine, Template
 
-from dref_django import DRef, Series
+from dref_django import DRef, Series, lock
 from dref_django.backends import Params
 from dref_django.backends.raft.backend import RaftBackend
 from dref_django.backends.raft.client import attachment
@@ -22,11 +22,12 @@ from dref_django.backends.raft.client.host_connection import HostConnection, NoH
 from dref_django.backends.raft.disk import directory
 from dref_django.backends.raft.disk.storage import Storage
 from dref_django.backends.raft.node import node
+from dref_django.backends.raft.node.host import Host
 from dref_django.backends.raft.node.host_lock import socket_path
 from dref_django.backends.raft.node.sessions import RESULT_LIMIT
 from dref_django.backends.raft.requests import Answer, Ask, Question, ignore
 from dref_django.backends.raft.transport import Acceptor
-from dref_django.core.commands import Add, Read, Write
+from dref_django.core.commands import Add, Read, ScanLeases, Write
 from dref_django.exceptions import Unavailable
 from tests.fields.shop.models import Article
 from tests.support.children import Child
@@ -217,6 +218,52 @@ def test_writes_count_after_an_older_copy_is_moved_into_place(start, tmp_path):
     assert add(new) == 2  # its session has the id that the other process got in the former folder
     wait_until(lambda: old.execute([Read("n")])[0].data == 2, "the former host to use the copy", PATIENCE)
     assert [add(backend) for backend in (old, new, old, new)] == [3, 4, 5, 6]
+
+
+SURVIVOR = """
+from dref_django.backends import get_backend
+Counter("n").increment()
+say("session", get_backend().attach().caller.session)
+for _ in orders():
+    say(Counter("n").get())
+"""
+
+
+@pytest.mark.trial
+@pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="macOS and the Pythons of conda-forge have no pidfds")
+@pytest.mark.parametrize("holder_runs_node", [True, False])
+def test_lock_stays_when_a_process_from_before_a_restore_is_killed(start, tmp_path, monkeypatch, holder_runs_node):
+    has_left = threading.Event()
+    serve = Host.serve
+
+    async def serve_and_tell(host, channel):
+        await serve(host, channel)
+        has_left.set()
+
+    with closing(start()) as founder:
+        add(founder)
+    shutil.copytree(tmp_path / "data", tmp_path / "copy")
+    old = start()
+    old.execute([Read("n")])
+    with Child(SURVIVOR, old) as survivor:
+        (session,) = survivor.hears("session")
+        survivor.freeze()
+        old.close()
+        shutil.copytree(tmp_path / "copy", tmp_path / "data", dirs_exist_ok=True)
+
+        monkeypatch.setattr(Host, "serve", serve_and_tell)
+        holder = start()
+        holder.execute([Read("n")])
+        if not holder_runs_node:
+            holder = start()
+        with installed(holder), lock("pay", ttl=FOR_EVER):
+            assert holder.attach().caller.session == session
+            survivor.thaw()
+            survivor.tell("read")
+            survivor.hears(1)
+            survivor.kill()
+            assert has_left.wait(PATIENCE)
+            assert len(holder.execute([ScanLeases()])[0].page) == 1
 
 
 def test_new_folders_are_synced_into_their_parents(tmp_path, monkeypatch):

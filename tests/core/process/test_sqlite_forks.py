@@ -1,5 +1,7 @@
 """A fork waits for our threads that are inside SQLite, and they go on afterwards."""
 
+import pytest
+
 from tests.support.forked import run
 
 PRELUDE = """
@@ -62,6 +64,32 @@ start_on_disk(lambda: (inside.set(), forked.wait()))
 fork()
 forked.set()
 """)
+
+
+@pytest.mark.parametrize("begin", ["atomic().__enter__()", "set_autocommit(False)"])
+def test_fork_does_not_wait_for_a_thread_that_waits_for_its_transaction(tmp_path, begin):
+    succeeds(f"""
+import django
+from django.conf import settings
+database = dict(ENGINE="django.db.backends.sqlite3", NAME={str(tmp_path / "db")!r}, OPTIONS=dict(timeout=3600))
+settings.configure(DATABASES=dict(default=database))
+django.setup()
+from django.db import connection, transaction
+sqlite_forks.LONGEST_WAIT = 3600
+
+def write():
+    with sqlite_forks.delaying_forks(connection):
+        inside.set()
+        connection.cursor().execute("INSERT INTO sales VALUES (2)")
+
+connection.cursor().execute("CREATE TABLE sales (amount)")
+transaction.{begin}
+connection.cursor().execute("INSERT INTO sales VALUES (1)")
+threading.Thread(target=write).start()
+inside.wait()
+fork()
+connection.close()
+""")  # noqa: S608 - a program, not a query
 
 
 def test_disk_goes_on_after_an_exception_has_skipped_the_end_of_a_fork():

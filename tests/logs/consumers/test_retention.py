@@ -4,6 +4,7 @@ import pytest
 
 from dref_django import Log
 from dref_django.logs.bounds import DEFAULT, Bounds
+from dref_django.logs.consumers.runner import ConsumerRunner, StepOutcome
 from tests.logs.conftest import filled
 from tests.logs.consumers.conftest import billing, host, until
 from tests.management.conftest import dref
@@ -67,6 +68,30 @@ class TestInMemory:
         drain()
         assert stored_bounds() == DEFAULT
         assert "although its consumer declares max_bytes=50000000" in caplog.text
+
+    @pytest.mark.parametrize("earlier", [[], [0]], ids=["before its log", "after its log"])
+    def test_limit_in_bytes_is_reported_once_at_a_gap(self, caplog, monkeypatch, earlier):
+        outcomes = []
+        step = ConsumerRunner.step
+
+        def recorded_step(runner, token):
+            result = step(runner, token)
+            outcomes.append(result.outcome)
+            return result
+
+        monkeypatch.setattr(ConsumerRunner, "step", recorded_step)
+        writer = filled(Log("orders"), earlier)
+        bill = billing(Log("orders", max_bytes=50_000_000))
+        with host():
+            until(lambda: StepOutcome.IDLE in outcomes)
+            writer.append(1)
+            until(lambda: 1 in bill.handled)
+            caplog.clear()
+            writer.delete()
+            writer.append(2)
+            outcomes.clear()
+            until(lambda: outcomes.count(StepOutcome.STOPPED) >= 4)
+        assert caplog.text.count("keeps 10000 events") == 1
 
     def test_running_consumer_stores_its_limits_again_after_the_log_was_deleted(self):
         bill = billing(Log("orders", keep=1_000_000))

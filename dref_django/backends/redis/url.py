@@ -88,7 +88,7 @@ def warn_of_ignored_parts(url: str, is_used: Callable[[str], bool], setting: str
         if is_used(name) and not lacks_tls and not is_repeated:
             continue
         label = repr(name)
-        advice = "Remove it."
+        advice = "Other clients that use this URL may still need it."
         if lacks_tls:
             advice = "The connection is not encrypted. For TLS, begin the URL with rediss://."
         elif name.upper() in URL_KEYS:

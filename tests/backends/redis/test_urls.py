@@ -41,7 +41,7 @@ def test_a_key_prefix_in_the_option_is_reported_and_the_stored_values_stay(setti
     [
         ("/1?timeout=2s", "'timeout' is ignored. It only works as DREF_BACKEND['TIMEOUT']."),
         ("/1?max_connections=5", "'max_connections' is ignored. It only works as DREF_BACKEND['OPTIONS']['MAX_CONN"),
-        ("/1?socket_timeout=5", "'socket_timeout' is ignored. Remove it."),
+        ("/1?socket_timeout=5", "'socket_timeout' is ignored. Other clients that use this URL may still need it."),
         ("/1?keyprefix=shop", "'keyprefix' is ignored"),
         ("?DB=2", "'DB' is ignored"),
         ("/1?ssl_cert_reqs=required", "The connection is not encrypted"),

@@ -156,6 +156,22 @@ def reads_its_history(base):
     return Own
 
 
+@shape
+def has_its_own_timer(base):
+    class Own(base.UserRateThrottle):
+        rate = "3/min"
+
+        def timer(self):
+            return 0
+
+        def wait(self):
+            left = self.history[-1] + self.duration - self.timer()
+            assert 0 < left < 65
+            return left
+
+    return Own
+
+
 class CountsInTheCache:
     rate = "3/min"
 

@@ -113,6 +113,24 @@ class Shelf(models.Model):
         return f"shelf {self.pk}"
 
 
+class Member(models.Model):
+    """REST framework's nested serializers."""
+
+    sponsor = models.ForeignKey("self", models.CASCADE, null=True)
+
+    def __str__(self):
+        return f"member {self.pk}"
+
+
+class Profile(models.Model):
+    member = models.OneToOneField(Member, models.CASCADE, related_query_name="own_profile")
+    city = models.CharField(max_length=30)
+    preferences = DRefField(default=dict)
+
+    def __str__(self):
+        return self.city
+
+
 class Company(models.Model):
     def __str__(self):
         return f"company {self.pk}"

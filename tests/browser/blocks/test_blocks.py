@@ -218,6 +218,16 @@ def test_error_redirect_and_sign_in_page_leave_the_block_and_mark_it_until_it_re
         page.wait_for(f"{LIVE} && !document.querySelector('[data-dref-stale]')")
 
 
+def test_console_shows_the_error_of_an_update_and_does_not_blame_the_request(site, visit):
+    page = visit("{% dref_block changed %}<form>{{ text }}<input name='matches'></form>{% enddref_block %}")
+    page.evaluate("console.warn = (...parts) => warned.push(parts.join(' '))")
+    change(site, text="second")
+    page.wait_for("document.querySelector('[data-dref-stale=failed]') !== null")
+    (warning,) = page.evaluate("warned")
+    assert "request" not in warning
+    assert "TypeError" in warning
+
+
 def test_console_says_what_to_do_when_a_block_is_rendered_once_more(site, visit):
     site.context["text"] = "a"
     page = visit("{% for letter in text %}{% dref_block changed %}<p>{{ letter }}</p>{% enddref_block %}{% endfor %}")

@@ -269,3 +269,45 @@ def test_field_that_saves_as_you_type_is_not_overwritten_by_an_earlier_save(desk
     page.evaluate("note.form.requestSubmit()")
     refresh(desk, page, text="Dear")
     assert page.evaluate("note.value") == "Dear Ann"
+
+
+FORM_PROPERTIES = """(() => {
+    const names = [];
+    for (const name in document.createElement("form")) names.push(name);
+    return names;
+})()"""
+UNSUPPORTED_NAMES = {"attributes", "contains", "matches"}  # and those in camel case; see block_forms.md
+NAMED_FORMS = """
+{% dref_block changed %}{% for n in rows %}
+  <form id="f{{ n }}" onsubmit="return false"><b>{{ n }}</b> CONTROLS <input name="note" id="note{{ n }}">
+    {% for action in rows %}<button formaction="/{{ action }}/">{{ action }}</button>{% endfor %}
+  </form>
+{% endfor %}{% enddref_block %}
+<form>CONTROLS {% dref_block changed %}<h1>{{ step }}</h1>{% enddref_block %}</form>
+"""
+
+
+def test_controls_may_have_the_names_of_their_forms_properties(desk, visit):
+    names = {name for name in visit(STEP).evaluate(FORM_PROPERTIES) if name.islower()} - UNSUPPORTED_NAMES
+    assert {"children", "remove", "after", "elements"} < names
+    controls = "".join(f"<input type='hidden' name='{name}'>" for name in sorted(names))
+    page = visit(NAMED_FORMS.replace("CONTROLS", controls))
+    page.evaluate("window.errors = []; addEventListener('error', ({ message }) => errors.push(message))")
+    page.evaluate("delete Element.prototype.moveBefore")  # as in Safari
+    shown = "[...document.querySelectorAll('form b')].map((each) => each.textContent).join('')"
+
+    page.evaluate("HTMLElement.prototype.click.call(f1)")
+    write(page, "#note1", "draft")
+    refresh(desk, page, rows="134")
+    assert page.evaluate(f"[{shown}, note1.value, document.activeElement.id]") == ["134", "draft", "note1"]
+
+    page.evaluate("note1.blur()")
+    refresh(desk, page, rows="34")
+    assert page.evaluate("f1.hasAttribute('data-dref-held')")
+    page.click("#f1 button")
+    page.wait_for(f"{shown} === '34' && {LIVE}")
+
+    desk.before = lambda request: HttpResponse(status=500)
+    change(desk)
+    page.wait_for("f3.getAttribute('data-dref-stale') === 'failed'")
+    assert page.evaluate("errors") == []

@@ -13,6 +13,8 @@ from docutils import nodes
 from sphinx.application import Sphinx
 from sphinx.util.docutils import SphinxDirective
 
+from dref_django.core.signatures import signature_of
+
 HELP_WIDTH = 80
 """Characters of a line that the site shows without scrolling."""
 NO_ARGUMENTS = ("context", "content", "parser", "token")
@@ -22,7 +24,7 @@ NO_ARGUMENTS = ("context", "content", "parser", "token")
 def options_of(function: Any) -> Iterator[str]:
     """The keywords that the function and its overloads name, also as the `TypedDict` of `**options: Unpack[...]`."""
     for each in (function, *typing.get_overloads(function)):
-        for parameter in inspect.signature(each).parameters.values():
+        for parameter in signature_of(each, annotated=True).parameters.values():
             if parameter.kind is parameter.KEYWORD_ONLY:
                 yield parameter.name
             elif unpacked := re.match(r"Unpack\[(\w+)", str(parameter.annotation)):
@@ -45,10 +47,10 @@ def spell_options_out(
     function = thing.__init__ if inspect.isclass(thing) else thing
     if not signature or "**" not in signature or not inspect.isfunction(function):
         return None
-    named = inspect.signature(function).parameters
+    named = signature_of(function).parameters
     found = list(options_of(function))
     if inspect.isclass(thing) and "__new__" in vars(thing):  # Sphinx has taken its (*args, **options)
-        signature = str(inspect.signature(function)).replace("self, ", "", 1)
+        signature = str(signature_of(function, annotated=True)).replace("self, ", "", 1)
         found += options_of_new(thing)
     options = [f"{option}=..." for option in dict.fromkeys(found) if option not in named]
     if not options:
@@ -91,7 +93,7 @@ class Tags(SphinxDirective):
             function = getattr(dref, name)
             section = nodes.section(ids=[f"tag-{name}"])
             section += nodes.title(text=f"{{% {name} %}}")
-            if arguments := [each for each in inspect.signature(function).parameters if each not in NO_ARGUMENTS]:
+            if arguments := [each for each in signature_of(function).parameters if each not in NO_ARGUMENTS]:
                 section += nodes.literal_block(text=" ".join([name, *arguments]), language="text")
             section += self.parse_text_to_nodes(inspect.getdoc(function) or "")
             sections.append(section)

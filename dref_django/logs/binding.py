@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from dref_django import backends
 from dref_django.core.codecs import Schema, get_codec
-from dref_django.exceptions import ValueTooLarge
+from dref_django.exceptions import InvalidValue, ValueTooLarge
 
 from .bounds import Bounds
 from .events import checksum
@@ -54,9 +54,11 @@ class Binding:
 
     def encode(self, value: object) -> tuple[int, bytes]:
         """Returns the codec number and the encoded bytes for an event. Raises `InvalidValue` or `ValueTooLarge`."""
-        data = self.schema.encode(value)
+        data: Any = self.schema.encode(value)  # a project's codec may return anything
         if isinstance(data, int):
             data = self.schema.codec.encode(data)
+        if isinstance(data, str):
+            raise InvalidValue(f"{self.name}: the codec's encode() must return bytes, not str")
         if len(data) + HEADER.size > self._largest:
             raise ValueTooLarge(
                 f"{self.name}: the encoded event has {len(data)} bytes, more than the {self._largest - HEADER.size} "

@@ -1,7 +1,8 @@
 """How long until a change has reached the last of 1,000 websockets, and what does it cost?
 
 One server process a contender, the same ASGI server and clients for all, measured where the clients read. The change is
-made in this process: `ref.aset`, or `group_send` into a group that all consumers are in.
+made in this process: `ref.aset`, or `group_send` into a group that all consumers are in. On Raft, the server process
+also runs the node, because it is the first to use the backend.
 
 `python -m benchmarks.live.websocket_fanout 10000` asks what becomes of one process with that many sockets:
 what each costs while it is idle, when a change has reached all of them, and then, under a change a millisecond while
@@ -19,6 +20,7 @@ import os
 import statistics
 import subprocess
 import sys
+import tempfile
 import time
 from collections import Counter
 from typing import Any, Final
@@ -34,14 +36,23 @@ AT_ONCE: Final = 50
 """Clients that shake hands at the same time."""
 STORM: Final = 3000
 """Changes, one a millisecond, of some 500 characters that no splice makes shorter."""
+CONTENDERS: Final = {
+    "channels-pubsub": "channels_redis, pub/sub layer",
+    "channels": "channels_redis, core layer",
+    "dref-raft": "dref_django on Raft",
+    "dref": "dref_django on Redis",
+    "dref-postgres": "dref_django on PostgreSQL",
+}
+"""The ratios compare with the first one."""
 IDLE: Final = b"\n"
 
 
 class Contender:
     """A server process and its clients."""
 
-    def __init__(self, kind: str, servers: tuple[str, str], size: int = CLIENTS) -> None:
+    def __init__(self, kind: str, servers: tuple[str, ...], size: int = CLIENTS) -> None:
         self.kind = kind
+        self.using = websocket_server.BACKENDS.get(kind, "default")
         self.servers = servers
         self.size = size
         self.clients: list[LeanClient] = []
@@ -75,7 +86,8 @@ class Contender:
     async def _client(self) -> LeanClient:
         from dref_django.live.access import signed_rights
 
-        client = await connect(self._port, [CLOCK], {CLOCK: signed_rights.issue(CLOCK, "redis", signed_rights.ANYBODY)})
+        token = signed_rights.issue(CLOCK, self.using, signed_rights.ANYBODY)
+        client = await connect(self._port, [CLOCK], {CLOCK: token})
         await until(client, lambda: CLOCK in client.texts, PATIENCE)
         return client
 
@@ -101,8 +113,8 @@ class Contender:
 
         from dref_django import DRef
 
-        if self.kind in websocket_server.DREF:
-            await DRef[Any](CLOCK, using="redis").aset(value)
+        if self.kind in websocket_server.BACKENDS:
+            await DRef[Any](CLOCK, using=self.using).aset(value)
         else:
             text = json.dumps(value, separators=(",", ":"))
             message = {"type": "fanout.change", "text": text}
@@ -116,16 +128,23 @@ class Contender:
 
 
 def main(count: int = 0) -> None:
-    from tests.support.servers import RedisServer
+    from django.core.management import call_command
+
+    from dref_django import backends
+    from tests.support.servers import PostgresServer, RedisServer
 
     allow_many_files()
-    with RedisServer(appendonly=False) as redis:
-        servers = (redis.url, "postgresql://postgres@127.0.0.1:1/none")  # the second one is not used
+    with RedisServer(appendonly=False) as redis, PostgresServer() as postgres, tempfile.TemporaryDirectory() as folder:
+        servers = (redis.url, postgres.url, folder)
         websocket_server.configure(*servers)
-        asyncio.run(crowds(servers, count) if count else measure(servers))
+        call_command("migrate", verbosity=0)
+        try:
+            asyncio.run(crowds(servers, count) if count else measure(servers))
+        finally:
+            backends.reset()  # closes them while the servers and the node's folder still exist
 
 
-def write(servers: tuple[str, str]) -> list[Any]:
+def write(servers: tuple[str, ...]) -> list[Any]:
     """The storm, made by a process of its own; returns its last value."""
     command = [sys.executable, "-m", "benchmarks.live.websocket_server", "storm", *servers]
     said = subprocess.run([*command, str(STORM)], stdout=subprocess.PIPE, env=os.environ, check=True).stdout
@@ -133,7 +152,7 @@ def write(servers: tuple[str, str]) -> list[Any]:
     return value
 
 
-async def crowds(servers: tuple[str, str], count: int) -> None:
+async def crowds(servers: tuple[str, ...], count: int) -> None:
     columns = [await crowd(Contender(kind, servers, count)) for kind in websocket_server.DREF]
     rows = [(name, *(column[name] for column in columns)) for name in columns[0]]
     harness.table((f"{count:,} sockets in one process", *websocket_server.DREF.values()), rows)
@@ -176,27 +195,27 @@ async def crowd(contender: Contender) -> dict[str, str]:
     }
 
 
-async def measure(servers: tuple[str, str]) -> None:
+async def measure(servers: tuple[str, ...]) -> None:
     contenders: list[Contender] = []
     rows = []
     try:
         memory = {}
-        for kind in ("dref", *websocket_server.LAYERS):
+        for kind in CONTENDERS:
             contenders.append(Contender(kind, servers))
             memory[kind] = await contenders[-1].fill()
         for number in range(ROUNDS):
             for contender in contenders:
                 await contender.round(number)
-        first = statistics.median(contenders[0].last)
         for contender in contenders:
             median = statistics.median(contender.last)
             each = contender.processor / ROUNDS / CLIENTS
-            cells = (median * 1000, median / first, each * 1e6, memory[contender.kind] / 1024)
-            rows.append((contender.kind, *(f"{cell:,.1f}" for cell in cells)))
+            ratio = contenders[0].processor / contender.processor
+            cells = (median * 1000, memory[contender.kind] / 1024, each * 1e6, ratio)
+            rows.append((CONTENDERS[contender.kind], *(f"{cell:,.1f}" for cell in cells)))
     finally:
         for contender in contenders:
             await contender.close()
-    head = ("last socket reached", "ms (median)", "times dref", "µs processor a message", "KiB a socket")
+    head = ("last socket reached", "ms (median)", "KiB per socket", "µs of processor per message", "ratio by processor")
     harness.table(head, rows)
 
 

@@ -20,6 +20,8 @@ from tests.live.serving import CLOCK, allow_many_files, resident
 
 GROUP = "fanout"
 DREF = {"dref": "as Python comes", "dref-gc": "collecting seldom"}
+BACKENDS = {"dref": "redis", "dref-gc": "redis", "dref-raft": "raft", "dref-postgres": "postgres"}
+"""The backend of each of our contenders."""
 SELDOM = (50_000, 20, 100)
 """Thresholds of the garbage collector that docs/reference/live.md recommends for thousands of sockets."""
 LAYERS = {
@@ -28,10 +30,11 @@ LAYERS = {
 }
 
 
-def configure(redis: str, postgres: str) -> None:
+def configure(redis: str, postgres: str, data_dir: str) -> None:
     from django.conf import settings
 
-    harness.configure(harness.Servers(redis, postgres))
+    raft = {"BACKEND": "raft", "OPTIONS": {"DATA_DIR": data_dir}}
+    harness.configure(harness.Servers(redis, postgres), backends={"raft": raft})
     settings.ALLOWED_HOSTS = ["*"]
     settings.DREF_POLICY = "dref_django.live.policy.AsRendered"
     # Recent clients of Redis give up reading after 5 s, as long as an idle layer blocks, and open 100 connections only.
@@ -41,9 +44,9 @@ def configure(redis: str, postgres: str) -> None:
 
 
 def main() -> None:
-    kind, redis, postgres, *count = sys.argv[1:]
+    kind, redis, postgres, data_dir, *count = sys.argv[1:]
     allow_many_files()
-    configure(redis, postgres)
+    configure(redis, postgres, data_dir)
     if kind == "storm":
         return storm(int(count[0]))
     if kind == "dref-gc":
@@ -89,8 +92,8 @@ def consumer(kind: str) -> Any:
 
     from dref_django.live.consumers import DRefConsumer
 
-    if kind in DREF:
-        return DRefConsumer.as_asgi(using="redis")
+    if kind in BACKENDS:
+        return DRefConsumer.as_asgi(using=BACKENDS[kind])
 
     class Grouped(AsyncWebsocketConsumer):  # type: ignore[misc]
         """As the Channels tutorial has it, with our messages."""

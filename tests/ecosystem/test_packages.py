@@ -10,6 +10,7 @@ from importlib.metadata import version
 import factory
 import pytest
 import reversion
+import tablib
 from django.contrib.auth.models import User
 from django.core import checks
 from django.core.management import call_command
@@ -25,6 +26,7 @@ from dref_django.fields import DRefCounterField
 from dref_django.fields.checks import check_fields
 from dref_django.testing import isolate
 from tests.ecosystem.library.models import ArtProject, Book, Genre, Leaflet, Page, Poll, Post, Project
+from tests.ecosystem.tenant_site import example
 from tests.fields.counted import sent
 from tests.support.processes import ROOT
 
@@ -63,6 +65,16 @@ class TestImportExport:
         assert result.totals["update"] == 1
         found = Book.objects.get()
         assert (found.views.get(), found.featured.get(), found.reactions.get()) == (5, True, {"wow": 1})
+
+    def test_manuals_resource_imports_its_export_of_an_empty_dict(self):
+        names = {"fields": fields, "resources": resources, "widgets": widgets}
+        exec(example("docs/guide/packages.md", "django-import-export"), names)  # noqa: S102
+        resource = type("Resource", (names["ArticleResource"],), {"Meta": BookResource.Meta})()
+        book = Book.objects.create(title="a")
+        exported = tablib.Dataset().load(resource.export().csv, "csv")
+        book.reactions.set({"wow": 1})
+        resource.import_data(exported, raise_errors=True)
+        assert book.reactions.get() == {}
 
     def test_admin_exports(self, book: Book, client: Client) -> None:
         client.force_login(User.objects.create_superuser("a"))

@@ -1,0 +1,175 @@
+"""Under django-tenants, which namespace a ref gets with the manual's function, other functions, and unusual rows."""
+
+import pytest
+
+from tests.ecosystem.tenant_site import SETTINGS, example, tenant_site
+
+FUNCTIONS = """
+def by_key(model, alias):
+    connection = connections[alias]
+    return "public" if connection.schema_name == "public" else str(connection.tenant.pk)
+def renamed(model, alias):
+    return connections[alias].schema_name.replace("public", "")
+def constant(model, alias):
+    return "public"
+def querying(model, alias):
+    with connections[alias].cursor() as cursor:
+        cursor.execute("SELECT current_schema()")
+        return cursor.fetchone()[0]
+"""
+START = """
+        import asyncio, pickle
+        from asgiref.sync import sync_to_async
+        from django import http, test, urls
+        from django.db import DatabaseError, connection, connections, transaction
+        from django_tenants.utils import schema_context
+        from dref_django import InvalidName
+
+        def space(ref):
+            try:
+                return ref.name.rpartition("/")[0]
+            except InvalidName:
+                return "error"
+
+        async def view(request):
+            return http.HttpResponse(space(Article.views.at(1)))
+
+        settings.ROOT_URLCONF = (urls.path("", view),)
+        transaction.atomic().__enter__()  # never committed
+        acme = Client.objects.get(schema_name="acme")
+        with acme:
+            article, member = Article.objects.create(pk=1), Member.objects.create(pk=1)
+"""
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory, redis_server, postgres_server):
+    functions = example("docs/guide/packages.md", "django-tenants") + FUNCTIONS
+    with tenant_site(tmp_path_factory.mktemp("site"), redis_server.url, postgres_server.url, functions) as site:
+        yield site
+
+
+@pytest.fixture
+def run(site):
+    return lambda program, **settings: site.run(START + program, **settings)
+
+
+def test_shared_row_has_one_value_and_a_new_tenant_still_owns_its_values(site):
+    site.run("""
+        for tenant in Client.objects.all():
+            with tenant:
+                assert tenant.credits.get() == 50
+                Article.objects.create(pk=9, views=5).delete()
+                assert Article.views.at(9).get() == 0
+    """)
+
+
+@pytest.mark.parametrize(
+    ("function", "spaces"),
+    [("by_key", ("1", "error")), ("renamed", ("acme", "error")), ("constant", ("public", "public"))],
+)
+def test_only_a_function_that_tells_tenants_apart_needs_a_tenant(run, function, spaces):
+    program = f"""
+        assert (space(article.views), space(Article.views.at(1))) == {spaces}
+    """
+    run(program, DREF_FIELD_NAMESPACE=f"shop.tenants.{function}")
+
+
+def test_asking_again_leaves_the_connection_and_the_content_types_as_they_were(run):
+    program = """
+        cached = ContentType.objects.get_for_model(Member)
+        assert space(article.views) == "acme"
+        assert not Member.objects.exists()
+        assert ContentType.objects.get_for_model(Member) is cached
+    """
+    run(program, DREF_FIELD_NAMESPACE="shop.tenants.querying")
+
+
+def test_row_belongs_to_the_schema_of_its_last_whole_load_or_save(run):
+    run("""
+        Member.objects.create(pk=1)
+        member.refresh_from_db(fields=["id"])
+        assert space(member.points) == "acme"
+        member.refresh_from_db()
+        assert space(member.points) == "public"
+        try:
+            with transaction.atomic():
+                article.save()
+        except DatabaseError:
+            assert space(article.views) == "acme"
+        else:
+            raise AssertionError("the public schema has no articles")
+        assert b"customers" not in pickle.dumps(article) and b"dref_django" not in pickle.dumps(article)
+    """)
+
+
+def test_table_that_is_left_in_the_public_schema_keeps_its_values(run):
+    run("""
+        with connection.schema_editor() as editor:
+            editor.create_model(Article)
+        Article.objects.create(pk=5)
+        Counter("public/shop.article.5.views").set(3)
+        assert Article.objects.get().views.get() == 3
+        assert "dref.W123" not in manage("check --deploy")
+    """)
+
+
+def test_second_database_stays_in_its_schema(run):
+    run("""
+        connections.settings["other"] = {**connections.settings["default"]}
+        connections["other"].set_schema("globex")
+        row = Article.from_db("other", ["id"], [1])
+        connections["other"].set_schema_to_public()
+        assert space(row.views) == "globex"
+        with acme:
+            row.views.get()
+        assert connections["other"].schema_name == "public"
+    """)
+
+
+def test_tenant_types_are_kept_apart(run):
+    program = """
+        del settings.SHARED_APPS, settings.TENANT_APPS
+        assert [space(article.views), space(Article.views.at(1))] == ["acme", "error"]
+        assert [space(member.points), space(Member.points.at(1))] == ["acme", "public"]
+    """
+    types = {"public": {"APPS": SETTINGS["SHARED_APPS"]}, "paid": {"APPS": SETTINGS["TENANT_APPS"]}}
+    run(program, HAS_MULTI_TYPE_TENANTS=True, MULTI_TYPE_DATABASE_FIELD="schema_name", TENANT_TYPES=types)
+
+
+def test_domain_url_that_every_tenant_has_does_not_show_which_is_the_requests(run):
+    run("""
+        assert test.Client().get("/", headers={"host": "acme"}).text == "acme"
+        Client.domain_url = property(lambda self: "always", lambda self, host: None)
+        assert test.Client().get("/", headers={"host": "acme"}).text == "error"
+    """)
+
+
+def test_task_that_outlives_its_request_has_no_tenant(run):
+    run("""
+        from contextvars import copy_context
+        contexts = []
+        settings.ROOT_URLCONF = (urls.path("", lambda _: http.HttpResponse(contexts.append(copy_context()))),)
+        for host in ("acme", "globex"):
+            test.Client().get("/", headers={"host": host})
+        assert contexts[0].run(asyncio.run, view(None)).text == "error"
+    """)
+
+
+def test_at_works_in_an_async_tenant_test_case(run):
+    run("""
+        from django.test.runner import DiscoverRunner
+        from django_tenants.test.cases import FastTenantTestCase
+
+        class Case(FastTenantTestCase):
+            get_test_schema_name = classmethod(lambda cls: "acme")
+
+            async def test(self):
+                assert space(Article.views.at(1)) == "acme"
+                assert (await self.async_client.get("/")).text == "globex"
+
+        Client.objects.get(schema_name="globex").domains.create(domain="testserver")
+        runner = DiscoverRunner()
+        runner.setup_test_environment()
+        assert runner.run_suite(runner.test_suite([Case("test")])).wasSuccessful()
+    """)

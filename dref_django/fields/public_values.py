@@ -12,6 +12,7 @@ from django.db import connections
 
 from dref_django import backends
 from dref_django.exceptions import DRefError
+from dref_django.refs.catalog import label
 
 from . import names, schemas
 from .databases.aliases import naming_alias
@@ -30,7 +31,7 @@ def check_public_values() -> list[checks.CheckMessage]:
     for field in declared_fields(tuple(apps.get_models())):
         with suppress(DRefError, ImproperlyConfigured):  # the checks of the backend report these
             if field.pattern.has_schemas and (prefix := _unread_prefix(field)) is not None:
-                text = f"Values of {field} are stored under {prefix!r}, but the public schema has no such table."
+                text = f"Values of {field} are stored under {label(prefix)!r}, but no public table has its rows."
                 # docs: `--deploy`: values of tenants' rows are stored under `public/`; see docs/reference/upgrading.md
                 messages.append(checks.Warning(text, hint=_HINT, id="dref.W123"))
     return messages

@@ -39,6 +39,7 @@ MODELS = {
         class Article(models.Model):
             price = models.IntegerField(default=0)
             views = DRefCounterField()
+            stock = DRefCounterField(default=50)
         class Order(FencedModel):
             id = models.UUIDField(primary_key=True, default=uuid.uuid4)
             notes = DRefField(default=dict, group="order:{pk}")

@@ -114,6 +114,28 @@ def test_table_that_is_left_in_the_public_schema_keeps_its_values(run):
     """)
 
 
+def test_websocket_knows_the_default_of_a_tenants_field(run):
+    run("""
+        from dref_django.live.policy import Policy
+        from tests.live import client
+
+        class Open(Policy):
+            def allows(self, user, ref_name, action):
+                return True
+
+        async def watch(name):
+            async with client.Client(client.Person()) as page:
+                await page.expect("hello")
+                await page.watch(name)
+                return await page.value(name)
+
+        settings.DREF_POLICY = Open
+        assert asyncio.run(watch(article.stock.name)) == 50
+        assert asyncio.run(watch("acme/customers.client.1.credits")) is None
+        assert asyncio.run(watch("seen:" + article.stock.name)) is None
+    """)
+
+
 def test_second_database_stays_in_its_schema(run):
     run("""
         connections.settings["other"] = {**connections.settings["default"]}

@@ -63,6 +63,11 @@ def test_lease_on_the_server_ends_without_the_holder(clock, renewals):
 
 
 @in_memory
+def test_lease_is_not_trusted_for_longer_than_its_ttl(clock):
+    assert lock("a", ttl=10, at_most=100).acquire().remaining() == 9
+
+
+@in_memory
 def test_block_that_ends_in_time_keeps_at_least(clock):
     with lock("a", at_least=10, at_most=10):
         clock.advance(9)

@@ -14,7 +14,7 @@ from types import SimpleNamespace
 import pytest
 from django.test import override_settings
 
-from dref_django import LockLost, LockTimeout, Unavailable, backends, lock
+from dref_django import DRef, LockLost, LockTimeout, Unavailable, backends, lock
 from dref_django.backends import Backend
 from dref_django.backends.memory import MemoryBackend
 from dref_django.core.commands import Acquire, Command, Inspect, Renew, Status
@@ -396,6 +396,46 @@ class TestTrustWindow:
                 clock.advance(0.05)
             short.check()
 
+    @pytest.mark.parametrize(("frozen", "latency"), [(4, 2), (8.8, 0.15)])
+    def test_renewal_waits_for_a_slow_server(self, scripted, clock, frozen, latency):
+        with lock("a", ttl=10) as held:
+            scripted.delays = lambda _: SimpleNamespace(wait=lambda timeout: timeout > latency)
+            clock.advance(frozen)
+            assert held.remaining() == pytest.approx(9)
+
+    def test_silence_blocks_the_renewal_thread_only_for_the_timeout(self, scripted, clock):
+        keep_silent_once(scripted, clock)
+        with lock("a", ttl=3000):
+            clock.advance(1000)
+            assert clock.monotonic() == 1000 + scripted.params.timeout
+
+    def test_lost_lock_is_not_renewed_and_its_release_frees_it(self, scripted, clock):
+        kept, released = lock("a", ttl=10).acquire(), lock("b", ttl=10).acquire()
+        clock.advance(9.5)
+        with pytest.raises(LockLost):
+            lock("b").release(released)
+        assert is_free("b")
+        clock.advance(0.5)
+        assert is_free(kept.name)
+
+    def test_late_grant_of_a_single_try_is_released(self, scripted, clock):
+        is_first = once(Acquire)
+        scripted.after_send = lambda commands: clock.advance(9.5 if is_first(commands) else 0, announce=False)
+        with pytest.raises(LockTimeout):
+            lock("a", ttl=10, timeout=0).acquire()
+        assert is_free("a")
+
+    def test_loss_while_the_grant_is_on_its_way_is_noticed(self, scripted, clock):
+        def restart(commands):
+            if isinstance(commands[0], Acquire):
+                break_lock("a")
+                scripted.on_doubt()
+
+        scripted.after_send = restart
+        held = lock("a").acquire()
+        clock.advance(0)
+        assert held.lost
+
     def test_late_answer_does_not_bring_a_lost_lock_back(self, scripted: ScriptedBackend, clock: SharedClock) -> None:
         held = lock("a", ttl=1).acquire()
         lost_meanwhile = []
@@ -436,6 +476,15 @@ class TestTrustWindow:
         assert scripted.sent(Acquire) >= 2
 
 
+def test_edit_without_a_rival_succeeds_after_its_lock_was_broken(scripted, clock):
+    with DRef("a", 0).edit() as draft:
+        draft.value = 1
+        assert break_lock("a", kind="ref")
+        scripted.on_doubt()
+        clock.advance(0)
+    assert DRef("a", 0).get() == 1
+
+
 @pytest.mark.usefixtures("scripted")
 class TestDiscardedBackEnd:
     def test_lock_of_a_discarded_back_end_is_lost_loudly_and_given_back(self) -> None:
@@ -450,6 +499,10 @@ class TestDiscardedBackEnd:
                     with lock("a", timeout=0):  # a lock of another world
                         pass
         _assert_free(before)
+
+    def test_lock_of_another_thread_is_lost_too(self, in_thread):
+        with pytest.raises(LockLost, match="settings"), lock("a"):
+            in_thread(backends.reset).result(PATIENCE)
 
 
 def _assert_free(backend: Backend) -> None:

@@ -227,6 +227,7 @@ def in_requests(server):
     """A use whose name begins with "read" writes nothing."""
     ask = partial(request, server)
     visit = partial(inside, "acme", async_to_sync(by_key))
+    job = sync_to_async(lambda: inside("acme", asyncio.run, by_key()), thread_sensitive=False)
     return {
         "sync view": lambda: ask(lambda: swap(load().views)),
         "sync stream": lambda: ask(lambda: swap(at()), streams=True),
@@ -251,6 +252,9 @@ def in_requests(server):
         "schema_context() around at() alone": lambda: ask(named_before_await, host="globex"),
         "row while the loop is in another tenant": lambda: ask(partial(on_the_loop, "globex", by_row)),
         "row in async_to_sync()": lambda: ask(partial(inside, "acme", async_to_sync(by_row)), host="globex"),
+        "at() in a view's asyncio.run()": lambda: ask(lambda: asyncio.run(by_key())),
+        "at() in a thread's asyncio.run()": lambda: ask(job, host="globex"),
+        "result of at() from before the request": lambda: ask(partial(aswap, at())),
         "at() in async_to_sync()": lambda: ask(visit, host="globex"),
         "at() in a thread's async_to_sync()": lambda: ask(sync_to_async(visit, thread_sensitive=False), host="globex"),
     }

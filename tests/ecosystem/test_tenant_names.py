@@ -12,6 +12,8 @@ def renamed(model, alias):
     return connections[alias].schema_name.replace("public", "")
 def constant(model, alias):
     return "public"
+def of_tenant(model, alias):
+    return connections[alias].tenant.schema_name
 def querying(model, alias):
     with connections[alias].cursor() as cursor:
         cursor.execute("SELECT current_schema()")
@@ -73,6 +75,65 @@ def test_only_a_function_that_tells_tenants_apart_needs_a_tenant(run, function, 
         assert (space(article.views), space(Article.views.at(1))) == {spaces}
     """
     run(program, DREF_FIELD_NAMESPACE=f"shop.tenants.{function}")
+
+
+def test_copies_of_a_row_give_the_function_a_tenant(run):
+    program = """
+        from copy import deepcopy
+        assert space(pickle.loads(pickle.dumps(article)).views) == "acme"
+        with test.override_settings(DREF_FIELD_NAMESPACE="shop.tenants.by_key"):
+            assert space(deepcopy(article).views) == "1"
+    """
+    run(program, DREF_FIELD_NAMESPACE="shop.tenants.of_tenant")
+
+
+def test_shared_row_that_a_tenant_has_loaded_keeps_its_public_value_elsewhere(run):
+    program = """
+        with acme:
+            client = Client.objects.get(pk=acme.pk)
+        assert client.credits.get() == 50
+    """
+    run(program, DREF_FIELD_NAMESPACE="shop.tenants.of_tenant")
+
+
+def test_tenant_on_the_loop_is_rejected_only_if_it_contradicts_the_row(run):
+    run("""
+        async def in_globex(ref):
+            with schema_context("globex"):
+                return space(ref)
+
+        assert asyncio.run(in_globex(Article.views.at(1))) == "globex"
+        assert asyncio.run(in_globex(article.views)) == "error"
+        with test.override_settings(DREF_FIELD_NAMESPACE="shop.tenants.constant"):
+            assert asyncio.run(in_globex(article.views)) == "public"
+    """)
+
+
+def test_values_that_a_function_keeps_under_public_are_not_reported(run):
+    program = """
+        article.views.set(3)
+        assert "dref.W123" not in manage("check --deploy")
+    """
+    run(program, DREF_FIELD_NAMESPACE="shop.tenants.constant")
+
+
+def test_check_of_public_values_creates_no_raft_store(site):
+    program = """
+        manage("check --deploy")
+        assert not os.path.exists("raft/node.sqlite3")
+    """
+    site.run(program, DREF_BACKENDS={"default": {"BACKEND": "raft", "OPTIONS": {"DATA_DIR": f"{site.folder}/raft"}}})
+
+
+def test_policy_that_visits_another_tenant_does_not_get_the_pages(run):
+    run("""
+        from asgiref.sync import async_to_sync
+        from dref_django.live.access import tenants
+        tenants.current.set(acme)
+        assert asyncio.run(view(None)).text == "acme"
+        with schema_context("globex"):
+            assert async_to_sync(view)(None).text == "error"
+    """)
 
 
 def test_asking_again_leaves_the_connection_and_the_content_types_as_they_were(run):
@@ -138,7 +199,7 @@ def test_websocket_knows_the_default_of_a_tenants_field(run):
 
 def test_second_database_stays_in_its_schema(run):
     run("""
-        connections.settings["other"] = {**connections.settings["default"]}
+        connections.settings["other"] = {**connections.settings["default"], "NAME": "another"}
         connections["other"].set_schema("globex")
         row = Article.from_db("other", ["id"], [1])
         connections["other"].set_schema_to_public()
@@ -146,6 +207,12 @@ def test_second_database_stays_in_its_schema(run):
         with acme:
             row.views.get()
         assert connections["other"].schema_name == "public"
+
+        async def of_other(request):
+            return http.HttpResponse(space(Member.points.at(1, using="other")))
+
+        settings.ROOT_URLCONF = (urls.path("", of_other),)
+        assert test.Client().get("/", headers={"host": "acme"}).text == "public"
     """)
 
 
@@ -194,4 +261,5 @@ def test_at_works_in_an_async_tenant_test_case(run):
         runner = DiscoverRunner()
         runner.setup_test_environment()
         assert runner.run_suite(runner.test_suite([Case("test")])).wasSuccessful()
+        assert asyncio.run(view(None)).text == "error"
     """)

@@ -22,6 +22,7 @@ ERRORS = {
     "at() in a consumer",
     "at() in async_to_sync()",
     "at() in a thread's async_to_sync()",
+    "at() in a thread's asyncio.run()",
     "at() in a command's async_to_sync()",
     "at() beside a job in another tenant",
     "at() of both lists beside such a job",

@@ -118,3 +118,37 @@ def test_woken_waiter_that_does_not_come_is_passed_over() -> None:
     assert wakes == [Wake("l", "n/1")]
     holders.now += RESERVATION
     assert holders.ask(Acquire("l", "n/2", TTL, WAIT))[0].status is Status.APPLIED
+
+
+def test_waiter_keeps_its_place_when_another_gives_up_while_the_lease_is_held():
+    holders = Holders()
+    for owner in OWNERS:
+        holders.ask(Acquire("l", owner, TTL, WAIT))
+    holders.ask(Release("l", "n/3"))
+    holders.now += WAIT - 1
+    assert holders.ask(Inspect("l"))[0].lease.waiters == ("n/2",)
+    holders.now += 1
+    assert holders.ask(Inspect("l"))[0].lease.waiters == ()
+
+
+def test_woken_waiter_keeps_its_turn_through_an_outage():
+    store = Store()
+    store.apply([Acquire("l", "n/1", TTL), Acquire("l", "n/2", TTL, WAIT), Release("l", "n/1")], NOW)
+    store.extend_leases(NOW, NOW + TTL)
+    assert store.apply([Acquire("l", "n/3", TTL)], NOW + TTL)[0][0].status is Status.HELD
+
+
+def test_outage_does_not_shorten_a_lease_that_is_kept_after_its_release():
+    holders = Holders()
+    holders.ask(Acquire("l", "n/1", TTL))
+    holders.ask(Release("l", "n/1", keep=TTL))
+    holders.store.extend_leases(NOW, NOW + 1000)
+    holders.now += TTL - 1
+    assert holders.ask(Acquire("l", "n/2", TTL))[0].status is Status.HELD
+
+
+def test_only_a_held_lease_without_a_later_renewal_counts_as_unrenewed():
+    store = Store()
+    store.apply([Acquire("silent", "n/1", TTL), Acquire("renewed", "n/2", TTL), Acquire("expired", "n/3", 1)], NOW)
+    store.apply([Renew("renewed", "n/2", NOW, TTL)], NOW + 1)
+    assert [lease.name for lease in store.unrenewed(NOW, NOW + 1)] == ["silent"]

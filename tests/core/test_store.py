@@ -120,6 +120,44 @@ class TestStore:
         assert store.apply([Read("n")], later)[0][0].data == 2
         assert store.apply([Acquire("l", "n/3", 1000)], later)[0][0].status is Status.HELD
 
+    def test_what_was_prolonged_is_not_collected_at_its_first_deadline(self):
+        store = Store()
+        for ttl in (1, 2 * RETENTION):
+            store.apply([Write("n", 1, ttl=ttl)], NOW)
+            store.apply([Acquire("l", "n/1", ttl)], NOW)
+        later = NOW + RETENTION + 1
+        store.sweep(later)
+        assert store.apply([Read("n")], later)[0][0].data == 1
+        assert store.apply([Acquire("l", "n/2", 1)], later)[0][0].status is Status.HELD
+
+    def test_name_that_is_used_again_is_listed_once(self):
+        store = Store()
+        store.apply([Write("n", 1), Delete("absent", expect=1)], NOW)
+        for now in (NOW, NOW + 2 * RETENTION):
+            store.apply([Acquire("l", "n/1", 1000)], now)
+            store.apply([Write("n", 1)], now)
+        assert [len(reply.page) for reply in store.query([Scan(), ScanLeases()], now)] == [1, 1]
+
+    def test_sweep_is_due_only_when_there_is_garbage(self):
+        store = Store()
+        store.apply([Write("n", 1, ttl=1)], NOW)
+        store.sweep(store.next_sweep())
+        assert (store.size(), store.next_sweep()) == (0, None)
+
+    @pytest.mark.parametrize("name", ["value", "held", "awaited"])
+    def test_expiry_is_found_in_exactly_one_interval(self, name):
+        store = Store()
+        store.apply([Write("lasting", 1), Write("value", 1, ttl=2)], NOW)
+        store.apply([Acquire("held", "n/1", 2), Acquire("awaited", "n/1", 9), Acquire("awaited", "n/2", 9, 2)], NOW)
+        found = [store.expires_between(["lasting", name], since, since + 1) for since in range(NOW, NOW + 3)]
+        assert found == [False, True, False]
+
+    def test_dump_has_no_name_that_an_interrupted_batch_created(self):
+        store = Store()
+        with pytest.raises(TypeError):
+            store.apply([Write("new", 1), Add("n", 1, initial=None)], NOW)
+        assert store.dump().entries == {}
+
     def test_scan_of_names_that_are_gone_goes_on_behind_them(self) -> None:
         store = Store()
         for number in range(5):

@@ -275,6 +275,14 @@ def test_format_1_is_read(new_store, file):
     assert stored(backend) == {"a": 41, "b": b"\xc3"}
 
 
+def test_local_entries_of_a_file_are_not_restored(new_store, file):
+    leader = grouped("beat", "dref.election")
+    file.write_bytes(by_the_docs([leader, 1, None]))
+    backend = fill(new_store(), {leader: 2})
+    done("restore", file)
+    assert backend.execute([Read(leader)])[0].data == 2
+
+
 def test_bad_files_are_refused_before_anything_changes(saved, new_store):
     good, backend = saved.read_bytes(), fill(new_store(), {"mine": 1})
     places = range(20, len(good), 29)
@@ -331,6 +339,25 @@ def test_interrupted_restore_is_reported_until_it_is_repeated(trouble, saved, ne
     done("restore", saved)
     assert stored(backend) == NUMBERS
     assert not health.check(timeout=PATIENCE).reasons
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "code", "left"),
+    [
+        ("", "", 0, 1),
+        ("", "--missing", 2, 1),
+        ("--replace", "", 0, None),
+        ("--missing", "", 2, 1),
+        ("--missing", "--missing", 0, 1),
+    ],
+)
+def test_interrupted_restore_continues_only_in_its_own_mode(first, second, code, left, saved, new_store, midway):
+    backend = new_store()
+    midway(lose_the_server)
+    assert dref("restore", saved, *first.split()).code == 70
+    fill(backend, {"later": 1})
+    assert dref("restore", saved, *second.split()).code == code
+    assert stored(backend).get("later") == left
 
 
 def test_second_restore_stops_the_first(saved, new_store, midway):

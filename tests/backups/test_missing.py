@@ -3,6 +3,7 @@
 import pytest
 
 from dref_django import Counter, DRef, Log
+from dref_django.backends.identity import store_id
 from tests.management.conftest import dref
 
 from .conftest import stored
@@ -48,6 +49,25 @@ def test_a_ref_that_the_site_sets_meanwhile_is_kept(new_store, file):
     target.send = send_and_interfere
     assert "1 restored" in dref("restore", str(file), "--missing").out
     assert (DRef("a").get(), DRef("b").get()) == ("new", "old")
+
+
+def test_a_ref_whose_type_has_changed_is_kept(new_store, file):
+    new_store()
+    DRef("a").set(1), DRef("b").set("old")
+    dref("backup", str(file))
+    DRef("a").set("new"), DRef("b").set(2)
+    assert dref("restore", str(file), "--missing").code == 0
+    assert (DRef("a").get(), DRef("b").get()) == ("new", 2)
+
+
+def test_the_store_does_not_become_the_successor_of_the_saved_one(new_store, file):
+    """That would hide the loss, although the kept refs may be wrong."""
+    lost = store_id.identify(new_store()).id
+    DRef("a").set(1)
+    dref("backup", str(file))
+    target = new_store()
+    assert dref("restore", str(file), "--missing").code == 0
+    assert lost not in store_id.lineage(target)
 
 
 def test_it_excludes_replace(file):

@@ -166,6 +166,29 @@ def test_a_sale_after_an_interruption_stays_sold(shop, row, night):
     assert stocks() == [390]
 
 
+def test_a_ref_that_the_site_sets_meanwhile_is_kept_and_the_others_are_restored(shop, row, monkeypatch):
+    other = shop.add(60)
+    shop.flush()
+    other.score.decrement(10)  # only the file has this sale
+    file = shop.back_up()
+    shop.lose_store()
+    send = shop.backend.send
+
+    def interfere_and_send(commands, now, timeout):
+        if any(isinstance(each, Write) and each.name == row.score.name for each in commands):
+            send([Write(row.score.name, 7)], now, timeout)
+        return send(commands, now, timeout)
+
+    monkeypatch.setattr(shop.backend, "send", interfere_and_send)
+    shop.restore(file, "--missing")
+    assert stocks() == [7, 50]
+
+
+def test_changes_after_a_restore_are_monitored_again(shop, night):
+    shop.restore(night)
+    assert not shop.backend.guard.is_restoring
+
+
 def test_the_right_file_corrects_the_wrong_one(shop, row):
     wrong = shop.back_up()
     row.score.decrement(600)

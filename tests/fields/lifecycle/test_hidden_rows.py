@@ -5,7 +5,10 @@ import secrets
 import pytest
 from django.db import connections
 
-from tests.fields.shop.models import Article
+from dref_django.backends import get_backend
+from dref_django.core.commands import Read, Write
+from dref_django.fields.names import Pattern
+from tests.fields.shop.models import Article, Topic
 from tests.fields.site import Site, sqlite
 from tests.management.conftest import dref
 
@@ -118,3 +121,40 @@ def test_under_row_level_security_refs_are_listed_but_not_deleted():
     assert (hidden.views.get(), gone.views.get()) == (900, 900)
     assert dref(*prune, "--delete").code == 0
     assert (hidden.views.get(), gone.views.get()) == (900, 0)
+
+
+def no_namespace(model, alias):
+    return ""
+
+
+@pytest.mark.django_db(databases=["default", "pg"])
+@pytest.mark.usefixtures("memory")
+class TestSharedNames:
+    @pytest.fixture(autouse=True)
+    def _shared(self, settings):
+        settings.DREF_FIELD_NAMESPACE = f"{__name__}.no_namespace"
+
+    def test_database_that_hides_nothing_does_not_clear_the_doubt_about_another(self):
+        hidden = Article.objects.using("pg").create(views=900)
+        role = f"dref_{secrets.token_hex(6)}"
+        with connections["pg"].cursor() as cursor:
+            cursor.execute("SET CONSTRAINTS ALL IMMEDIATE")
+            cursor.execute("ALTER TABLE shop_article ENABLE ROW LEVEL SECURITY")
+            cursor.execute(f"CREATE ROLE {role} IN ROLE pg_read_all_data")
+            cursor.execute(f"SET LOCAL ROLE {role}")
+        assert "row-level security" in dref("prune", "shop.Article", "--database=pg", "--older-than=0", "--delete").err
+        assert hidden.views.get() == 900
+
+    def test_empty_entry_of_databases_is_not_asked(self, monkeypatch):
+        Article.views.at(1).set(5)
+        with monkeypatch.context() as patch:
+            patch.setitem(connections.settings, "unused", connections.configure_settings({})["default"])
+            assert dref("prune", "shop.Article", "--database=default", "--older-than=0", "--delete").code == 0
+        assert Article.views.at(1).get() == 0
+
+    def test_name_that_may_be_of_another_tenant_is_kept(self, monkeypatch):
+        backend = get_backend()
+        monkeypatch.setattr(Topic.followers.field, "pattern", Pattern("{pk}.fans", None, Topic, "followers"))
+        backend.execute([Write("acme/news.fans", 9), Write("news.fans", 9)])
+        dref("prune", "shop.Topic", "--older-than=0", "--delete")
+        assert [reply.data for reply in backend.execute([Read("acme/news.fans"), Read("news.fans")])] == [9, None]

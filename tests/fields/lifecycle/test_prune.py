@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 from django.db import connections
 
@@ -70,6 +72,22 @@ class TestPrune:
         leave_orphans(database)
         assert names("shop.Topic", "--older-than=0", database=database) == []
         assert len(names("shop", "--older-than=0", database=database)) == 2
+
+    def test_looks_at_chosen_databases_only(self, memory):
+        _, gone = leave_orphans("default")
+        Article.objects.using("pg").create(pk=gone.pk)
+        assert names("--older-than=0", database="pg") == []
+        assert len(names("--older-than=0", database="default")) == 2
+
+    def test_leaves_unmanaged_models_alone(self, memory, monkeypatch):
+        leave_orphans("default")
+        monkeypatch.setattr(Article._meta, "managed", False)
+        assert names("--older-than=0", database="default") == []
+
+    def test_does_not_trust_a_table_that_a_router_excludes(self, memory, settings):
+        leave_orphans("default")
+        settings.DATABASE_ROUTERS = [SimpleNamespace(allow_migrate=lambda db, app_label, **hints: db == "pg")]
+        assert names("--older-than=0", database="default") == []
 
     def test_app_without_models_does_not_stand_for_all_apps(self, database, settings):
         leave_orphans(database)

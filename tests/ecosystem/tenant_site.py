@@ -40,6 +40,9 @@ MODELS = {
             price = models.IntegerField(default=0)
             views = DRefCounterField()
             stock = DRefCounterField(default=50)
+        class Offer(Article):
+            class Meta:
+                proxy = True
         class Order(FencedModel):
             id = models.UUIDField(primary_key=True, default=uuid.uuid4)
             notes = DRefField(default=dict, group="order:{pk}")

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from decimal import Decimal
 
 import pytest
-from asgiref.sync import async_to_sync
+from asgiref.sync import async_to_sync, sync_to_async
 from django.contrib.auth.models import User
 from django.core import checks
 from django.test import AsyncClient, Client
@@ -48,6 +48,10 @@ class Limits:
 def by_token(request):
     token = request.headers.get("Authorization", "").removeprefix("Token ")
     return Service("billing") if token == "robot" else User.objects.filter(username=token).first()
+
+
+async def by_token_in_coroutine(request):
+    return await sync_to_async(by_token)(request)
 
 
 def token_middleware(get_response):
@@ -164,8 +168,9 @@ class TestCredentials:
         browser.force_login(User.objects.create(username="ann"))
         assert ask(browser).status_code == 200
 
-    def test_function_of_the_project(self, settings, flag):
-        settings.DREF_OFREP_AUTHENTICATION = f"{__name__}.by_token"
+    @pytest.mark.parametrize("function", ["by_token", "by_token_in_coroutine"])
+    def test_function_of_the_project(self, settings, flag, function):
+        settings.DREF_OFREP_AUTHENTICATION = f"{__name__}.{function}"
         settings.MIDDLEWARE = [*MIDDLEWARE, LOGIN_REQUIRED]
         ann, _ = User.objects.create(username="ann"), User.objects.create(username="bob")
         flag.roll_out(users=[ann])

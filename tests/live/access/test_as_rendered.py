@@ -18,6 +18,7 @@ from django.views.decorators.cache import cache_control, cache_page
 
 from dref_django import Counter, DRef, Flag, Log, Presence, Series
 from dref_django.asgi import get_asgi_application
+from dref_django.live.access.signed_rights import HeldRights
 from dref_django.live.policy import AsRendered
 from dref_django.live.protocol.wire import ALIAS_SEPARATOR
 from dref_django.live.sse import events
@@ -391,3 +392,16 @@ async def test_default_policy_neither_gives_nor_takes_rights(settings):
     assert await visitor.may_watch(rights) == []
     assert await visitor.open('{% dref "test.job" field="done" %}') == {}
     assert 'name="test.job"' in visitor.html
+
+
+async def test_rights_for_names_that_are_not_watched_do_not_pile_up():
+    rights = await Visitor().open(VIEWS + '{% dref "test.other" %}')
+    held = HeldRights(AsRendered(), "default", None)
+    held.add(rights)
+    held.keep(["test.views"])
+    assert held.valid(AnonymousUser(), rights) == {"test.views"}
+
+
+async def test_right_needs_no_authentication_middleware(settings):
+    settings.MIDDLEWARE = []
+    assert await Visitor().may_watch(await Visitor().open()) == ["test.views"]

@@ -1,5 +1,6 @@
 """A policy that relies on the tenant which a middleware has set never gives one tenant another's values."""
 
+import asyncio
 import json
 import threading
 
@@ -11,10 +12,12 @@ from django import test
 from django.contrib.auth.models import Group, Permission, User
 from django.contrib.sessions.models import Session
 from django.core.cache import cache
+from django.db import connection
 from django.urls import include, path
 
 from dref_django import Counter, Flag, Presence
 from dref_django.asgi import get_asgi_application
+from dref_django.live.access.questions import Question
 from dref_django.live.mixin import DRefConsumerMixin
 from dref_django.live.policy import AsRendered, AsyncPolicy
 from tests.live.access import test_as_rendered, test_handshake
@@ -321,3 +324,31 @@ async def test_socket_is_closed_if_the_middleware_finds_another_user(ann, instal
         await client.say("increment", name=OTHER)
         await client.expect("error", code="unavailable")
     assert await Counter(OTHER).aget() == 0
+
+
+async def test_tenant_on_the_request_need_not_be_of_django_tenants(ann, install):
+    install(lambda request, get_response: setattr(request, "tenant", "acme") or get_response(request))
+    assert await ann.may_watch({}, OWN) == [OWN]
+
+
+async def test_rooms_may_raise_without_the_tenant(ann, settings):
+    settings.DREF_POLICY = type("Teams", (Queries,), {"rooms": lambda self, user: [f"test.{in_thread.tenant}"]})
+    async with socket(ann) as client:
+        await client.expect("joined", rooms=[OWN])
+
+
+async def test_queries_are_stopped_from_the_first_question_and_wrappers_do_not_pile_up():
+    """A wrapper for each question would end in a `RecursionError` for every query."""
+    wrappers = await sync_to_async(lambda: connection.execute_wrappers)()
+    wrappers[:] = [each for each in wrappers if each.__module__ != Question.__module__]  # as in a new process
+    for _ in range(2):
+        assert await Question(Queries().allows, None, [(OWN, "watch")]).try_without_queries() is None
+    assert len(wrappers) == len(set(wrappers))
+
+
+async def test_task_that_a_policy_starts_may_query_after_the_answer():
+    async def audit(user):
+        return asyncio.create_task(Group.objects.acreate(name="audit"))
+
+    (task,) = await Question(audit, None, [()]).try_without_queries()
+    assert await task == await Group.objects.aget()

@@ -10,12 +10,14 @@ import pytest
 from django.contrib.sessions.models import Session
 
 from dref_django import DRef
+from dref_django.live.policy import Rendered
 from tests.live.access import test_handshake
 from tests.live.access.test_as_rendered import VIEWS, Visitor, _site, pytestmark, shown  # noqa: F401
 from tests.live.access.test_handshake import socket, watch, with_any_claim
 from tests.live.client import TIMEOUT
 
 install = test_handshake.install
+policy = test_handshake.policy
 tenant = contextvars.ContextVar("tenant", default="public")
 passed = threading.Event()
 
@@ -37,6 +39,25 @@ async def test_token_ends_with_the_session_and_cannot_be_presented_again(guest, 
         await client.say("watch", names=["test.views"], rights=rights)
         await client.expect("error", code="forbidden", names=["test.views"])
     assert "denies" not in caplog.text, "a guest who signs in is no reason for a warning"
+
+
+async def test_token_outlasts_rechecks_while_the_session_lasts(guest, policy):
+    record = policy.allows
+    policy.allows = lambda user, name, action: isinstance(name, Rendered) and record(user, name, action)
+    async with socket(guest) as client:
+        await watch(client, "test.views", await guest.open())
+        assert len(await policy.next_users()) == 3
+
+
+async def test_token_outlasts_a_change_of_a_session_that_is_stored_in_the_cookie(settings):
+    settings.SESSION_ENGINE = "django.contrib.sessions.backends.signed_cookies"
+    guest = await Visitor.named("guest")
+    rights = await guest.open()
+    session = await guest.browser.asession()
+    await session.aset("cart", "full")
+    await session.asave()
+    guest.browser.cookies["sessionid"] = session.session_key
+    assert await guest.may_watch(rights) == ["test.views"]
 
 
 async def test_logout_ends_a_guests_token_at_once(guest):
@@ -79,11 +100,24 @@ def tenants(get_response):
     return middleware
 
 
-async def test_session_that_only_the_middleware_finds_ends_only_when_it_is_gone(settings):
+@pytest.fixture
+def sessions_by_tenant(settings):
     settings.MIDDLEWARE = [f"{__name__}.tenants", *settings.MIDDLEWARE]
     settings.SESSION_ENGINE = "django.contrib.sessions.backends.cache"
     locmem = "django.core.cache.backends.locmem.LocMemCache"
     settings.CACHES = {"default": {"BACKEND": locmem, "KEY_FUNCTION": key_of_tenant}}
+
+
+@pytest.mark.usefixtures("sessions_by_tenant")
+async def test_token_of_a_user_works_with_a_session_that_only_the_middleware_finds():
+    before = tenant.set("acme")
+    ann = await Visitor.named("ann")
+    tenant.reset(before)
+    assert await ann.may_watch(await ann.open()) == ["test.views"]
+
+
+@pytest.mark.usefixtures("sessions_by_tenant")
+async def test_session_that_only_the_middleware_finds_ends_only_when_it_is_gone(settings):
     settings.DREF_LIVE = {"RECHECK": 0.05}
     before = tenant.set("acme")
     guest = await Visitor.named("guest")

@@ -122,6 +122,18 @@ async def test_user_from_channels_middleware(ann):
         await watch(client, OWN)
 
 
+async def test_user_from_channels_middleware_does_not_get_the_tenant_of_the_sessions_user(ann):
+    async with socket(ann, user=await User.objects.acreate(username="bob")) as client:
+        await client.say("watch", names=[OWN])
+        await client.expect("error", code="unavailable")
+
+
+async def test_instance_of_a_policy_may_declare_the_need(ann, settings):
+    settings.DREF_POLICY = type("Undeclared", (WithoutQuery,), {"needs_middleware": None})()
+    settings.DREF_POLICY.needs_middleware = True
+    assert await ann.may_watch({}, OTHER) == []
+
+
 @pytest.mark.parametrize(("declared", "lines"), [(None, 1), (False, 0)])
 async def test_log_says_once_what_to_choose(ann, settings, caplog, declared, lines):
     class Open(AsRendered):

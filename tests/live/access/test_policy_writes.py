@@ -7,10 +7,10 @@ import pytest
 from asgiref.sync import async_to_sync
 from django.contrib.auth.models import Group, User
 from django.core.cache import cache
-from django.db import IntegrityError, connection, transaction
+from django.db import DatabaseError, IntegrityError, connection, connections, transaction
 
 from dref_django import Counter
-from dref_django.live.access.policy_writes import may_write
+from dref_django.live.access.policy_writes import PolicyWrites, may_write
 from dref_django.live.policy import AsRendered, AsyncPolicy
 from tests.live.access import test_handshake
 from tests.live.access.test_as_rendered import Visitor, _site  # noqa: F401
@@ -201,6 +201,41 @@ def test_vote_in_a_test_case_which_never_commits(install, settings):
     settings.DREF_POLICY = OneVote
     install(renew_cookie)
     assert async_to_sync(vote)() == ["written", "forbidden", "forbidden"]
+
+
+@pytest.mark.django_db(transaction=True)
+def test_caught_error_does_not_undo_the_write_of_an_earlier_answer():
+    writes = PolicyWrites()
+    with transaction.atomic(), writes.watching():
+        assert writes.answers_to([lambda: Catches().allows(None, "test.votes", "increment")] * 2) == [True, False]
+    assert (writes.lost, Group.objects.count()) == (set(), 1)
+
+
+class TestOnPostgres:
+    """There, a failed statement makes the server refuse all others until a rollback."""
+
+    @pytest.fixture(autouse=True)
+    def _as_default(self, postgres_tables):
+        default = connections["default"]
+        connections["default"] = connections[postgres_tables]
+        yield
+        connections["default"] = default
+
+    def catch_error(self):
+        with connection.cursor() as cursor, suppress(DatabaseError):
+            cursor.execute("SELECT 1 / 0")
+        return False
+
+    def test_error_that_the_policy_catches_breaks_no_other_answer(self):
+        writes = PolicyWrites()
+        with transaction.atomic(), writes.watching():
+            assert writes.answers_to([self.catch_error, connection.is_usable]) == [False, True]
+
+    def test_transaction_that_a_middleware_has_broken_is_not_tried_forever(self):
+        with transaction.atomic():
+            self.catch_error()
+            with pytest.raises(DatabaseError):
+                PolicyWrites().answers_to([connection.is_usable])
 
 
 def test_which_statements_may_write():

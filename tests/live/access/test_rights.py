@@ -66,6 +66,13 @@ async def test_policy_that_raises_denies_that_name_only(names: set[str], caplog:
     assert "the policy's own fault" in caplog.text
 
 
+async def test_rule_for_a_ref_also_decides_on_its_changes(names: set[str]) -> None:
+    async with Client() as client:
+        await client.expect("hello")
+        await client.say("watch", names=["dref.changed:test.a", "dref.changed:test.c"])
+        await client.expect("error", code="forbidden", names=["dref.changed:test.c"])
+
+
 async def test_asynchronous_policy_falls_back_to_the_default() -> None:
     staff = SimpleNamespace(is_active=True, is_staff=True, has_perm=lambda name: name == "dref_django.view_ref")
     policy = AsyncPolicy()

@@ -10,7 +10,8 @@ from typing import NamedTuple
 
 import pytest
 
-from dref_django import Counter, DRef, Flag
+from dref_django import Counter, DRef, Flag, Log
+from dref_django.core.codecs.json import JsonCodec
 from dref_django.live.access import tickets
 from dref_django.live.protocol.json_view import view_of
 from dref_django.live.protocol.wire import ALIAS_SEPARATOR
@@ -123,8 +124,9 @@ async def test_ticket_outlives_a_change_of_the_secret_key(settings):
         assert (await client.watch(tickets={"test.hits" + FAST: ticket}))["names"] == ["test.hits" + FAST]
 
 
-async def test_codec_travels_also_when_a_page_without_a_ticket_came_first(caplog):
-    ticket = await issued_elsewhere("test.job", {"done": 3}, codec="json")
+@pytest.mark.parametrize("codec", ["json", JsonCodec, JsonCodec()], ids=["name", "class", "instance"])
+async def test_codec_travels_also_when_a_page_without_a_ticket_came_first(codec, caplog):
+    ticket = await issued_elsewhere("test.job", {"done": 3}, codec=codec)
     async with Client() as old, Client() as new:
         await old.expect("hello")
         await old.watch("test.job")
@@ -150,6 +152,36 @@ async def test_type_may_be_made_of_others():
         await client.expect("hello")
         await client.watch("test.ways", tickets={"test.ways": ticket})
         assert await client.value("test.ways") == {"a": ["post"]}
+
+
+async def test_type_that_cannot_be_imported_is_left_out():
+    @dataclass(frozen=True)
+    class Local:
+        done: int
+
+    ticket = await issued_elsewhere("test.jobs", [Local(3)], type=list[Local], using="fast")
+    refs, _ = tickets.redeem({"test.jobs" + FAST: ticket}, "default")
+    assert await refs["test.jobs" + FAST].aget() == [{"done": 3}]
+
+
+async def test_declaration_in_this_process_comes_before_the_ticket():
+    ref, log = DRef("test.stock", 7, using="fast"), Log("test.events", using="fast")
+    refs, _ = tickets.redeem({ref.name + FAST: tickets.issue(ref)}, "default")
+    assert await refs[ref.name + FAST].aget() == 7
+    assert tickets.redeem_for_log(log.name, tickets.issue_for_log(log), "default") is log
+
+
+async def test_log_needs_no_type():
+    ticket = tickets.issue_for_log(Log("test.untyped", using="fast"))
+    gc.collect()
+    assert tickets.redeem_for_log("test.untyped", ticket, "default").using == "fast"
+
+
+async def test_ticket_for_a_back_end_that_is_gone_is_refused(settings):
+    ticket = tickets.issue(Counter("test.hits", using="fast"))
+    settings.DREF_BACKENDS = {}
+    refs, problems = tickets.redeem({"test.hits" + FAST: ticket}, "default")
+    assert (refs, list(problems)) == ({}, ["test.hits" + FAST])
 
 
 async def test_name_of_the_own_back_end_is_served_despite_a_wrong_ticket():

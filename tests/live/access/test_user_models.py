@@ -5,11 +5,11 @@ from uuid import UUID
 
 import pytest
 from django.contrib.auth.base_user import AbstractBaseUser
-from django.contrib.auth.models import User
+from django.contrib.auth.models import AnonymousUser, User
 from django.test.utils import isolate_apps
 
 from dref_django import Flag, Presence
-from dref_django.live.policy import AsRendered, Policy
+from dref_django.live.policy import AsRendered, Policy, Rendered
 from dref_django.monitoring.health import HealthView
 from tests.support.probes import patient_probes  # noqa: F401
 
@@ -29,6 +29,11 @@ def test_default_policies_deny(member, policy):
     assert policy.allows(member, "visits", "watch") is False
     assert policy.allows(member, "visits", "set") is False
     assert policy.allows_prefix(member, "shop.", "watch") is False
+
+
+@pytest.mark.parametrize("name", ["visits", Rendered("visits")], ids=["by name", "by token"])
+def test_even_a_superuser_may_not_write_by_default(name):
+    assert AsRendered().allows(User(is_staff=True, is_superuser=True), name, "set") is False
 
 
 def test_health_view_answers_without_details(member, rf):
@@ -52,3 +57,7 @@ def test_username_of_any_type_is_listed_in_a_room(username, shown):
     room.join(*Policy().member(User(pk=1, username=username), "room"))
     assert room.list() == {"1": {"name": shown}}
     room.leave("1")
+
+
+def test_guests_do_not_share_a_name_in_a_room():
+    assert Policy().member(AnonymousUser(), "room") == ("", {})

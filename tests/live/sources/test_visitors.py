@@ -129,6 +129,21 @@ async def test_changed_attribute_arrives_with_a_recheck(ann, opened, install, li
         await client.until(NAME, False)
 
 
+async def test_attributes_need_no_authentication_middleware(opened, paths, settings):
+    settings.MIDDLEWARE = settings.MIDDLEWARE[-1:]
+    rights = await opened(Visitor(), lenient, where={"company": "acme"})
+    async with socket(Visitor(), **WITH_TOKENS) as client:
+        assert await first_value(client, rights) is True
+
+
+async def test_attributes_of_another_user_are_not_taken(ann, opened, paths, install):
+    rights = await opened(ann, lenient, where={"company": "acme"})
+    companies = test_handshake.installed[-1]
+    install(lambda request, get_response: setattr(request, "user", User(pk=0)) or companies(request, get_response))
+    async with socket(ann, **WITH_TOKENS) as client:
+        assert await first_value(client, rights) is False
+
+
 async def test_one_refusal_does_not_freeze_an_attribute(ann, opened, install, limits):
     answers = ["acme"]
 

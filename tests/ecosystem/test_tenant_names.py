@@ -83,6 +83,12 @@ def test_copies_of_a_row_give_the_function_a_tenant(run):
         assert space(pickle.loads(pickle.dumps(article)).views) == "acme"
         with test.override_settings(DREF_FIELD_NAMESPACE="shop.tenants.by_key"):
             assert space(deepcopy(article).views) == "1"
+
+            async def of_cached_row(request):
+                return http.HttpResponse(space(pickle.loads(pickle.dumps(article)).views))
+
+            settings.ROOT_URLCONF = (urls.path("", of_cached_row),)
+            assert test.Client().get("/", headers={"host": "acme"}).text == "1"
     """
     run(program, DREF_FIELD_NAMESPACE="shop.tenants.of_tenant")
 
@@ -192,8 +198,10 @@ def test_websocket_knows_the_default_of_a_tenants_field(run):
 
         settings.DREF_POLICY = Open
         assert asyncio.run(watch(article.stock.name)) == 50
-        assert asyncio.run(watch("acme/customers.client.1.credits")) is None
-        assert asyncio.run(watch("seen:" + article.stock.name)) is None
+        assert asyncio.run(watch("tenant:acme/shop.article.1.stock")) == 50
+        assert asyncio.run(watch("acme/customers.client.1.credits")) == 0
+        assert asyncio.run(watch("shop.article.1.stock")) is None
+        assert asyncio.run(watch("acme/old/shop.article.1.stock")) is None
     """)
 
 
@@ -213,6 +221,16 @@ def test_second_database_stays_in_its_schema(run):
 
         settings.ROOT_URLCONF = (urls.path("", of_other),)
         assert test.Client().get("/", headers={"host": "acme"}).text == "public"
+    """)
+
+
+def test_row_keeps_its_tenant_in_the_async_view_of_another(run):
+    run("""
+        async def of_row(request):
+            return http.HttpResponse(space(article.views))
+
+        settings.ROOT_URLCONF = (urls.path("", of_row),)
+        assert test.Client().get("/", headers={"host": "globex"}).text == "acme"
     """)
 
 

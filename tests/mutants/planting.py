@@ -2,14 +2,13 @@
 
 import ast
 import re
-from ast import unparse
 
 DANGEROUS = re.compile(r"\b(kill\w*|terminate|\w*_signal|unlink|rmtree|rmdir|os\.remove|bind|getaddrinfo|socket)\(")
 BOUNDARIES = {ast.Lt: ("lt", "le"), ast.LtE: ("le", "lt"), ast.Gt: ("gt", "ge"), ast.GtE: ("ge", "gt")}
 
 
 def call(function, *arguments):
-    texts = [unparse(each) if isinstance(each, ast.AST) else repr(each) for each in arguments]
+    texts = [ast.unparse(each) if isinstance(each, ast.AST) else repr(each) for each in arguments]
     return ast.parse(f"_bugs.{function}({', '.join(texts)})", mode="eval").body
 
 
@@ -25,9 +24,9 @@ def planted(source, number):
         if not isinstance(node, ast.AST) or isinstance(node, ast.Constant | ast.Assert | ast.JoinedStr):
             return node
         is_in_function |= isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
-        if is_in_function and DANGEROUS.search(unparse(node)):  # the whole function stays as it is
+        if is_in_function and DANGEROUS.search(ast.unparse(node)):  # the whole function stays as it is
             return node
-        texts = [unparse(each) for each in (node, *ast.iter_child_nodes(node)) if isinstance(each, ast.expr)]
+        texts = [ast.unparse(each) for each in (node, *ast.iter_child_nodes(node)) if isinstance(each, ast.expr)]
         drops = {"test": [False] if isinstance(node, ast.While) else [False, True], "ifs": [True], "guard": [True]}
         for name, child in ast.iter_fields(node):
             children = child if isinstance(child, list) else [child]
@@ -60,4 +59,4 @@ def planted(source, number):
 
     tree = rewritten(ast.parse(source))
     tree.body.insert(1 + source.count("\nfrom __future__ "), ast.parse("import tests.mutants.switch as _bugs"))
-    return unparse(tree)
+    return ast.unparse(tree)

@@ -99,6 +99,7 @@ def sweep(worker, path, journal, first, bugs):
             note(journal, "caught" if index in caught else "tried", index, test)
         if index not in caught:
             print(f"{path}:{description}  ({len(untried)} of {len(affected)} tests not tried yet)", flush=True)
+            worker.close()  # what this bug has left in a cache could hide the next one
     print(f"{path}: {len(bugs)} planted, {len(caught)} caught", flush=True)
 
 

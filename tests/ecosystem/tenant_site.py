@@ -39,6 +39,7 @@ MODELS = {
         class Article(models.Model):
             price = models.IntegerField(default=0)
             views = DRefCounterField()
+            is_new = DRefFlagField()
             stock = DRefCounterField(default=50)
         class Offer(Article):
             class Meta:

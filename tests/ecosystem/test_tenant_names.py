@@ -58,6 +58,7 @@ def run(site):
 
 def test_shared_row_has_one_value_and_a_new_tenant_still_owns_its_values(site):
     site.run("""
+        Client(schema_name="newest", credits=50).save(verbosity=0)
         for tenant in Client.objects.all():
             with tenant:
                 assert tenant.credits.get() == 50
@@ -166,6 +167,7 @@ def test_row_belongs_to_the_schema_of_its_last_whole_load_or_save(run):
             assert space(article.views) == "acme"
         else:
             raise AssertionError("the public schema has no articles")
+        assert Member.from_db(None, ["id"], [1]).pk == 1
         assert b"customers" not in pickle.dumps(article) and b"dref_django" not in pickle.dumps(article)
     """)
 
@@ -221,6 +223,39 @@ def test_second_database_stays_in_its_schema(run):
 
         settings.ROOT_URLCONF = (urls.path("", of_other),)
         assert test.Client().get("/", headers={"host": "acme"}).text == "public"
+    """)
+
+
+def test_row_has_the_tenant_of_the_connection_that_saved_it(run):
+    run("""
+        connections.settings["other"] = {**connections.settings["default"]}
+        connections["other"].set_schema("globex")
+        transaction.atomic("other").__enter__()
+        row = Article.objects.using("other").create(pk=2)
+        connections["other"].set_schema_to_public()
+        assert space(row.views) == "globex"
+    """)
+
+
+def test_on_commit_keeps_the_tenant_for_each_kind_of_field(run):
+    run("""
+        with schema_context("globex"), test.TestCase.captureOnCommitCallbacks(execute=True), acme:
+            order = Order.objects.create()
+            order.notes.on_commit().set({"gift": True})
+            article.is_new.on_commit().set(True)
+        assert (order.notes.get(), article.is_new.get()) == ({"gift": True}, True)
+
+        with acme, test.TestCase.captureOnCommitCallbacks(execute=True):
+            unsaved = Order()
+            unsaved.notes.on_commit().set({"late": True})
+            unsaved.save()
+        assert unsaved.notes.get() == {"late": True}
+    """)
+
+
+def test_command_changes_a_value_that_was_left_under_public(run):
+    run("""
+        assert manage("dref add public/shop.article.8.stock 1").strip() == "51"
     """)
 
 

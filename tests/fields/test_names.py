@@ -10,6 +10,7 @@ from django.test import override_settings
 
 from dref_django import InvalidName
 from dref_django.fields import DRefCounterField, DRefField
+from dref_django.refs.declared import known_ref
 from tests.fields.shop.models import Article, Page, Pinned, Review, Topic
 
 KEY = uuid.UUID("12345678-1234-5678-1234-567812345678")
@@ -76,6 +77,10 @@ class TestNames:
 class TestNamespaces:
     def test_two_databases_never_share_a_ref(self) -> None:
         assert Article.views.at(pk=7, using="pg").name == "pg/shop.article.7.views"
+
+    def test_name_in_an_unknown_namespace_is_not_that_of_a_field(self):
+        assert known_ref("pg/shop.article.7.views") is not None
+        assert known_ref("archive/shop.article.7.views") is None
 
     def test_function_of_the_project_decides(self) -> None:
         with override_settings(DREF_FIELD_NAMESPACE="tests.fields.test_names.tenant"):

@@ -124,7 +124,8 @@ def test_under_row_level_security_refs_are_listed_but_not_deleted():
 
 
 def no_namespace(model, alias):
-    return ""
+    # An earlier test's fixture may have added a database, which these tests may not query.
+    return "" if alias in ("default", "pg", "unused") else alias
 
 
 @pytest.mark.django_db(databases=["default", "pg"])

@@ -157,5 +157,5 @@ class TestSharedNames:
         backend = get_backend()
         monkeypatch.setattr(Topic.followers.field, "pattern", Pattern("{pk}.fans", None, Topic, "followers"))
         backend.execute([Write("acme/news.fans", 9), Write("news.fans", 9)])
-        dref("prune", "shop.Topic", "--older-than=0", "--delete")
+        dref("prune", "shop.Topic", "--database=default", "--older-than=0", "--delete")
         assert [reply.data for reply in backend.execute([Read("acme/news.fans"), Read("news.fans")])] == [9, None]

@@ -19,17 +19,15 @@ options, for_pytest = parser.parse_known_args()
 with tempfile.TemporaryDirectory() as folder, RedisServer(appendonly=False) as redis, PostgresServer(fsync=False) as pg:
     copy = shutil.copytree(ROOT, Path(folder, "copy"), ignore=shutil.ignore_patterns(".*", "build", "node_modules"))
     (copy / ".servers").symlink_to(ROOT / ".servers")
-    bugs, files = [], []
+    bugs = []
     for path in options.files:
-        source = (ROOT / path).read_text()
-        before = len(bugs)
-        (copy / path).write_text(planted(source, lambda line, text: bugs.append(f"{line}: {text}") or len(bugs)))
-        journal = ROOT / f"build/mutants/{path}.{zlib.crc32(source.encode())}.jsonl"
-        journal.parent.mkdir(parents=True, exist_ok=True)
-        journal.touch()
-        files.append([str(path), str(journal), before + 1, bugs[before:]])
-    (copy / "tests/mutants/cells").write_bytes(bytes(4 * (len(bugs) + 1)))
-    (copy / "plan.json").write_text(json.dumps({"files": files, "seconds": options.seconds}))
+        (copy / path).write_text(planted(path, bugs))
+    checksum = zlib.crc32(b"".join(path.read_bytes() for path in sorted(copy.rglob("*.py"))))
+    journal = ROOT / f"build/mutants/{checksum}.jsonl"  # a run resumes only on the same code: an edit may undo a catch
+    journal.parent.mkdir(parents=True, exist_ok=True)
+    journal.touch()
+    (copy / "tests/mutants/switch.py.cells").write_bytes(bytes(4 * (len(bugs) + 1)))
+    (copy / "plan.json").write_text(json.dumps({"bugs": bugs, "journal": str(journal), "seconds": options.seconds}))
     env = {**os.environ, "PYTHONPATH": str(copy), "DREF_TEST_REDIS_URL": redis.url, "DREF_TEST_POSTGRES_URL": pg.url}
-    command = [sys.executable, "-m", "pytest", "-q", "--tb=no", "-p", "tests.mutants.sweep", f"--basetemp={folder}/t"]
-    sys.exit(subprocess.run([*command, *for_pytest], cwd=copy, env=env, check=False).returncode)
+    command = [sys.executable, "-m", "pytest", "-qq", "-p", "tests.mutants.sweep", f"--basetemp={folder}/t"]
+    sys.exit(subprocess.run([*command, *for_pytest, "-n0"], cwd=copy, env=env, check=False).returncode)

@@ -12,8 +12,12 @@ def call(function, *arguments):
     return ast.parse(f"_bugs.{function}({', '.join(texts)})", mode="eval").body
 
 
-def planted(source, number):
-    """Returns the new source. `number(line, description)` registers a bug, and returns its number."""
+def planted(path, bugs):
+    """Returns the module's new source. Appends a description of each bug to `bugs`, which are numbered from 1."""
+
+    def number(line, description):
+        bugs.append(f"{path}:{line}: {description}")
+        return len(bugs)
 
     def forced(node, constants, line, text):
         for constant in constants:
@@ -24,7 +28,8 @@ def planted(source, number):
         if not isinstance(node, ast.AST) or isinstance(node, ast.Constant | ast.Assert | ast.JoinedStr):
             return node
         is_in_function |= isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
-        if is_in_function and DANGEROUS.search(ast.unparse(node)):  # the whole function stays as it is
+        if is_in_function and (found := DANGEROUS.search(ast.unparse(node))):
+            print(f"{path}: no bug is planted in {node.name}(), because it calls {found[1]}().", flush=True)
             return node
         texts = [ast.unparse(each) for each in (node, *ast.iter_child_nodes(node)) if isinstance(each, ast.expr)]
         drops = {"test": [False] if isinstance(node, ast.While) else [False, True], "ifs": [True], "guard": [True]}
@@ -49,14 +54,14 @@ def planted(source, number):
             case ast.Compare(left, ops, others) if all(type(op) in BOUNDARIES for op in ops):
                 calls = []
                 for op, one, other in zip(ops, [left, *others], others, strict=False):
-                    bug = number(line, f"{text}  ->  moved by one before {parts[len(calls) + 1]}")
+                    bug = number(line, f"{text}  ->  off by one at {parts[len(calls) + 1]}")
                     calls.append(call("boundary", bug, *BOUNDARIES[type(op)], one, other))
                 return ast.BoolOp(ast.And(), calls)
-            case ast.Call(ast.Name("min" | "max"), [_, _, *_]) if not any(part[0] == "*" for part in parts):
-                bugs = [number(line, f"{text}  ->  {part}") for part in parts[1:]]
-                return call("extreme", bugs, node.func, *node.args, *node.keywords)
+            case ast.Call(ast.Name("min" | "max"), [_, _, *_]):
+                numbers = [number(line, f"{text}  ->  {part}") for part in parts[1:]]
+                return call("extreme", numbers, node.func, *(ast.List([each]) for each in node.args), *node.keywords)
         return node
 
-    tree = rewritten(ast.parse(source))
-    tree.body.insert(1 + source.count("\nfrom __future__ "), ast.parse("import tests.mutants.switch as _bugs"))
+    tree = rewritten(ast.parse(path.read_text()))
+    tree.body.insert(1 + path.read_text().count("\nfrom __future__"), ast.parse("import tests.mutants.switch as _bugs"))
     return ast.unparse(tree)

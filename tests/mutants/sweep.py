@@ -4,7 +4,6 @@ import json
 import multiprocessing
 import os
 import time
-import zlib
 from collections import Counter, defaultdict
 from contextlib import closing, suppress
 from pathlib import Path
@@ -72,51 +71,50 @@ class Worker:
         return is_sound and not self.passes(test, limit, bug)
 
 
-def note(journal, *entry):
-    with Path(journal).open("a") as file:
+def note(*entry):
+    with Path(PLAN["journal"]).open("a") as file:
         file.write(json.dumps(entry) + "\n")
 
 
-def read(journal):
+def read():
     """Returns each test's duration and the bugs that affect it, the tests that each bug has met, and the catches."""
     found = defaultdict(lambda: defaultdict(list))
-    for kind, key, *values in map(json.loads, Path(journal).read_text().splitlines()):
+    for kind, key, *values in map(json.loads, Path(PLAN["journal"]).read_text().splitlines()):
         found[kind][key] += values
     return found["test"], found["tried"], found["caught"]
 
 
-def sweep(worker, path, journal, first, bugs):
-    tests, tried, caught = read(journal)
-    for index, description in enumerate(bugs):
+def sweep(worker):
+    tests, tried, caught = read()
+    for bug, description in enumerate(PLAN["bugs"], 1):
         catches = Counter(each[0] for each in caught.values())
-        affected = {test for test in worker.tests if index in tests[test][1]}
-        untried = sorted(affected - {*tried[index]}, key=lambda test: (tests[test][0] + 0.01) / (1 + 9 * catches[test]))
+        affected = {test for test in tests if test in worker.tests and bug in tests[test][1]}
+        untried = sorted(affected - {*tried[bug]}, key=lambda test: (tests[test][0] + 0.01) / (1 + 9 * catches[test]))
         deadline = time.monotonic() + PLAN["seconds"]
-        while untried and index not in caught and time.monotonic() < deadline:
+        while untried and bug not in caught and time.monotonic() < deadline:
             test = untried.pop(0)
-            if worker.catches(test, 2 + 4 * tests[test][0], first + index):
-                caught[index] = [test]
-            note(journal, "caught" if index in caught else "tried", index, test)
-        if index not in caught:
-            print(f"{path}:{description}  ({len(untried)} of {len(affected)} tests not tried yet)", flush=True)
+            if worker.catches(test, 2 + 4 * tests[test][0], bug):
+                caught[bug] = [test]
+            note("caught" if bug in caught else "tried", bug, test)
+        if bug not in caught:
+            print(f"{description}  (affects {len(affected)} tests, {len(untried)} untried)", flush=True)
             worker.close()  # what this bug has left in a cache could hide the next one
-    print(f"{path}: {len(bugs)} planted, {len(caught)} caught", flush=True)
+    print(f"{len(PLAN['bugs'])} planted, {len(caught)} caught", flush=True)
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtestloop(session):
     assert not session.testsfailed, "Some tests could not be collected."
-    worker = Worker({f"{item.nodeid} {zlib.crc32(item.path.read_bytes())}": item for item in session.items})
+    assert session.items, "No test is selected."
+    worker = Worker({item.nodeid: item for item in session.items})
     session.config.pluginmanager.register(worker)
-    known = set(worker.tests).intersection(*(read(journal)[0] for _, journal, _, _ in PLAN["files"]))
+    known = read()[0]
     with closing(worker):
         for test in [test for test in worker.tests if test not in known]:
             cells.obj[:] = bytes(cells.nbytes)
-            if not (passed := worker.passes(test, PATIENCE)):
-                print(f"Left out, because it doesn't pass without a bug: {test}", flush=True)
-            seconds = time.monotonic() - worker.started
-            for _, journal, first, bugs in PLAN["files"]:
-                note(journal, "test", test, seconds, [at for at in range(len(bugs)) if passed and cells[first + at]])
-        for each in PLAN["files"]:
-            sweep(worker, *each)
+            if worker.passes(test, PATIENCE):
+                note("test", test, time.monotonic() - worker.started, [bug for bug, seen in enumerate(cells) if seen])
+            else:
+                print(f"Left out of this run, because it doesn't pass without a bug: {test}", flush=True)
+        sweep(worker)
     return True

@@ -2,10 +2,9 @@
 
 import mmap
 import operator
-from pathlib import Path
+import os
 
-with Path(__file__).with_name("cells").open("r+b") as file:
-    cells = memoryview(mmap.mmap(file.fileno(), 0)).cast("i")
+cells = memoryview(mmap.mmap(os.open(f"{__file__}.cells", os.O_RDWR), 0)).cast("i")
 
 
 def either(bug, right, wrong, matters=True):
@@ -22,8 +21,8 @@ def boundary(bug, right, wrong, *operands):
     return condition(bug, getattr(operator, right)(*operands), getattr(operator, wrong)(*operands))
 
 
-def extreme(bugs, function, *arguments, **options):
-    result = function(*arguments, **options)
-    for bug, argument in zip(bugs, arguments, strict=True):
+def extreme(bugs, function, *arguments, **options):  # each argument is a list, because it may have been starred
+    result = function((each for argument in arguments for each in argument), **options)
+    for bug, argument in zip(bugs, (function(each, default=result, **options) for each in arguments), strict=True):
         result = either(bug, result, argument, result != argument)
     return result

@@ -10,6 +10,8 @@ def by_key(model, alias):
     return "public" if connection.schema_name == "public" else str(connection.tenant.pk)
 def renamed(model, alias):
     return connections[alias].schema_name.replace("public", "")
+def labelled(model, alias):
+    return "tenant:" + connections[alias].schema_name
 def constant(model, alias):
     return "public"
 def of_tenant(model, alias):
@@ -183,8 +185,9 @@ def test_table_that_is_left_in_the_public_schema_keeps_its_values(run):
     """)
 
 
-def test_websocket_knows_the_default_of_a_tenants_field(run):
-    run("""
+@pytest.mark.parametrize("function", ["namespace", "labelled"])
+def test_websocket_knows_the_default_of_a_tenants_field(run, function):
+    program = """
         from dref_django.live.policy import Policy
         from tests.live import client
 
@@ -200,11 +203,13 @@ def test_websocket_knows_the_default_of_a_tenants_field(run):
 
         settings.DREF_POLICY = Open
         assert asyncio.run(watch(article.stock.name)) == 50
-        assert asyncio.run(watch("tenant:acme/shop.article.1.stock")) == 50
+        assert asyncio.run(watch("seen:" + article.stock.name)) is None
+        assert asyncio.run(watch("seen." + article.stock.name)) is None
         assert asyncio.run(watch("acme/customers.client.1.credits")) == 0
         assert asyncio.run(watch("shop.article.1.stock")) is None
         assert asyncio.run(watch("acme/old/shop.article.1.stock")) is None
-    """)
+    """
+    run(program, DREF_FIELD_NAMESPACE=f"shop.tenants.{function}")
 
 
 def test_second_database_stays_in_its_schema(run):

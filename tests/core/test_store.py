@@ -138,6 +138,12 @@ class TestStore:
             store.apply([Write("n", 1)], now)
         assert [len(reply.page) for reply in store.query([Scan(), ScanLeases()], now)] == [1, 1]
 
+    def test_name_that_is_used_all_the_time_takes_no_more_room(self):
+        store = Store()
+        for now in range(NOW, NOW + 10):
+            store.apply([Acquire("l", "n/1", 1000)], now)
+        assert len(store.dump().sweeps) == 1
+
     def test_sweep_is_due_only_when_there_is_garbage(self):
         store = Store()
         store.apply([Write("n", 1, ttl=1)], NOW)

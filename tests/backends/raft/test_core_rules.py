@@ -245,6 +245,14 @@ class TestSnapshots:
         has(raft, 2, "c")
         assert [message.data for message in sent(work(raft))] == [b"x"]
 
+    def test_a_snapshot_that_keeps_more_entries_than_there_are_drops_none(self):
+        raft = leader(ALONE)
+        raft.propose([b"x"])
+        work(raft)
+        raft.compact(3, b"", keep=4)
+        assert raft.propose([b"y"]) == (2, 4)
+        assert [entry.data for ready in work(raft) for entry in ready.committed] == [b"y"]
+
     def test_a_snapshot_is_saved_before_it_is_acknowledged(self):
         raft = restarted()
         raft.step(chunk(7))

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 from pytest_django.fixtures import Settings
 
-from dref_django import Unavailable, backends, lock
-from dref_django.core.commands import Acquire, Release, Renew
+from dref_django import DRef, Unavailable, backends, lock
+from dref_django.core.commands import Acquire, Release, Renew, Reply, Status
 from dref_django.locks.inspection import lock_info
 from tests.locks.renewing import until_renewed
 from tests.locks.scripted import ScriptedBackend, once
@@ -51,6 +51,37 @@ class TestScripted:
 
 
 class TestOutOfReach:
+    @pytest.fixture
+    def outage_in_the_queue(self, scripted, monkeypatch):
+        """Every lease is taken. The backend is down when a caller joins the queue, and then the lease is free."""
+        monkeypatch.setattr("dref_django.streams.outages.RETRY", 0)
+        failures = [Reply(Status.HELD), Unavailable("scripted")]
+        send = scripted.send
+
+        def fail_or_send(commands, now, timeout):
+            if not (failures and isinstance(commands[0], Acquire)):
+                return send(commands, now, timeout)
+            if isinstance(failure := failures.pop(0), Unavailable):
+                raise failure
+            return [failure]
+
+        monkeypatch.setattr(scripted, "send", fail_or_send)
+
+    def test_waiter_for_a_lock_outlasts_an_outage(self, outage_in_the_queue):
+        with lock("a", timeout=PATIENCE) as held:
+            held.check()
+
+    def test_contended_update_does_not_wait_for_the_end_of_an_outage(self, outage_in_the_queue):
+        ref = DRef("a", default=0)
+
+        def overtaken(value):
+            if value < 10:
+                ref.set(value + 1)
+            return -1
+
+        with pytest.raises(Unavailable):
+            ref.update(overtaken)
+
     def test_block_ends_though_the_release_cannot_be_sent(
         self, scripted: ScriptedBackend, settings: Settings, caplog: pytest.LogCaptureFixture
     ) -> None:

@@ -146,6 +146,18 @@ class TestSharedNames:
         assert "row-level security" in dref("prune", "shop.Article", "--database=pg", "--older-than=0", "--delete").err
         assert hidden.views.get() == 900
 
+    def test_row_in_a_database_that_was_not_named_keeps_its_values(self):
+        elsewhere = Article.objects.using("pg").create(views=900)
+        assert dref("prune", "shop.Article", "--database=default", "--older-than=0", "--delete").code == 0
+        assert elsewhere.views.get() == 900
+
+    def test_database_that_cannot_be_read_may_have_the_row(self):
+        Article.views.at(1).set(5)
+        with connections["pg"].cursor() as cursor:
+            cursor.execute("ALTER TABLE shop_article RENAME id TO other_id")
+        assert dref("prune", "shop.Article", "--database=default", "--older-than=0", "--delete").code == 1
+        assert Article.views.at(1).get() == 5
+
     def test_empty_entry_of_databases_is_not_asked(self, monkeypatch):
         Article.views.at(1).set(5)
         with monkeypatch.context() as patch:

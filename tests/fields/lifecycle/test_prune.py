@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 from django.db import connections
 
+from dref_django import Counter
 from dref_django.backends import Backend
 from dref_django.core.commands import Read, Write
 from dref_django.fields import DRefQuerySet
@@ -59,6 +60,11 @@ class TestPrune:
         for name in others:
             backend.execute([Write(name, 1)])
         assert names("--older-than=0", database=database) == []
+
+    def test_leaves_a_declared_ref_alone_that_is_named_like_a_field(self, memory):
+        total = Counter("shop.article.0.views")
+        total.set(7)
+        assert names("--older-than=0", database="default") == []
 
     def test_finds_those_of_groups_and_patterns(self, database: str) -> None:
         topics = Topic.objects.using(database)

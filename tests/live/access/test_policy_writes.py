@@ -200,7 +200,10 @@ def test_vote_in_a_test_case_which_never_commits(install, settings):
 
     settings.DREF_POLICY = OneVote
     install(renew_cookie)
+    mails = []
+    transaction.on_commit(lambda: mails.append("of the test's own code"))
     assert async_to_sync(vote)() == ["written", "forbidden", "forbidden"]
+    assert not mails
 
 
 @pytest.mark.django_db(transaction=True)

@@ -125,6 +125,7 @@ class TestStore:
         for ttl in (1, 2 * RETENTION):
             store.apply([Write("n", 1, ttl=ttl)], NOW)
             store.apply([Acquire("l", "n/1", ttl)], NOW)
+        store.apply([Acquire("l", "n/waiter", 1, wait=1)], NOW)
         later = NOW + RETENTION + 1
         store.sweep(later)
         assert store.apply([Read("n")], later)[0][0].data == 1

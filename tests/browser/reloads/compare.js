@@ -19,4 +19,4 @@ window.compare = async () => {
 };
 window.interruptions = 0;
 document.addEventListener("dref:status", ({ detail }) => (interruptions += detail.stale || detail.state !== "connected"));
-complete(document);
+window.completed = complete(document); // Chromium 150 may collect a promise that only its debugger awaits

@@ -87,7 +87,7 @@ def python_facts(path):
     except (ImportError, AttributeError):
         return
     yield f"name {path}"
-    if path in (*EXPORTING, "dref_django.backends"):
+    if path in EXPORTING:
         for name in thing.__all__:
             yield from python_facts(f"{path}.{name}")
     elif inspect.isclass(thing) and "Conformance" not in path:

@@ -33,7 +33,7 @@ html_search_scorer = str(ROOT / "docs/search_scorer.js")
 html_copy_source = False
 html_show_sphinx = False
 
-myst_heading_anchors = 3  # links such as locks.md#fencing, as code hosts make them
+myst_heading_anchors = 4  # links such as locks.md#fencing, as code hosts make them
 
 autodoc_member_order = "bysource"
 autodoc_default_options = {"members": True}

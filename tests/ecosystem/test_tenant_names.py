@@ -48,7 +48,7 @@ START = """
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory, redis_server, postgres_server):
-    functions = example("docs/guide/packages.md", "django-tenants") + FUNCTIONS
+    functions = example("docs/guide/tenants.md", "Ref fields") + FUNCTIONS
     with tenant_site(tmp_path_factory.mktemp("site"), redis_server.url, postgres_server.url, functions) as site:
         yield site
 

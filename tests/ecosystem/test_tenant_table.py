@@ -46,5 +46,5 @@ def test_each_use_gets_its_own_tenants_value_or_an_error(tmp_path, redis_server,
 
 
 def test_manual_names_each_use_that_stays_shared():
-    text = " ".join(section("docs/guide/packages.md", "django-tenants").split())
+    text = " ".join(section("docs/guide/tenants.md", "What tenants share").split())
     assert [use for use, words in SHARED.items() if words not in text] == []

@@ -62,7 +62,7 @@ def test_every_name_that_the_manual_imports_or_mentions_is_listed():
 
 
 def test_every_name_of_a_release_is_listed_or_deprecated():
-    deprecated = (ROOT / "docs/reference/old_names.md").read_text().split("\n## Deprecated names")[1].split("\n## ")[0]
+    deprecated = (ROOT / "docs/reference/versions.md").read_text().split("### Deprecated names")[1].split("\n#")[0]
     old_names = re.findall(r"`([\w.]+)`", " ".join(re.findall(r"^\| (.*?) \|", deprecated, re.MULTILINE)))
     old_prefixes = tuple(f"dref_django.{name}." for name in old_names)
     recorded = "\n".join(record.read_text() for record in RECORDS)

@@ -15,7 +15,7 @@ CONTRADICTIONS = {
         ("call dref_django.fields.DRefField.form_class()", "name dref_django.fields.DRefField.form_class"),
     ]
 }
-"""Where the next release said otherwise. docs/reference/old_names.md explains each."""
+"""Where the next release said otherwise. docs/reference/versions.md explains each."""
 COUNTER = "call dref_django.Counter(name=None, default=0, *, using='default', group=None, history=0, {})"
 """0.2.0 and 0.3.0 wrote `**options` here, but refused all except those of a form."""
 

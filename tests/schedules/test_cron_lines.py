@@ -184,6 +184,6 @@ class TestCelery:
 
 
 def test_examples_of_the_page_run():
-    assert run_examples("docs/reference/cron.md")
-    assert len(schedules()) == 3
+    assert run_examples("docs/reference/schedules.md")
+    assert len(schedules()) == 4  # three with cron expressions, and the one of the cron monitor
     assert not check_schedules()

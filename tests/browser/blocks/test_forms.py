@@ -276,7 +276,7 @@ FORM_PROPERTIES = """(() => {
     for (const name in document.createElement("form")) names.push(name);
     return names;
 })()"""
-UNSUPPORTED_NAMES = {"attributes", "contains", "matches"}  # and those in camel case; see block_forms.md
+UNSUPPORTED_NAMES = {"attributes", "contains", "matches"}  # and those in camel case; see docs/reference/blocks.md
 NAMED_FORMS = """
 {% dref_block changed %}{% for n in rows %}
   <form id="f{{ n }}" onsubmit="return false"><b>{{ n }}</b> CONTROLS <input name="note" id="note{{ n }}">

@@ -49,7 +49,7 @@ def taken_lock(url: str) -> None:
         ours = lock("taken", timeout=LIMIT, using=using)
         contenders[f"dref_django on {using}"] = partial(until_error, ours.acquire, LockTimeout)
     with client.lock("taken"), lock("taken", using="redis"), lock("taken", using="postgres"):
-        harness.compare("a lock that stays taken", dict(contenders), rounds=ROUNDS, unit="ms")
+        harness.compare("a lock that stays taken", dict(contenders), rounds=ROUNDS, unit="ms", is_duration=True)
 
 
 def frozen_server(redis: Server, postgres: Server) -> None:
@@ -65,7 +65,7 @@ def frozen_server(redis: Server, postgres: Server) -> None:
     }
     for using, server in (("redis", redis), ("postgres", postgres)):
         contenders[f"dref_django on {using}"] = partial(slowest, server, Counter("n", using=using).increment, DRefError)
-    harness.compare("an increment on a frozen server", dict(contenders), rounds=ROUNDS, unit="ms")
+    harness.compare("an increment on a frozen server", dict(contenders), rounds=ROUNDS, unit="ms", is_duration=True)
 
 
 def slowest(server: Server, call: Callable[[], object], error: type[Exception]) -> float:

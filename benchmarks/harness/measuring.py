@@ -147,10 +147,14 @@ def compare(
     *,
     rounds: int = ROUNDS,
     unit: str = PER_SECOND,
+    is_duration: bool = False,
 ) -> None:
-    """Measures each contender once per round, in turn, and prints figures and ratios to the first one."""
+    """Measures each contender once per round, in turn, and prints its figure and its speed relative to the first one.
+
+    The figures are rates, unless `is_duration` is set.
+    """
     figures = in_turns(contenders, rounds)
-    table(_head(title, unit), _rows(figures))
+    table(_head(title, unit), _rows(figures, is_duration=is_duration))
 
 
 def rates(title: str, contenders: dict[str, Callable[[], object]]) -> None:
@@ -173,10 +177,12 @@ def _head(title: str, unit: str) -> tuple[str, ...]:
     return title, f"{unit} (median)", "ratio"
 
 
-def _rows(figures: Mapping[str, Sequence[float]]) -> list[tuple[str, ...]]:
+def _rows(figures: Mapping[str, Sequence[float]], *, is_duration: bool = False) -> list[tuple[str, ...]]:
     first = next(iter(figures.values()))
     rows: list[tuple[str, ...]] = []
     for name, values in figures.items():
         ratio = statistics.median(value / base for value, base in zip(values, first, strict=True))
+        if is_duration:
+            ratio = 1 / ratio
         rows.append((name, f"{statistics.median(values):,.0f}", f"{ratio:.2f}"))
     return rows

@@ -1,7 +1,8 @@
 """Writes the tables of a benchmark into its section of docs/internals/benchmarks.md.
 
 A section has a heading, the tables, and a line "Measured by `python -m benchmarks NAME` on ...". A run replaces the
-tables and that line. The headings, their order and the text after that line are written by hand.
+tables and that line. The headings, their order, the text after that line and the result that opens each chapter are
+written by hand.
 """
 
 from __future__ import annotations

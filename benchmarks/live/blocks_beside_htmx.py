@@ -82,7 +82,7 @@ def measure(sites: Sequence[Site], table: str, seconds: int) -> list[Sequence[st
     costs = [site.cost()["seconds"] - start for site, start in zip(sites, before, strict=True)]
     rendered = [renderings_of(site) - start for site, start in zip(sites, rendered_before, strict=True)]
     return [
-        (table, way, f"{60_000 * cost / seconds:,.0f}", f"{cost / costs[0]:.2f}", f"{60 * count / seconds:.0f}")
+        (table, way, f"{60_000 * cost / seconds:,.0f}", f"{costs[0] / cost:.2f}", f"{60 * count / seconds:.0f}")
         for way, cost, count in zip(WAYS, costs, rendered, strict=True)
     ]
 
@@ -109,7 +109,7 @@ def main(seconds: int = 60, rows_per_card: int = 40) -> None:
         rows = [*measure(sites, "idle", seconds), *measure(sites, "busy", seconds)]
         for page in pages:
             page.wait_for_text("#row-1 td", f"Changed {seconds - 1}")
-    harness.table(("table", "way", "ms per tab and minute", "times htmx", "renderings per minute"), rows)
+    harness.table(("table", "way", "ms per tab and minute", "ratio", "renderings per minute"), rows)
 
 
 if __name__ == "__main__":

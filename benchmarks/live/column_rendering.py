@@ -50,10 +50,10 @@ def main() -> None:
             live = page(products.all()[:count], [f"{{% dref row.{name} %}}" for name in names])
             sizes = [len(render().encode()) / 1000 for render in (plain, live)]
             turns = [(milliseconds(plain), milliseconds(live)) for _ in range(ROUNDS)]
-            times = map(statistics.median, zip(*turns, strict=True))
-            factor = statistics.median(ours / theirs for theirs, ours in turns)
-            rows.append((kind, str(count), *(f"{figure:.1f}" for figure in (*times, factor, *sizes))))
-    head = ("columns", "rows", "plain, ms of processor", "live, ms", "times as long", "plain, KB", "live, KB")
+            times = [f"{statistics.median(own):.1f}" for own in zip(*turns, strict=True)]
+            ratio = statistics.median(theirs / ours for theirs, ours in turns)
+            rows.append((kind, str(count), *times, f"{ratio:.2f}", *(f"{size:.1f}" for size in sizes)))
+    head = ("columns", "rows", "plain, ms of processor", "live, ms", "ratio", "plain, KB", "live, KB")
     harness.table(head, rows)
 
 

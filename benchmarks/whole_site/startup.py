@@ -59,7 +59,7 @@ def main() -> None:
 
 
 def shown(count: int, plain: int) -> str:
-    return f"{count / 1e6:,.1f} ({count / plain:.2f})"
+    return f"{count / 1e6:,.1f} ({plain / count:.2f})"
 
 
 def run_site(*arguments: str, under: tuple[str, ...] = ()) -> str:

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from benchmarks.__main__ import BENCHMARKS
-from benchmarks.harness import results_page
+from benchmarks.harness import compare, results_page
 from tests.support.examples import ROOT
 
 TABLE = "| lock | ratio |\n|---|---|\n| ours | 9.99 |\n"
@@ -24,6 +24,15 @@ def test_every_section_has_one_benchmark(copy):
     assert set(names) <= set(BENCHMARKS)
 
 
+def test_run_keeps_the_result_that_opens_a_chapter(copy):
+    before, heading, _ = copy.read_text().partition("### Beside PySyncObj\n")
+    assert before.partition("\n## Raft\n")[2].strip()
+
+    results_page.write(copy, "raft", "How fast is a write?", TABLE)
+
+    assert copy.read_text().startswith(f"{before}{heading}\n{TABLE}")
+
+
 def test_run_keeps_the_other_sections_and_the_explanations(copy):
     before, heading, rest = copy.read_text().partition("### Free locks\n")
     explanation = rest.partition("Measured by")[2].partition("\n")[2]
@@ -35,6 +44,13 @@ def test_run_keeps_the_other_sections_and_the_explanations(copy):
     *kept, measured = text.removesuffix(explanation).splitlines(keepends=True)
     assert "".join(kept) == f"{before}{heading}\n{TABLE}\n"
     assert measured.startswith("Measured by `python -m benchmarks locks` on 20")
+
+
+@pytest.mark.parametrize(("is_duration", "ratio"), [(False, "4.00"), (True, "0.25")])
+def test_ratio_is_a_speed_for_rates_and_for_durations(capsys, is_duration, ratio):
+    compare("writes", {"peer": lambda: 10, "ours": lambda: 40}, rounds=3, is_duration=is_duration)
+    ours = capsys.readouterr().out.strip().splitlines()[-1]
+    assert ours.replace("|", " ").split() == ["ours", "40", ratio]
 
 
 def test_benchmark_without_a_section_is_refused_before_it_runs(copy):

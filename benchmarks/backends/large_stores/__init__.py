@@ -17,8 +17,8 @@ from benchmarks import harness
 
 from .measuring import BACKENDS, FEW, KINDS, Figure
 
-GROWS: Final = 2.0
-"""Below this ratio, the processor's caches and noise can be the cause."""
+GROWS: Final = 0.5
+"""Above this ratio, the processor's caches and noise can be the cause."""
 
 
 def main() -> None:
@@ -29,23 +29,23 @@ def main() -> None:
         if child.returncode:
             sys.exit(child.returncode)
         figures += [Figure(*json.loads(line)) for line in lines]
-    harness.table((f"highest ratio to the cost beside {FEW:,}", "operations", *BACKENDS), summary(figures))
-    show([figure for figure in figures if figure.ratio >= GROWS], "operations that grow")
+    harness.table((f"lowest ratio to the speed beside {FEW:,}", "operations", *BACKENDS), summary(figures))
+    show([figure for figure in figures if figure.ratio <= GROWS], "operations that grow")
 
 
 def summary(figures: list[Figure]) -> list[tuple[str, ...]]:
     rows = []
     for kind in KINDS.values():
         own = [figure for figure in figures if figure.beside == kind.label()]
-        worst = [max((each.ratio for each in own if each.backend == backend), default=0) for backend in BACKENDS]
+        worst = [min((each.ratio for each in own if each.backend == backend), default=0) for backend in BACKENDS]
         operations = len({figure.operation for figure in own})
-        rows.append((kind.label(), str(operations), *(f"{ratio:.1f}" if ratio else "" for ratio in worst)))
+        rows.append((kind.label(), str(operations), *(f"{ratio:.2f}" if ratio else "" for ratio in worst)))
     return rows
 
 
 def show(figures: list[Figure], title: str) -> None:
     rows = [
-        (each.operation, each.backend, each.beside, f"{each.few:,.1f}", f"{each.many:,.1f}", f"{each.ratio:.1f}")
+        (each.operation, each.backend, each.beside, f"{each.few:,.1f}", f"{each.many:,.1f}", f"{each.ratio:.2f}")
         for each in figures
     ]
     harness.table((title, "backend", "beside", f"µs beside {FEW:,}", "µs beside all", "ratio"), rows)

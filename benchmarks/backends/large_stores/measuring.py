@@ -51,7 +51,7 @@ class Figure(NamedTuple):
 
     @property
     def ratio(self) -> float:
-        return self.many / self.few
+        return self.few / self.many
 
 
 def measure(backend: str, names: list[str]) -> list[Figure]:

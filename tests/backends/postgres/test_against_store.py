@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import secrets
 from collections.abc import Sequence
 from itertools import pairwise
 
@@ -36,6 +37,7 @@ from dref_django.core.commands import (
     check_batch,
 )
 from dref_django.core.store import Event, Store
+from tests.backends.model.bystander import Bystander
 from tests.backends.postgres.conftest import MakeBackend
 
 STEPS = 250
@@ -53,6 +55,13 @@ LEASE_KINDS = (Acquire, Acquire, Acquire, Renew, Release, Release, Inspect, Brea
 def no_garbage_collection(monkeypatch: pytest.MonkeyPatch) -> None:
     """It goes by the true clock, for which everything here has expired long ago."""
     monkeypatch.setattr(background, "SWEEP_PERIOD", 1e9)
+
+
+@pytest.fixture
+def bystander(make_backend: MakeBackend) -> Bystander:
+    bystander = Bystander(make_backend(key_prefix=f"other-{secrets.token_hex(6)}", LOCKS="lease"), START)
+    bystander.occupy(NAMES, OWNERS)
+    return bystander
 
 
 class Commands:
@@ -160,12 +169,12 @@ def listen_in(backend: PostgresBackend, monkeypatch: pytest.MonkeyPatch) -> list
 
 @pytest.mark.parametrize("seed", range(12))
 def test_random_commands_answer_and_tell_as_the_store_does(
-    seed: int, make_backend: MakeBackend, monkeypatch: pytest.MonkeyPatch
+    seed: int, make_backend: MakeBackend, bystander: Bystander, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The store has removed an entry that a clock set back again would still show; so never both in a run.
     moves = FORWARDS + (BACKWARDS if seed % 2 else OVER_RETENTION)
     chance = random.Random(seed)
-    backend, store, commands = make_backend(key_prefix=f"store-{seed}", LOCKS="lease"), Store(), Commands(chance)
+    backend, store, commands = make_backend(LOCKS="lease"), Store(), Commands(chance)
     told = listen_in(backend, monkeypatch)
     now = START if seed % 3 else 1
     for _ in range(STEPS):
@@ -178,9 +187,12 @@ def test_random_commands_answer_and_tell_as_the_store_does(
         assert backend.execute(batch, now=now) == replies, (batch, now)
         assert told == events, (batch, now)
         commands.learn(replies)
+    bystander.assert_unchanged()
 
 
-async def test_async_twin_answers_as_the_store_does(make_backend: MakeBackend, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_async_twin_answers_as_the_store_does(
+    make_backend: MakeBackend, bystander: Bystander, monkeypatch: pytest.MonkeyPatch
+) -> None:
     chance = random.Random(99)
     backend, store, commands = make_backend(LOCKS="lease"), Store(), Commands(chance)
     told = listen_in(backend, monkeypatch)
@@ -192,6 +204,7 @@ async def test_async_twin_answers_as_the_store_does(make_backend: MakeBackend, m
         assert await backend.aexecute(batch, now=now) == replies, (batch, now)
         assert told == events, (batch, now)
         commands.learn(replies)
+    bystander.assert_unchanged()
 
 
 @pytest.mark.trial

@@ -1,6 +1,6 @@
 """Settings of the test suite.
 
-Importing them starts nothing (mypy imports them too): where the servers are is read from the two environment variables
+Importing them starts no server (mypy imports them too): where the servers are is read from two environment variables
 that also override them. The fixtures in ``conftest.py`` start a server on first use, point these settings at it and set
 the variable, so that processes which a test starts find the same server.
 """
@@ -10,9 +10,11 @@ from importlib.util import find_spec
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
-# Nothing listens on port 1: a test without its server fixture is refused at once and finds no server of somebody else.
-NOWHERE_REDIS = "redis://127.0.0.1:1/0"
-NOWHERE_POSTGRES = "postgresql://postgres@127.0.0.1:1/dref"
+from tests.support.dead_server import DEAD_PORT
+
+# A test without its server fixture is refused at once and finds no server of somebody else.
+NOWHERE_REDIS = f"redis://127.0.0.1:{DEAD_PORT}/0"
+NOWHERE_POSTGRES = f"postgresql://postgres@127.0.0.1:{DEAD_PORT}/dref"
 
 
 def postgres_alias(url: str) -> dict[str, Any]:

@@ -9,7 +9,8 @@ from django.views.debug import ExceptionReporter
 
 from dref_django import Counter, Unavailable
 from tests.backends.deadlines import two_attempts
-from tests.support.servers import RedisServer, free_port
+from tests.support.dead_server import DEAD_PORT
+from tests.support.servers import RedisServer
 
 PASSWORD = "hunter2secret"
 
@@ -38,7 +39,7 @@ class TestConnecting:
     @pytest.mark.parametrize("layout", ["single", "cluster", "sentinel"])
     @pytest.mark.parametrize("fault", ["away", "wrong password"])
     def test_redis(self, settings, protected_redis, fault, layout, way):
-        port = free_port() if fault == "away" else protected_redis.port
+        port = DEAD_PORT if fault == "away" else protected_redis.port
         options = {"URL": f"redis://127.0.0.1:{port}/0", "CLIENT_KWARGS": {"password": PASSWORD}}
         if layout == "sentinel":
             options |= {"SENTINELS": [("127.0.0.1", port)], "SENTINEL_KWARGS": {"password": PASSWORD}}
@@ -46,7 +47,7 @@ class TestConnecting:
         assert fails_discreetly(Unavailable, way).__cause__ is not None
 
     def test_postgres(self, settings, postgres_tables, monkeypatch, way):
-        monkeypatch.setitem(connections.settings[postgres_tables], "PORT", str(free_port()))
+        monkeypatch.setitem(connections.settings[postgres_tables], "PORT", str(DEAD_PORT))
         monkeypatch.setitem(connections.settings[postgres_tables], "PASSWORD", PASSWORD)
         options = {"DATABASE_ALIAS": postgres_tables, "LISTEN_DSN": f"password={PASSWORD}"}
         settings.DREF_BACKEND = {"BACKEND": "postgres", "OPTIONS": options}

@@ -36,6 +36,7 @@ from dref_django.monitoring.metrics import scrape, scrape_with_token
 from dref_django.monitoring.view_checks import check_routes
 from dref_django.testing import isolate
 from tests import settings as project
+from tests.support.dead_server import DEAD_PORT
 from tests.support.own_logs import own_logs  # noqa: F401
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.probes import patient_probes  # noqa: F401
@@ -353,7 +354,7 @@ async def test_compressed_flags_are_not_sent_again(under):
 async def test_probes_answer_while_a_database_is_away(url, under, monkeypatch):
     under("ATOMIC_REQUESTS")
     with monkeypatch.context() as patch:
-        patch.setitem(connections.settings["pg"], "PORT", "1")
+        patch.setitem(connections.settings["pg"], "PORT", str(DEAD_PORT))
         assert (await fetch(Route(url))).status == 200
 
 

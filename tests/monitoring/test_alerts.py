@@ -7,7 +7,6 @@ import json
 import os
 import re
 import resource
-import socket
 import subprocess
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -22,6 +21,7 @@ from tests.backends.redis.test_cannot_save import fail_to_save, save_again
 from tests.faults.driver import Worker
 from tests.monitoring.worker import PAGE
 from tests.settings import postgres_alias
+from tests.support.dead_server import DEAD_PORT
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 from tests.support.servers import PostgresServer, RedisServer
@@ -131,9 +131,7 @@ def redis_user(bad, good):
 
 
 def redis_replica(server):
-    with socket.socket() as dead_primary:
-        dead_primary.bind(("127.0.0.1", 0))
-        yield from redis_command(server, f"REPLICAOF 127.0.0.1 {dead_primary.getsockname()[1]}", "REPLICAOF NO ONE")
+    yield from redis_command(server, f"REPLICAOF 127.0.0.1 {DEAD_PORT}", "REPLICAOF NO ONE")
 
 
 def redis_disk(server):

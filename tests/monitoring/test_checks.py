@@ -18,6 +18,7 @@ from dref_django import Counter
 from dref_django.backends import Params
 from dref_django.backends.memory import MemoryBackend
 from tests.backends.deadlines import two_attempts
+from tests.support.dead_server import DEAD_PORT
 from tests.support.patience import PATIENCE
 from tests.support.servers import HasUrl
 
@@ -105,10 +106,10 @@ class TestServers:
             assert ids(deploy=True) == ["dref.W999"]
 
     def test_unreachable_server_is_told_of(self) -> None:
-        option = {"URL": "redis://127.0.0.1:1/0"}
+        option = {"URL": f"redis://127.0.0.1:{DEAD_PORT}/0"}
         with override_settings(DREF_BACKEND={"BACKEND": "redis", "TIMEOUT": 0.5, "OPTIONS": option}):
             messages = run_checks(tags=["dref"], include_deployment_checks=True)
-            assert any("127.0.0.1:1" in f"{message.msg} {message.hint}" for message in messages), messages
+            assert any(f"127.0.0.1:{DEAD_PORT}" in f"{message.msg} {message.hint}" for message in messages), messages
 
     def test_refs_that_a_changed_setting_left_behind_are_found(
         self, redis_server: HasUrl, monkeypatch: pytest.MonkeyPatch

@@ -14,8 +14,8 @@ from dref_django import Counter, DRef, Flag, InvalidValue, Log, OutcomeUnknown, 
 from dref_django.refs.on_commit import CounterOnCommit, FlagOnCommit, OnCommit
 from dref_django.testing import isolate
 from tests.refs.transactions.others import elsewhere
+from tests.settings import NOWHERE_REDIS
 from tests.support.kinds import installed, make
-from tests.support.servers import free_port
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "pg"])
 
@@ -110,7 +110,7 @@ def test_failing_change_is_raised_by_the_commit_or_logged(caplog: pytest.LogCapt
     ],
 )
 def test_error_and_log_say_that_the_database_has_committed(change, title, request, caplog) -> None:
-    away = make("redis", request, options={"URL": f"redis://127.0.0.1:{free_port()}"}, timeout=0.1)
+    away = make("redis", request, options={"URL": NOWHERE_REDIS}, timeout=0.1)
     with installed(away), pytest.raises(Unavailable) as raised, database.atomic():
         change()
     said = f"The database has committed, but this change was not made: {title}. Any later on_commit() hooks"

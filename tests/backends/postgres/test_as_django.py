@@ -24,11 +24,12 @@ from tests.backends.postgres.conftest import OP
 from tests.backends.postgres.engines import VAULT
 from tests.backends.postgres.engines.lending.base import IDLE
 from tests.settings import postgres_alias
+from tests.support.dead_server import DEAD_PORT
 from tests.support.kinds import installed
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 from tests.support.proxy import TcpProxy
-from tests.support.servers import PostgresServer, free_port
+from tests.support.servers import PostgresServer
 
 ENGINES = "tests.backends.postgres.engines"
 PATH = {"options": "-c search_path=shop"}
@@ -235,7 +236,7 @@ def test_receiver_that_fails_is_named(make_site):
 )
 def test_wrong_listen_dsn_is_found_by_the_checks_and_refs_go_on(make_site, dsn, reason):
     site = make_site(Setup())
-    with closing(site.backend(LISTEN_DSN=dsn.format(port=site.server.port, nowhere=free_port()))) as backend:
+    with closing(site.backend(LISTEN_DSN=dsn.format(port=site.server.port, nowhere=DEAD_PORT))) as backend:
         (message,) = [each for each in backend.check() if each.id != "dref.W031"]
         assert message.id == "dref.W037"
         assert reason in message.msg

@@ -20,6 +20,7 @@ from dref_django.management.dref import self_test
 from dref_django.monitoring import health
 from tests.backends.raft.one_process import Nodes
 from tests.management.conftest import dref
+from tests.support.dead_server import DEAD_PORT
 from tests.support.kinds import installed
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
@@ -163,16 +164,14 @@ class TestHostWithoutData:
 
     @pytest.mark.parametrize("has_others", [False, True])
     def test_tools_found_no_cluster(self, tmp_path, has_others):
-        with socket.socket() as unused:
-            unused.bind(("127.0.0.1", 0))
-            others = {"NODES": [f"127.0.0.1:{unused.getsockname()[1]}"], "BOOTSTRAP_EXPECT": 1} if has_others else {}
-            params = Params(timeout=SHORT, options={"DATA_DIR": str(tmp_path / "new"), **others})
-            with installed(RaftBackend(params)):
-                messages = checks.run_checks(tags=["dref"], include_deployment_checks=True)
-                assert "dref.I063" in {message.id for message in messages}
-                assert not [message for message in messages if message.is_serious()]
-                if has_others:
-                    assert dref("cluster").code == 69
-                assert dref("status").code == (69 if has_others else 0)
-                assert ("dref.E074" in findings()) is has_others
+        others = {"NODES": [f"127.0.0.1:{DEAD_PORT}"], "BOOTSTRAP_EXPECT": 1} if has_others else {}
+        params = Params(timeout=SHORT, options={"DATA_DIR": str(tmp_path / "new"), **others})
+        with installed(RaftBackend(params)):
+            messages = checks.run_checks(tags=["dref"], include_deployment_checks=True)
+            assert "dref.I063" in {message.id for message in messages}
+            assert not [message for message in messages if message.is_serious()]
+            if has_others:
+                assert dref("cluster").code == 69
+            assert dref("status").code == (69 if has_others else 0)
+            assert ("dref.E074" in findings()) is has_others
         assert not (tmp_path / "new").exists()

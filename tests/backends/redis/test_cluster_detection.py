@@ -12,6 +12,7 @@ from dref_django.fields.lifecycle import writes
 from dref_django.refs.write_behind import write_behind
 from tests.backends.redis.conftest import command
 from tests.backends.redis.moving import Migration, ask
+from tests.support.dead_server import DEAD_PORT
 from tests.support.kinds import installed
 from tests.support.patience import FOR_EVER
 from tests.support.servers import RedisCluster, RedisServer
@@ -70,7 +71,7 @@ def test_first_save_of_a_process_writes_all_fields(make_backend, redis_cluster):
 def test_single_shard_is_used_at_its_url_until_it_grows(make_backend):
     with RedisCluster(1) as cluster:
         (first,) = cluster.nodes
-        ask(first, "CONFIG", "SET", "cluster-announce-port", 1)  # as behind a container's port mapping
+        ask(first, "CONFIG", "SET", "cluster-announce-port", DEAD_PORT)  # as behind a container's port mapping
         backend = make_backend(URL=cluster.url)
         assert_works(backend)
         assert ask(first, "ZRANGE", backend.keys.names, 0, -1) == NAMES  # earlier releases list by it

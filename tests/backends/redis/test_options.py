@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 import subprocess
 import sys
 from typing import Any
@@ -18,6 +17,7 @@ from dref_django.backends.redis import RedisBackend
 from dref_django.backends.redis.options import Server
 from dref_django.core.commands import Add
 from tests.backends.redis.conftest import MakeBackend, command
+from tests.settings import NOWHERE_REDIS
 from tests.support.servers import HasUrl, RedisServer
 
 DJANGO_REDIS = "django_redis.cache.RedisCache"
@@ -201,9 +201,9 @@ def test_check_multiplies_the_connections_by_the_number_of_workers(
 
 
 def test_check_reports_a_server_that_is_not_there(make_backend: MakeBackend) -> None:
-    (message,) = make_backend(URL="redis://127.0.0.1:1/0").check()
+    (message,) = make_backend(URL=NOWHERE_REDIS).check()
     assert message.id == "dref.E020"
-    assert "redis://127.0.0.1:1/0" in message.msg
+    assert NOWHERE_REDIS in message.msg
 
 
 def test_tls_is_on_however_it_was_asked_for(settings: Any) -> None:
@@ -241,7 +241,5 @@ def test_django_valkey_cache_is_read_like_django_redis(settings):
 
 
 def test_new_process_reaches_a_cluster_whose_first_seed_is_down(make_backend, redis_cluster):
-    with socket.socket() as refusing:
-        refusing.bind(("127.0.0.1", 0))
-        urls = [f"redis://127.0.0.1:{refusing.getsockname()[1]}", redis_cluster.url]
-        assert make_backend(URL=urls, CLUSTER=True).execute([Add("n", 1)])[0].data == 1
+    urls = [NOWHERE_REDIS, redis_cluster.url]
+    assert make_backend(URL=urls, CLUSTER=True).execute([Add("n", 1)])[0].data == 1

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -20,6 +19,7 @@ from dref_django.core.commands import Add, Read
 from dref_django.exceptions import Unavailable
 from tests.backends.deadlines import two_attempts
 from tests.backends.redis.conftest import command
+from tests.support.dead_server import DEAD_PORT
 from tests.support.listening import Listening, until
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
@@ -192,17 +192,14 @@ async def test_failing_sentinel_is_not_asked_again(sentinel, make_backend, monke
         return discover(client, name)
 
     monkeypatch.setattr(redis.sentinel.Sentinel, "discover_master", noted)
-    with socket.socket() as refusing:
-        refusing.bind(("127.0.0.1", 0))
-        failing = refusing.getsockname()[1]
-        backend = behind(make_backend, failing, watching.port)
-        backend.execute([Add("n", 1)])
-        await asyncio.gather(*(backend.aexecute([Add("n", 1)]) for _ in range(50)))
-        assert asked_first == [failing], "new connections go to the known primary"
-        backend.close()
-        assert (await backend.aexecute([Read("n")]))[0].data == 51
-        assert asked_first == [failing, watching.port]
-        backend.close()
+    backend = behind(make_backend, DEAD_PORT, watching.port)
+    backend.execute([Add("n", 1)])
+    await asyncio.gather(*(backend.aexecute([Add("n", 1)]) for _ in range(50)))
+    assert asked_first == [DEAD_PORT], "new connections go to the known primary"
+    backend.close()
+    assert (await backend.aexecute([Read("n")]))[0].data == 51
+    assert asked_first == [DEAD_PORT, watching.port]
+    backend.close()
 
 
 def test_sentinel_that_refuses_the_subscription_is_named(sentinel, make_backend, settings, caplog):

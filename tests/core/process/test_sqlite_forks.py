@@ -76,6 +76,13 @@ settings.configure(DATABASES=dict(default=database))
 django.setup()
 from django.db import connection, transaction
 sqlite_forks.LONGEST_WAIT = 3600
+acquire, waits = sqlite_forks._acquire, []
+
+def acquire_briefly(delays, seconds):
+    waits.append(seconds)
+    acquire(delays, min(seconds, 0.05))
+
+sqlite_forks._acquire = acquire_briefly
 
 def write():
     with sqlite_forks.delaying_forks(connection):
@@ -89,6 +96,7 @@ threading.Thread(target=write).start()
 inside.wait()
 fork()
 connection.close()
+assert waits[0] == 0.05, waits  # a short query of that thread still ends before the fork
 """)  # noqa: S608 - a program, not a query
 
 

@@ -12,6 +12,7 @@ import psutil
 import pytest
 from _pytest.runner import runtestprotocol
 
+from tests.mutants.swapping import LOGS, PROBES, LogReader, Swapper
 from tests.mutants.switch import cells
 from tests.support.patience import PATIENCE
 
@@ -26,14 +27,35 @@ class Worker:
     def pytest_runtest_call(self):
         self.pipe.send("set up")
 
+    def prepare(self):
+        """Runs in the new process."""
+
+    def switch_to(self, bug):
+        """Runs in that process before each test."""
+        cells[0] = bug
+
+    def affecting_bugs(self, test):
+        """Returns the bugs that have an effect in the test, or None if it doesn't pass without a bug."""
+        cells.obj[:] = bytes(cells.nbytes)
+        if not self.passes(test, PATIENCE):
+            return None
+        return [bug for bug, seen in enumerate(cells) if seen]
+
+    def forget_bug(self):
+        self.close()  # what this bug has left in a cache could hide the next one
+
     def start(self):
         self.pipe, theirs = multiprocessing.Pipe()
         self.pid = os.fork()
         if self.pid == 0:
             self.pipe = theirs
             with suppress(BaseException):
-                while item := self.tests[self.pipe.recv()]:
+                self.prepare()
+                while True:
+                    test, bug = self.pipe.recv()
+                    item = self.tests[test]
                     item.session._setupstate.teardown_exact(item)
+                    self.switch_to(bug)
                     self.pipe.send(all(each.passed for each in runtestprotocol(item, False, item.parent)))
             os._exit(1)
 
@@ -48,9 +70,8 @@ class Worker:
     def passes(self, test, limit, bug=0):
         if self.pid is None:
             self.start()
-        cells[0] = bug
         with suppress(EOFError, OSError):
-            self.pipe.send(test)
+            self.pipe.send((test, bug))
             for seconds in (limit + PATIENCE / 3, limit):  # for the set-up, and for the test
                 self.started = time.monotonic()
                 if not self.pipe.poll(seconds):
@@ -71,6 +92,34 @@ class Worker:
         return is_sound and not self.passes(test, limit, bug)
 
 
+class ScriptWorker(Worker):
+    """For Lua and SQL. The servers are children of its process, so `close` also kills one that a bug keeps busy."""
+
+    def __init__(self, tests):
+        super().__init__(tests)
+        self.swapper = Swapper([Path(path) for path in PLAN["scripts"]])
+        self.logs = LogReader()
+        LOGS.mkdir()
+
+    def prepare(self):
+        self.swapper.watch_servers()
+
+    def switch_to(self, bug):
+        self.swapper.switch_to(bug)
+
+    def affecting_bugs(self, test):
+        passes = self.passes(test, PATIENCE, PROBES) or self.passes(test, PATIENCE)  # probes change query plans
+        bugs = self.logs.reached_bugs()
+        return bugs if passes else None
+
+    def forget_bug(self):
+        """The process stays, because new servers take seconds."""
+
+    def close(self):
+        super().close()
+        self.swapper.restore_files()
+
+
 def note(*entry):
     with Path(PLAN["journal"]).open("a") as file:
         file.write(json.dumps(entry) + "\n")
@@ -87,7 +136,9 @@ def read():
 def sweep(worker):
     tests, tried, caught = read()
     for bug, description in enumerate(PLAN["bugs"], 1):
-        catches = Counter(each[0] for each in caught.values())
+        catches = Counter()
+        for other, (test, *_) in caught.items():
+            catches[test] += 1 + 20 / (1 + abs(other - bug))  # a neighbour's test is the likeliest
         affected = {test for test in tests if test in worker.tests and bug in tests[test][1]}
         untried = sorted(affected - {*tried[bug]}, key=lambda test: (tests[test][0] + 0.01) / (1 + 9 * catches[test]))
         deadline = time.monotonic() + PLAN["seconds"]
@@ -98,7 +149,7 @@ def sweep(worker):
             note("caught" if bug in caught else "tried", bug, test)
         if bug not in caught:
             print(f"{description}  (affects {len(affected)} tests, {len(untried)} untried)", flush=True)
-            worker.close()  # what this bug has left in a cache could hide the next one
+            worker.forget_bug()
     print(f"{len(PLAN['bugs'])} planted, {len(caught)} caught", flush=True)
 
 
@@ -106,14 +157,14 @@ def sweep(worker):
 def pytest_runtestloop(session):
     assert not session.testsfailed, "Some tests could not be collected."
     assert session.items, "No test is selected."
-    worker = Worker({item.nodeid: item for item in session.items})
+    kind = ScriptWorker if PLAN["scripts"] else Worker
+    worker = kind({item.nodeid: item for item in session.items})
     session.config.pluginmanager.register(worker)
     known = read()[0]
     with closing(worker):
         for test in [test for test in worker.tests if test not in known]:
-            cells.obj[:] = bytes(cells.nbytes)
-            if worker.passes(test, PATIENCE):
-                note("test", test, time.monotonic() - worker.started, [bug for bug, seen in enumerate(cells) if seen])
+            if (bugs := worker.affecting_bugs(test)) is not None:
+                note("test", test, time.monotonic() - worker.started, bugs)
             else:
                 print(f"Left out of this run, because it doesn't pass without a bug: {test}", flush=True)
         sweep(worker)

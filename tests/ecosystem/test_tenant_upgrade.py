@@ -1,6 +1,6 @@
 """What 0.9.1 stored under `public/` for tenants' rows is reported, and the lines of the upgrade notes move it."""
 
-from tests.ecosystem.tenant_site import example, tenant_site
+from tests.ecosystem.tenant_site import MODELS, example, tenant_site
 from tests.releases.stores import unpack
 
 WRITE = """
@@ -68,3 +68,66 @@ def test_values_are_moved_if_their_tenant_is_certain_and_listed_if_not(tmp_path,
     with tenant_site(tmp_path, redis_server.url, postgres_server.url, tree=release) as site:
         site.run(WRITE, release)
         site.run(MOVE)
+
+
+MORE_MODELS = """
+        class Video(Article):
+            plays = DRefCounterField()
+        class Teaser(models.Model):
+            article = models.OneToOneField(Article, models.CASCADE, primary_key=True)
+            clicks = DRefCounterField()
+"""
+AFTER_DELETIONS = """
+    from contextlib import redirect_stdout
+    from django.db import connection
+    from django_tenants.utils import schema_context
+
+    def create():
+        return Teaser.objects.create(article=Video.objects.create()).article
+
+    def move():
+        with open("move.py") as sys.stdin, redirect_stdout(io.StringIO()) as out:
+            call_command("shell", verbosity=0)
+        return sorted(out.getvalue().splitlines())
+
+    def in_globex(pk):
+        with schema_context("globex"):
+            return [field.at(pk).get() for field in (Article.views, Video.plays, Teaser.clicks)]
+
+    def store(pk):
+        names = [f"public/shop.article.{pk}.views", f"public/shop.teaser.{pk}.clicks", f"public/shop.video.{pk}.plays"]
+        for name in names:
+            Counter(name).set(77)
+        return names
+
+    with schema_context("acme"):
+        create().delete()
+    with schema_context("globex"):
+        create(), create(), create().delete(), create()
+        order = Order.objects.create()
+    of_acme, of_globex, of_nobody = store(1), store(2), store(3)
+    assert (lines := move()) == sorted([
+        *(f"{name} left, because a deleted row may have had that key" for name in of_acme),
+        *(f"{name} moved to {name.replace('public', 'globex')}" for name in of_globex),
+        *(f"{name} left, because 0 tenants have that key" for name in of_nobody),
+    ]), lines
+    assert [in_globex(pk) for pk in (1, 2, 3)] == [[0, 0, 0], [77, 77, 77], [0, 0, 0]]
+
+    # A role that may not read the sequences cannot rule out that acme has had a row, except by its UUID.
+    from dref_django import DRef
+    in_doubt = store(4)
+    DRef(f"shop.order.{order.pk}.notes", {}, group=f"public/order:{order.pk}").set({"gift": True})
+    cursor = connection.cursor()
+    cursor.execute("BEGIN; CREATE ROLE no_sequences; GRANT USAGE ON SCHEMA acme, globex TO no_sequences")
+    cursor.execute("GRANT SELECT ON ALL TABLES IN SCHEMA acme, globex, public TO no_sequences; SET ROLE no_sequences")
+    assert {f"{name} left, because a deleted row may have had that key" for name in in_doubt} <= set(move())
+    assert in_globex(4) == [0, 0, 0]
+    assert order.notes.get() == {"gift": True}
+"""
+
+
+def test_value_is_left_if_another_tenant_may_have_deleted_its_row(tmp_path, redis_server, postgres_server, monkeypatch):
+    monkeypatch.setitem(MODELS, "shop", MODELS["shop"].rstrip() + MORE_MODELS)
+    (tmp_path / "move.py").write_text(example("docs/reference/upgrading.md", "Values under public/"))
+    with tenant_site(tmp_path, redis_server.url, postgres_server.url) as site:
+        site.run(AFTER_DELETIONS)

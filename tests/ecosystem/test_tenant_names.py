@@ -321,3 +321,76 @@ def test_at_works_in_an_async_tenant_test_case(run):
         assert runner.run_suite(runner.test_suite([Case("test")])).wasSuccessful()
         assert asyncio.run(view(None)).text == "error"
     """)
+
+
+def test_worker_that_activates_tenants_keeps_none_of_the_earlier_ones(run):
+    run("""
+        import gc, weakref
+        seen = []
+        for name in ["acme", "globex"] * 5:
+            Client.objects.get(schema_name=name).activate()
+            seen.append(weakref.ref(connection.tenant))
+        gc.collect()
+        assert [each() for each in seen[:-1]] == [None] * 9
+    """)
+
+
+def test_proxy_in_a_shared_app_keeps_the_tenant_of_its_row(run):
+    run("""
+        class Vip(Member):
+            __module__ = "customers.models"
+            class Meta:
+                proxy = True
+
+        with acme:
+            vip = Vip.objects.get()
+        assert space(vip.points) == "acme"
+    """)
+
+
+KINDS_OF_KEYS = """
+    import uuid
+    from django.core.checks import run_checks
+    from django.db import models
+    from dref_django.fields import DRefCounterField
+
+    def model(name, parent=models.Model, meta=None, **fields):
+        given = {"__module__": "shop.models", "Meta": type("Meta", (), meta or {}), "likes": DRefCounterField()}
+        type(name, (parent,), given | fields)
+
+    model("Video", Article)
+    model("Big", id=models.BigAutoField(primary_key=True))
+    model("ChildOfUuid", Order)
+    model("ChildOfShared", Domain)
+    model("Coded", code=models.CharField(primary_key=True, max_length=5))
+    model("Unmanaged", meta={"managed": False})
+    warnings = [each for each in run_checks(tags=["dref"]) if each.id == "dref.W125"]
+"""
+
+
+def test_missing_namespace_is_reported_for_the_models_whose_keys_repeat(site):
+    program = """
+    assert {each.obj.__name__ for each in warnings} == {"Article", "Big", "Member", "Video"}, warnings
+    assert all("ALL models show their defaults" in each.hint and not each.is_serious() for each in warnings)
+    assert "dref.W125" in manage("dref doctor")
+    """
+    site.run(KINDS_OF_KEYS + program, DREF_FIELD_NAMESPACE=None)
+
+
+def test_namespace_is_not_asked_for_if_it_is_set_or_there_are_no_tenants(site):
+    program = KINDS_OF_KEYS + "    assert not warnings, warnings"
+    site.run(program)
+    site.run(program, DREF_FIELD_NAMESPACE=None, INSTALLED_APPS=SETTINGS["INSTALLED_APPS"][1:])
+
+
+def test_with_tenant_types_a_clone_accepts_its_first_row_in_schema_context(site):
+    types = {"public": {"APPS": SETTINGS["SHARED_APPS"], "URLCONF": ""}, "shop": {"APPS": SETTINGS["TENANT_APPS"]}}
+    program = """
+        from django_tenants.clone import CloneSchema
+        from django_tenants.utils import schema_context
+        CloneSchema().clone_schema("acme", "clone")
+        with schema_context("clone"):
+            views = Article.objects.create(views=3).views
+            assert (views.name.partition("/")[0], views.get()) == ("clone", 3)
+    """
+    site.run(program, HAS_MULTI_TYPE_TENANTS=True, TENANT_TYPES=types, MULTI_TYPE_DATABASE_FIELD="kind")

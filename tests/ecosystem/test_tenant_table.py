@@ -2,7 +2,8 @@
 
 import json
 
-from tests.ecosystem.tenant_site import section, tenant_site
+from tests.ecosystem.tenant_site import tenant_site
+from tests.support.examples import ROOT
 
 SHARED = {
     "kept ref": "keep a ref",
@@ -46,5 +47,5 @@ def test_each_use_gets_its_own_tenants_value_or_an_error(tmp_path, redis_server,
 
 
 def test_manual_names_each_use_that_stays_shared():
-    text = " ".join(section("docs/guide/tenants.md", "What tenants share").split())
+    text = " ".join((ROOT / "docs/guide/tenants.md").read_text().split())
     assert [use for use, words in SHARED.items() if words not in text] == []

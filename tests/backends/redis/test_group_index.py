@@ -24,6 +24,7 @@ from tests.support.processes import wait_until
 from tests.support.servers import RedisCluster
 
 OTHERS = 3 * listing.FEW_KEYS
+MOST = 5000  # as in group_index.lua
 WALKS = {"scan", "cluster|getkeysinslot"}
 
 
@@ -119,6 +120,48 @@ def test_neighbour_that_goes_hides_no_name(backend, client):
     client.delete(neighbour(backend))
     write_without_index(client, backend, "a")
     assert own(backend) == ["a"]
+
+
+def test_key_that_goes_while_the_index_is_filled_hides_no_name(backend, client, monkeypatch):
+    fill_index = listing.Lister._fill_index
+
+    def fill_later(*arguments):
+        client.delete(backend.keys.entry("shop\x1fother.0"))
+        write_without_index(client, backend, "a")
+        return fill_index(*arguments)
+
+    monkeypatch.setattr(listing.Lister, "_fill_index", fill_later)
+    assert own(backend) == []
+    assert own(backend) == ["a"]
+
+
+def write_many(client, keys):
+    with client.pipeline(transaction=False) as pipeline:
+        for each in keys:
+            pipeline.hset(each, mapping={"v": 1, "i": 1})
+        pipeline.execute()
+
+
+@pytest.mark.trial
+def test_more_names_than_one_call_returns_are_all_listed(backend, client):
+    names = [f"{number:04}" for number in range(MOST + 1)]
+    write_many(client, [key(backend, name) for name in names])
+    assert own(backend) == own(backend) == names
+
+
+@pytest.mark.trial
+def test_more_neighbours_than_one_call_checks_hide_no_name(backend, client):
+    neighbours = [neighbour(backend) + b"%04d" % number for number in range(MOST + 1)]
+    write_many(client, [*neighbours, *(backend.keys.entry(f"shop\x1fmore.{number}") for number in range(MOST))])
+    assert own(backend) == []
+    client.delete(neighbours[-1])
+    write_without_index(client, backend, "a")
+    assert own(backend) == ["a"]
+
+
+def test_slot_with_more_keys_than_one_call_examines_is_listed_completely(backend, monkeypatch):
+    monkeypatch.setattr(listing, "SLOT_KEYS", 10)
+    assert sum(map(len, pages(backend, Scan("shop\x1f")))) == OTHERS
 
 
 def test_lease_that_goes_hides_no_name(backend, client):

@@ -2,6 +2,7 @@
 
 import secrets
 from contextlib import ExitStack, closing
+from dataclasses import replace
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
@@ -190,6 +191,19 @@ async def test_listener_leaves_nothing_behind(cluster, backend):
         await listening.feed.subscribe(["watched"], [])
         assert subscriptions()
     await until(lambda: not subscriptions())
+
+
+@pytest.mark.parametrize("forbidden", ["pubsub", "spublish"])
+async def test_writer_that_may_not_use_the_shards_channels_tells_all_nodes(cluster, backend, forbidden):
+    for node in cluster.nodes:
+        ask(node, "ACL", "SETUSER", forbidden, "on", ">secret", "~*", "&*", "+@all", f"-{forbidden}")
+    urls = [node.url.replace("//", f"//{forbidden}:secret@") for node in cluster.nodes]
+    params = replace(backend.params, options={**backend.params.options, "URL": urls})
+    with closing(RedisBackend(params)) as writer:
+        async with Listening(backend) as listening:
+            await listening.feed.subscribe([], ["shop."])
+            assert (await writer.aexecute([Add("shop.views", 1)]))[0].data == 1
+            await until(lambda: listening.heard.names() == ["shop.views"])
 
 
 def test_watchers_hear_a_writer_without_the_option(cluster, backend):

@@ -37,6 +37,12 @@ def test_key_is_in_no_index_and_goes_with_its_deadline(backend, redis_server):
     wait_until(lambda: not command(redis_server, "EXISTS", key), "the key to expire", PATIENCE)
 
 
+def test_key_lasts_as_long_as_its_last_count(backend, redis_server):
+    take(backend, period=DAY // 24)
+    take(backend)
+    assert command(redis_server, "PTTL", backend.keys.entry(NAME)) > DAY // 2000
+
+
 def test_key_outlasts_a_clock_that_stands_still(backend, redis_server):
     backend.clock = clock = ManualClock()
     assert [take(backend, period=1000).data for _ in range(2)] == [1, 0]

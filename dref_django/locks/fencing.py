@@ -44,6 +44,9 @@ def fence(held: Fencing | int) -> Iterator[None]:
     `held` is the lock's handle. If it is already lost, entering the block raises `LockLost`. You can also pass a token
     from another process, in which case only the rows' tokens are checked.
 
+    A new holder's token can be lower if the server's clock was set back, or after a failover to a server whose clock is
+    behind.
+
     Always protect a row with the same lock name, because tokens of different locks can't be compared. If blocks are
     nested, the innermost applies. A fence extends into `await` and `sync_to_async`, but not into threads that you
     start.

@@ -39,13 +39,19 @@ def summary(figures: list[Figure]) -> list[tuple[str, ...]]:
         own = [figure for figure in figures if figure.beside == kind.label()]
         worst = [min((each.ratio for each in own if each.backend == backend), default=0) for backend in BACKENDS]
         operations = len({figure.operation for figure in own})
-        rows.append((kind.label(), str(operations), *(f"{ratio:.2f}" if ratio else "" for ratio in worst)))
+        rows.append((kind.label(), str(operations), *(shown(ratio) if ratio else "" for ratio in worst)))
     return rows
 
 
 def show(figures: list[Figure], title: str) -> None:
     rows = [
-        (each.operation, each.backend, each.beside, f"{each.few:,.1f}", f"{each.many:,.1f}", f"{each.ratio:.2f}")
+        (each.operation, each.backend, each.beside, f"{each.few:,.1f}", f"{each.many:,.1f}", shown(each.ratio))
         for each in figures
     ]
     harness.table((title, "backend", "beside", f"µs beside {FEW:,}", "µs beside all", "ratio"), rows)
+
+
+def shown(ratio: float) -> str:
+    """Formats a ratio, with a second decimal place only where it is more than noise."""
+    digits = 2 if ratio <= GROWS else 1
+    return f"{ratio:.{digits}f}"

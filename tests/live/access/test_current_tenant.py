@@ -263,6 +263,15 @@ async def test_page_with_tokens_counts_as_one_view(ann, settings):
     assert paths == ["/page/"]
 
 
+@pytest.mark.parametrize("policy", [AsRendered])
+async def test_default_policy_needs_no_middleware_under_django_multitenant(ann, monkeypatch):
+    monkeypatch.setattr("dref_django.live.policy.uses_multitenant", lambda: True)  # importing it would patch Django
+    rights = await ann.open(f'{{% dref "{OWN}" %}}')
+    async with socket(ann, **WITH_TOKENS) as client:
+        await watch(client, OWN, rights)
+    assert paths == ["/page/"]
+
+
 async def test_permission_of_staff_costs_no_further_pass(ann, settings):
     class Shop(AsRendered):
         def allows(self, user, ref_name, action):

@@ -66,3 +66,10 @@ def test_values_that_were_deleted_before_an_outage_leave_their_notes(articles, b
             row.delete()
     assert "dref prune" in caplog.text
     assert [markers.read(score).name in names(backend) for score in scores] == [False, True]
+
+
+def test_deletion_in_another_database_leaves_the_values_of_the_instances_own(memory):
+    article = Article.objects.create(views=1)
+    copy = Article.objects.using("pg").create(pk=article.pk, views=2)
+    article.delete(using="pg")
+    assert (Article.objects.get().views.get(), copy.views.get()) == (1, 0)

@@ -158,6 +158,13 @@ class TestSharedNames:
         assert dref("prune", "shop.Article", "--database=default", "--older-than=0", "--delete").code == 1
         assert Article.views.at(1).get() == 5
 
+    def test_database_without_the_table_has_no_rows(self):
+        Article.views.at(1).set(5)
+        with connections["pg"].cursor() as cursor:
+            cursor.execute("ALTER TABLE shop_article RENAME TO other_table")
+        assert dref("prune", "shop.Article", "--database=default", "--older-than=0", "--delete").code == 0
+        assert Article.views.at(1).get() == 0
+
     def test_empty_entry_of_databases_is_not_asked(self, monkeypatch):
         Article.views.at(1).set(5)
         with monkeypatch.context() as patch:

@@ -71,6 +71,21 @@ event_loop.submit(asyncio.wait([timer])).result(PATIENCE)
     site.run(PRELUDE + program)
 
 
+def test_buffered_changes_of_frozen_time_are_written(site):
+    program = """
+from dref_django import Series
+from tests.support.processes import wait_until
+sales = Series("sales", flush_interval=0.1)
+
+with freeze_time(tick=True):
+    Counter("visits", flush_interval=0.1).increment()
+    sales.add(1)
+wait_until(lambda: visits.get() == 1, "the counter", PATIENCE)
+wait_until(lambda: sales.total("1d") == 1, "the series", PATIENCE)
+"""
+    site.run(PRELUDE + program)
+
+
 OUTAGE = """
 with freeze_time("2020-01-01"):
     try:

@@ -71,7 +71,7 @@ class Commands:
         self._chance = chance
         self._versions = [0, 1]
         self._tokens = [0]
-        self._ops = [b""]
+        self.finds = [Find(NAMES[0], b"12345678")]
 
     def learn(self, replies: Sequence[Reply]) -> None:
         self._versions += [reply.version for reply in replies if reply.version]
@@ -92,9 +92,10 @@ class Commands:
     def _version(self) -> int:
         return self._chance.choice(self._versions[-4:])
 
-    def _op(self) -> bytes:
+    def _op(self, name: str) -> bytes:
         op = self._chance.choice((b"", self._chance.randbytes(8)))
-        self._ops.append(op or self._ops[-1])
+        if op:
+            self.finds.append(Find(name, op))
         return op
 
     def _ttl(self) -> Ttl:
@@ -113,17 +114,17 @@ class Commands:
         if kind is Write and self._chance.random() < 0.3:
             start = self._chance.randint(0, 6)
             splice = Splice(start, start + self._chance.randint(-1, 3), choose((b"", b"XY")))
-            return Write(name, splice, self._version(), self._ttl(), self._op())
+            return Write(name, splice, self._version(), self._ttl(), self._op(name))
         if kind is Write:
             data = choose((0, 1, -5, INT_MAX, INT_MIN, b"", b"abc", b"hello world" * 3))
-            return Write(name, data, self._expect(), self._ttl(), self._op())
+            return Write(name, data, self._expect(), self._ttl(), self._op(name))
         if kind is Add:
-            return Add(name, choose((1, -1, 7, INT_MAX, INT_MIN)), choose((0, 0, INT_MAX, -3)), self._op())
+            return Add(name, choose((1, -1, 7, INT_MAX, INT_MIN)), choose((0, 0, INT_MAX, -3)), self._op(name))
         if kind is Delete:
-            return Delete(name, self._expect(), self._op())
+            return Delete(name, self._expect(), self._op(name))
         if kind is Expire:
-            return Expire(name, choose((None, 1, 50, 10**6)), self._op())
-        return Find(name, choose(self._ops[-12:]))
+            return Expire(name, choose((None, 1, 50, 10**6)), self._op(name))
+        return choose(self.finds[-12:])
 
     def _lease(self) -> Command:
         choose = self._chance.choice
@@ -187,6 +188,7 @@ def test_random_commands_answer_and_tell_as_the_store_does(
         assert backend.execute(batch, now=now) == replies, (batch, now)
         assert told == events, (batch, now)
         commands.learn(replies)
+    assert backend.execute(commands.finds, now=now) == store.apply(commands.finds, now)[0]
     bystander.assert_unchanged()
 
 

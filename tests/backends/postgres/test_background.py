@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from dref_django.backends.postgres import background, pool
-from dref_django.core.commands import Acquire, Add, Notice, Patch, Read
+from dref_django.core.commands import RETENTION, Acquire, Add, Notice, Patch, Read
 from tests.backends.postgres.conftest import OP, Database, MakeBackend
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
@@ -37,6 +37,32 @@ def test_process_that_only_takes_locks_removes_all_old_rows(
         database.sql(statement, space)
     backend.execute([Acquire("a", f"{backend.node_id()}/1", 10**7)])
     wait_until(lambda: rows(database, space) == 1, "all but the lease to be removed", PATIENCE)
+
+
+def test_sweep_removes_only_rows_that_nobody_has_needed_for_an_hour(own_postgres_tables):
+    database = Database(own_postgres_tables)
+    ((now,),) = database.sql("SELECT dref_now(NULL)")
+    lately, long_ago = now - RETENTION // 2, now - 2 * RETENTION
+    entries = {"value": None, "expiring": now + RETENTION, "deleted": lately, "old 1": long_ago, "old 2": long_ago}
+    leases = {  # token, deadline, and how long somebody waits
+        "held for hours": (long_ago, now + RETENTION, []),
+        "released": (lately, 0, []),
+        "awaited": (long_ago, 0, [now + RETENTION]),
+        "old 1": (long_ago, 0, []),
+        "old 2": (long_ago, long_ago, [long_ago]),
+    }
+    for name, deadline in entries.items():
+        database.sql("INSERT INTO dref_entry (space, name, version, deadline) VALUES ('s', %s, 1, %s)", name, deadline)
+    assert database.sql("SELECT dref_sweep(1)") == [(True,)], "there may be more"
+    assert database.sql("SELECT dref_sweep(9)") == [(False,)]
+    for name, row in leases.items():
+        insert = "INSERT INTO dref_lease (space, name, token, deadline, expiries) VALUES ('s', %s, %s, %s, %s)"
+        database.sql(insert, name, *row)
+    assert database.sql("SELECT dref_sweep(1)") == [(True,)]
+    assert database.sql("SELECT dref_sweep(9)") == [(False,)]
+    for table, names in (("dref_entry", entries), ("dref_lease", leases)):
+        kept = {name for (name,) in database.sql(f"SELECT name FROM {table}")}  # noqa: S608
+        assert kept == names.keys() - {"old 1", "old 2"}
 
 
 def test_connections_of_a_burst_are_closed_when_nobody_uses_them(

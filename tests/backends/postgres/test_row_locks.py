@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
-from dref_django.backends.postgres.statements import LeaseSession, requests
+from dref_django.backends.postgres.statements import LeaseSession, requests, shared_statement
 from dref_django.core.commands import (
     LEASE_COMMANDS,
     Acquire,
@@ -28,6 +28,7 @@ NOW = 2**52  # later than the true clock, so that no garbage collection interfer
 TTL = 60_000_000
 PAGES = [[Write("a", bytes(8)), Write("b", bytes(8))]]
 FREE_LEASE = [[Acquire("a", "earlier/1", TTL)], [Release("a", "earlier/1")]]
+NO_SESSION = LeaseSession(0, "node/", "channel")
 TAKE = [Take("a", 1, (Window(TTL, 2),))]
 
 
@@ -47,36 +48,61 @@ RACES = {  # the batches before, the first one, and the second one
     "each checks what the other writes": (PAGES, [Check("a", NOW), Write("b", 1)], [Check("b", NOW), Write("a", 1)]),
     "the same with new values": ([], [Check("a", 0), Write("b", 1)], [Check("b", 0), Write("a", 1)]),
     "the same with appends": (PAGES, [Check("a", NOW), Append("b", b"", 99)], [Check("b", NOW), Append("a", b"", 99)]),
-    "the same with a new value and an append": (PAGES, [Write("c", 1)], [Check("c", 0), Append("a", b"", 99)]),
+    "a check that a new value is absent": (PAGES, [Write("c", 1)], [Check("c", 0), Write("a", 1)]),
+    "that check with an append": (PAGES, [Write("c", 1)], [Check("c", 0), Append("a", b"", 99)]),
 }
 
 
-def execute(connection, space, commands):
+def execute(connection, space, commands, session=NO_SESSION):
     """As the backend does, but in the connection's transaction, and without a limit on the wait for a row."""
-    session = LeaseSession(0, "node/", "channel") if isinstance(commands[0], LEASE_COMMANDS) else None
-    for request in requests(space, commands, NOW, session):
+    for request in requests(space, commands, NOW, session if isinstance(commands[0], LEASE_COMMANDS) else None):
         if rows := psycopg.RawCursor(connection).execute(request.sql, request.params).fetchall():
             break
     return request.read(rows)[0]
 
 
+@pytest.fixture
+def connections(database):
+    with psycopg.connect(database.url) as one, psycopg.connect(database.url) as two:
+        yield one, two
+
+
+def overlapping(one, two, function):
+    """Calls the function, which uses `two`, and commits `one` only when that call waits for it or has ended."""
+    blockers = f"SELECT unnest(pg_blocking_pids({two.info.backend_pid}))"
+    with ThreadPoolExecutor() as threads:
+        call = threads.submit(function)
+        try:
+            wait_until(lambda: call.done() or one.execute(blockers).fetchall(), "the second batch", PATIENCE)
+        finally:
+            one.commit()
+    return call.result()
+
+
 @pytest.mark.parametrize("race", RACES)
-def test_second_batch_sees_what_the_first_has_not_yet_committed(database, race):
+def test_second_batch_sees_what_the_first_has_not_yet_committed(connections, race):
     before, first, second = RACES[race]
+    one, two = connections
     space = secrets.token_hex(6)
     store = Store()
-    with (
-        psycopg.connect(database.url, autocommit=True) as two,
-        ThreadPoolExecutor() as threads,
-        psycopg.connect(database.url) as one,
-    ):
-        for batch in before:
-            assert execute(two, space, batch) == store.apply(batch, NOW)[0]
-        assert execute(one, space, first) == store.apply(first, NOW)[0]
-        blockers = f"SELECT unnest(pg_blocking_pids({two.info.backend_pid}))"
-        racing = threads.submit(execute, two, space, second)
-        wait_until(lambda: racing.done() or one.execute(blockers).fetchall(), "the second batch", PATIENCE)
-        one.commit()
-        assert racing.result(PATIENCE) == store.apply(second, NOW)[0]
-        for batch in ([Read("a"), Read("b")], [Inspect("a")]):
-            assert execute(two, space, batch) == store.apply(batch, NOW)[0]
+    execute(one, f"!{space}", [Write(name, 7) for name in "abc"])  # another site, whose rows come first
+    for batch in [[Write("!", 7)], *before]:
+        assert execute(one, space, batch) == store.apply(batch, NOW)[0]
+    one.commit()
+    assert execute(one, space, first) == store.apply(first, NOW)[0]
+    assert overlapping(one, two, lambda: execute(two, space, second)) == store.apply(second, NOW)[0]
+    if len(second) > 1:  # a third batch must wait as well
+        unlocked = "SELECT name FROM dref_entry WHERE space = %s AND name = ANY (%s) FOR UPDATE SKIP LOCKED"
+        assert not one.execute(unlocked, [space, [command.name for command in second]]).fetchall()
+    for batch in ([Read("a"), Read("b")], [Inspect("a")]):
+        assert execute(two, space, batch) == store.apply(batch, NOW)[0]
+
+
+@pytest.mark.parametrize("after", [[], [*acquire("waiter/1", TTL), Release("a", "one/1")]], ids=["held", "awaited"])
+def test_shared_acquisition_does_not_get_a_lock_whose_row_is_being_inserted(connections, after):
+    one, two = connections
+    space = secrets.token_hex(6)
+    execute(one, space, [*acquire("one/1", 0), *after])
+    sql, params = shared_statement(space, acquire("two/1", 0), 0)
+    patient = sql.replace("'lock_timeout', '10'", "'lock_timeout', '0'")  # as if the commit came within these 10 ms
+    assert overlapping(one, two, lambda: psycopg.RawCursor(two).execute(patient, params).fetchall()) == []

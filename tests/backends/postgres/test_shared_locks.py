@@ -22,10 +22,12 @@ LAST = NAMES[-1]
 
 
 @pytest.fixture
-def backend(through, make_backend, monkeypatch):
+def backend(through, make_backend, database, monkeypatch):
     monkeypatch.setattr(sharing, "DEADLINE_SPREAD", 1)  # a slow machine must not split a statement
     monkeypatch.setattr(sharing, "FEWEST_CALLS", 1)
     backend = make_backend()
+    other_site = f"other-{backend.params.key_prefix}"
+    database.sql("INSERT INTO dref_lease (space, name) SELECT %s, unnest(%s::text[])", other_site, NAMES)
     take(backend, "opens the session")
     return backend
 

@@ -12,6 +12,7 @@ from dref_django.backends.postgres import sharing, statements
 from dref_django.backends.postgres.connections import Prepared
 from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core.commands import INT_MAX, INT_MIN, Add, Delete, Read, Status, Write
+from tests.backends.model.bystander import Bystander
 from tests.support.listening import until
 from tests.support.patience import FOR_EVER, PATIENCE
 
@@ -65,11 +66,19 @@ async def holding(database, statement):
         yield
 
 
-async def test_concurrent_calls_share_a_statement_and_get_their_own_replies(backend, sent):
+async def test_concurrent_calls_share_a_statement_and_get_their_own_replies(backend, make_backend, sent):
+    bystander = Bystander(make_backend(key_prefix=f"other-{backend.params.key_prefix}", LOCKS="lease"), 1)
+    bystander.occupy(NAMES, ["other/1"])
     assert await values(start(backend, map(add, NAMES))) == list(range(100, 120))
     assert len(sent) == 3
     assert await values(start(backend, map(Read, [*NAMES, "absent", NAMES[5]]))) == [*range(100, 120), None, 105]
     assert len(sent) == 6
+    bystander.assert_unchanged()
+
+
+async def test_versions_rise_after_the_clock_was_set_back(backend, database):
+    database.sql("UPDATE dref_entry SET version = %s WHERE space = %s", 2**60, backend.params.key_prefix)
+    assert {reply.version for reply in await asyncio.gather(*start(backend, map(add, NAMES)))} == {2**60 + 1}
 
 
 async def test_lone_call_runs_its_own_statement(backend, sent):

@@ -23,6 +23,7 @@ from dref_django.streams.callbacks import Subscription
 from tests.faults.time_limits import time_limit
 from tests.support.kinds import installed
 from tests.support.patience import FOR_EVER
+from tests.support.processes import wait_until
 from tests.support.scripted import PATIENCE, ScriptedBackend, settle
 
 
@@ -189,13 +190,39 @@ class TestRules:
         Counter("other").peek()
         line.cut()
         settle()
-        with Counter("n").on_change(heard):
+        with Counter("never set").on_change(heard), Counter("n").on_change(heard):
             line.restore()
             change = heard.next()
+            drained()
         assert (change.value, change.gap) == (7, True)
         with Counter("n").on_change(heard):
             drained()
             assert heard.changes.empty()
+
+    def test_callback_learns_of_a_gap_and_stops_listening_when_it_is_closed(self, line, heard):
+        with Counter("n").on_change(heard):
+            settle()
+            line.write_silently("n", 5)
+            Counter("n").increment()
+            change = heard.next()
+        assert (change.value, change.gap) == (6, True)
+        wait_until(lambda: not line.subscribed, "the subscription to end", PATIENCE)
+
+    def test_callback_goes_on_when_another_back_end_is_discarded(self, line, heard):
+        with Counter("n").on_change(heard):
+            with installed(ScriptedBackend(), "other"):
+                pass
+            line.execute([Write("n", 5)])
+            assert heard.next().value == 5
+
+    def test_event_loop_does_not_wait_for_the_snapshot(self, heard):
+        async def register():
+            with Counter("n").on_change(heard) as subscription:
+                return subscription.started.done()
+
+        with installed(ScriptedBackend(timeout=FOR_EVER)) as line:
+            line.answering.shut()
+            assert not asyncio.run(register())
 
     def test_change_right_after_the_start_is_not_taken_for_the_start(self, line: ScriptedBackend, heard: Heard) -> None:
         """The callback's thread is busy while snapshot and change arrive: they conflate, and it is a change."""

@@ -10,7 +10,7 @@ from dref_django.core.commands import Add, Scan
 from dref_django.streams import downtime
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
-from tests.support.scripted import ScriptedBackend
+from tests.support.scripted import ScriptedBackend, settle
 
 
 class TwoShards(ScriptedBackend):
@@ -67,6 +67,26 @@ def test_answer_through_the_connection_of_a_transaction_ends_no_outage(backend, 
     with monkeypatch.context() as patch:
         patch.setattr(backend, "is_joined", lambda: True)
         backend.execute([Add("a1", 1)])
+    assert fails_at_once(outages, "a1")
+
+
+def test_transaction_reads_through_its_own_connection_during_an_outage(backend, outages, monkeypatch):
+    monkeypatch.setattr(backend, "is_joined", lambda: True)
+    assert not fails_at_once(outages, "a1")
+
+
+def test_outage_stays_over_until_the_next_one(backend, outages, monkeypatch):
+    now = downtime.clock()
+    monkeypatch.setattr(downtime, "clock", lambda: now)
+    backend.unreachable_now = False
+    wait_until(lambda: not fails_at_once(outages, "a1"), "the answer to the probe", PATIENCE)
+    settle()
+    now += FOR_EVER
+    assert not fails_at_once(outages, "a1")
+    backend.unreachable_now = True
+    outages.record_failure(["a1"], Unavailable("down"), now)
+    assert not fails_at_once(outages, "a1"), "it may be a short failover"
+    now += FOR_EVER
     assert fails_at_once(outages, "a1")
 
 

@@ -10,8 +10,10 @@ from dataclasses import dataclass
 import pytest
 
 from dref_django import Counter, DRef, Flag
-from dref_django.core.commands import Write
-from dref_django.streams import hub
+from dref_django.core.commands import Notice, Patch, Splice, Write
+from dref_django.streams import hub, recent
+from dref_django.streams.cache_entry import CacheEntry, NearValue
+from dref_django.streams.near_cache import NearCache
 from dref_django.testing import ManualClock
 from tests.support.callers import Caller
 from tests.support.kinds import installed
@@ -243,3 +245,65 @@ def test_own_write_that_is_lost_before_the_first_read_is_not_seen() -> None:
         backend.confirming.open()
         first_read.result(PATIENCE)
         assert counter.peek() == 1
+
+
+def test_copy_expires_on_time_during_an_outage(line):
+    line.clock = clock = ManualClock()
+    counter = Counter("n")
+    counter.set(5, ttl=10)
+    assert counter.peek() == 5
+    line.answering.shut()
+    clock.advance(9)
+    assert counter.peek() == 5
+    clock.advance(1)
+    assert counter.peek() == 0
+
+
+@pytest.mark.parametrize("is_read", [False, True])
+def test_late_reply_to_another_thread_does_not_take_the_copy_back(line, is_read):
+    line.hold()
+    line.answering.shut()
+    first_read = hub.get_hub(line).keep_near("n")
+    wait_until(lambda: line.reads, "the first read", PATIENCE)
+    settle()
+    if is_read:
+        line.answering.open()
+        first_read.result(PATIENCE)
+    for version, data in (10, 1), (30, 3), (20, 2):
+        hub.get_hub(line).note("n", version, data, None)
+    line.answering.open()
+    first_read.result(PATIENCE)
+    assert Counter("n").peek() == 3
+
+
+def test_last_known_values_expire_and_take_bounded_room():
+    values = recent.LastKnownValues()
+    values.put("brief", 1, 10_000_000, now=0)
+    values.put("large", bytes(recent.MAX_VALUE_SIZE + 1), None, now=0)
+    assert [values.get("brief", 9), values.get("brief", 10), values.get("large", 0)] == [1, None, None]
+    values.put("old", 1, None, now=0, version=7)
+    per_generation = recent.GENERATION_SIZE // recent.MAX_VALUE_SIZE
+    for generation, expected in enumerate([(True, 1, 7), (False, None, None)]):
+        for number in range(per_generation):
+            values.put(f"{generation}.{number}", bytes(recent.MAX_VALUE_SIZE), None, now=0)
+        assert ("old" in values, values.get("old", 0), values.version("old")) == expected
+
+
+@pytest.mark.parametrize(("is_behind", "shown"), [(False, b"aXa"), (True, b"aaa")])
+def test_own_splice_is_applied_only_to_the_version_before_it(line, is_behind, shown):
+    (written,) = line.execute([Write("n", b"aaa")])
+    own = hub.get_hub(line)
+    own.keep_near("n").result(PATIENCE)
+    base = written.version + is_behind
+    for name in ("n", "unwatched"):
+        line.on_joined_commit(Notice(name, base + 1, base, Patch.SPLICE, None, Splice(1, 2, b"X")))
+    assert own.copy_of("n").data == shown
+
+
+def test_copy_of_a_value_that_is_no_longer_watched_follows_own_writes_and_expires():
+    cache = NearCache(ManualClock(), True, print)
+    cache.keep_released(CacheEntry("n", near=NearValue.of(10, 1, None, 0)))
+    cache.note("n", 30, 3, 5_000_000)
+    cache.note("n", 20, 2, None)
+    near = cache.released["n"].near
+    assert [near.data_at(near.checked + seconds) for seconds in (4, 5)] == [3, None]

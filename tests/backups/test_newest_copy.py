@@ -184,6 +184,41 @@ def test_a_ref_that_the_site_sets_meanwhile_is_kept_and_the_others_are_restored(
     assert stocks() == [7, 50]
 
 
+def test_missing_leaves_a_ref_that_exists_although_its_column_is_ahead(shop, row, night):
+    row.score.increment()
+    shop.restore(night, "--missing")
+    assert stocks() == [SOLD_OUT + 1]
+
+
+def test_counter_that_has_started_again_does_not_replace_the_value_of_its_insert(shop):
+    restarted, refilled = (Article.objects.create(score=1000) for _ in range(2))
+    file = shop.back_up()
+    shop.lose_store()
+    restarted.score.increment()
+    refilled.score.set(2000)
+    shop.restore(file)
+    assert stocks() == [1000, 2000]
+
+
+def test_sale_that_a_damaged_store_has_kept_stays_sold_before_any_flush(shop):
+    row = Article.objects.create(score=1000)
+    file = shop.back_up()
+    row.score.decrement(100)
+    damage.note(shop.backend, damage.Cause.SET_BACK)
+    shop.restore(file)
+    assert stocks() == [900]
+
+
+def test_invalid_values_give_way_to_the_column(shop, row):
+    invalid = Write(row.score.name, b"\xa1x")
+    shop.backend.execute([invalid])
+    file = shop.back_up()
+    shop.lose_store()
+    shop.backend.execute([invalid])
+    shop.restore(file)
+    assert stocks() == [1000]
+
+
 def test_changes_after_a_restore_are_monitored_again(shop, night):
     shop.restore(night)
     assert not shop.backend.guard.is_restoring

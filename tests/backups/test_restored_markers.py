@@ -11,6 +11,7 @@ from dref_django.backends.contents import all_rows
 from dref_django.backends.identity.recovery import LIFE, Recovery
 from dref_django.core.commands import Read, Write
 from dref_django.fields.mirror import restored
+from dref_django.fields.mirror.markers import entry
 from dref_django.fields.mirror.restored import Restored, RestoredMarkers
 from tests.fields.shop.models import Article
 from tests.fields.site import Site
@@ -40,6 +41,14 @@ class TestFormat1:
             "stock:1236": Restored(13, 2, of_single.version),
         }
         assert RestoredMarkers(backend, RECOVERY._replace(began=501)).read(names) == {}
+
+    def test_newer_marker_in_a_bundle_replaces_a_single_one(self, new_store):
+        backend = new_store()
+        backend.execute([Write(entry("restored", "stock:1"), b"[500, 13, 2]")])
+        markers = RestoredMarkers(backend, RECOVERY)
+        markers.begin(1)
+        backend.execute(markers.writes([("stock:1", Restored(14, 3))]))
+        assert markers.read(["stock:1"])["stock:1"].value == 3
 
     def test_is_written(self, new_store):
         backend = new_store()

@@ -7,13 +7,14 @@ import pytest
 import redis
 from django.db import connections, transaction
 
-from dref_django import LockLost, Unavailable
+from dref_django import LockLost, Unavailable, lock
 from dref_django.backends import settings as conf
 from dref_django.backends.identity import comparison, guard, store_id
-from dref_django.core.commands import Write
+from dref_django.core.commands import Add, Write
 from dref_django.core.concurrency.supervisor import failures
-from dref_django.fields.mirror import changes
-from dref_django.fields.mirror.flusher import Flusher, reported_trouble
+from dref_django.fields.databases import ownership
+from dref_django.fields.mirror import changes, markers
+from dref_django.fields.mirror.flusher import Flusher, mirrored_tables, reported_trouble
 from dref_django.fields.mirror.writer import ColumnWriter, Target
 from dref_django.fields.names import Pattern
 from dref_django.locks.handle import LockHandle
@@ -96,6 +97,24 @@ class TestFollowing:
             rows[2].score.delete()
             soon(11, 1, 1)
             assert not [name for name in list(get_hub(backend).entries) if "article" in name]
+
+    def test_flushers_of_two_databases_work_side_by_side(self, rows):
+        other = Flusher("default", databases=["default"])
+        with lock(other.lock_name, ttl=FOR_EVER), flushing():  # held as by `dref mirror --database default`
+            soon(10, 20, 30)
+
+    def test_leaves_the_fields_of_another_backend_alone(self, request, rows):
+        once()
+        with installed(make("memory", request), "other"):
+            Flusher("other", databases=["pg"]).compare()
+            assert (columns(), mirrored_tables("other"), ownership.of_all_fields("other")) == ([10, 20, 30], [], [])
+
+    def test_more_changes_than_fit_into_a_page_are_all_written(self, backend, rows, monkeypatch):
+        monkeypatch.setattr("dref_django.fields.mirror.flusher.PAGE", 1)
+        with flushing():
+            for step in (1, 2):  # the first may be found by the comparison at the start
+                backend.execute([Add(row.score.name, 1) for row in rows])
+                soon(10 + step, 20 + step, 30 + step)
 
     def test_change_before_the_row_is_committed_is_written_once_it_is(self, backend, rows):
         with flushing():
@@ -182,6 +201,20 @@ class TestLockedRows:
             is_locked.set()
             soon(10, 1, 30)
         assert columns() == [10, 20, 30]
+
+    def test_row_that_another_flusher_has_written_does_not_count_as_locked(self, rows):
+        put_column(rows[0], 7, 9)
+        left = ColumnWriter(Article.score.field.columns).update("pg", [Target(rows[0].pk, 3, 5, replaces=8)])
+        assert (left.locked, columns()[0]) == ([], 7)
+
+    def test_single_comparison_does_not_wait_for_ever(self, rows, monkeypatch):
+        monkeypatch.setattr("dref_django.fields.mirror.flusher.LOCKED_WAIT", 0)
+        said = []
+        with transaction.atomic("pg"):
+            rows[1].save()
+            with in_thread(lambda: said.append(once().err)):
+                pass
+        assert f"the row {rows[1].pk} has been locked" in said[0]
 
     @pytest.mark.parametrize("vendor", ["postgresql", "any with SKIP LOCKED"])
     @pytest.mark.parametrize("replaces", [None, 0])
@@ -297,7 +330,8 @@ def test_column_of_a_counter_that_counts_down_is_kept_although_sales_go_on(rows)
     seats.set(5)
     once()
     put_column(rows[0], 2, seats.version() + 1)  # the store has lost three sales
-    assert "in 1 of its rows" in once().err
+    for _ in range(2):
+        assert "in 1 of its rows" in once().err
     seats.decrement()
     seats.decrement()
     assert ("in 1 of its rows" in once().err, columns()) == (True, [2, 20, 30])
@@ -377,6 +411,23 @@ class TestAhead:
         once()
         forget(request, backend, rows[0].score.name)
         assert (once().err, columns()) == ("", [1, 20, 30])
+
+    def test_lost_value_is_not_taken_for_an_earlier_one_that_had_a_time_to_live(self, request, backend, rows):
+        rows[0].score.set(5, ttl=FOR_EVER)
+        once()
+        rows[0].score.set(10)
+        once()
+        forget(request, backend, rows[0].score.name)
+        assert ("in 1 of its rows" in once().err, columns()) == (True, [10, 20, 30])
+
+    def test_marker_is_renewed_before_it_expires(self, backend, ahead):
+        once()
+        reads = [read(ahead.score.name) for read in (markers.read, markers.read_reverted)]
+        for read, reply in zip(reads, backend.execute(reads), strict=True):
+            if reply.data is not None:
+                backend.execute([Write(read.name, reply.data, ttl=markers.LIFE // 4)])
+        once()
+        assert any(map(markers.is_fresh, backend.execute(reads)))
 
 
 def forget(request, backend, name):

@@ -6,14 +6,16 @@ from contextlib import contextmanager
 import pytest
 
 from dref_django.fields.mirror import flusher, reachability, report
+from dref_django.fields.mirror.comparison import Comparison
 from dref_django.fields.mirror.flusher import Flusher
 from dref_django.fields.mirror.standby import StandbyFlusher
 from dref_django.fields.mirror.writer import ColumnWriter
 from dref_django.locks.lock import Lock
-from tests.fields.mirror.test_flusher import backend, columns, flushing, in_thread, rows  # noqa: F401
+from tests.fields.mirror.test_flusher import backend, columns, flushing, in_thread, rows, soon  # noqa: F401
 from tests.fields.mirror.test_status import of_score, status
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
+from tests.support.scripted import ScriptedBackend
 
 # ruff: noqa: F811 -- the fixtures are imported
 
@@ -82,6 +84,44 @@ def test_status_shows_a_flusher_that_is_catching_up(rows, monkeypatch):
         assert columns() == [10, 20, 30]
         monkeypatch.setattr(report, "SILENT", 0)
         wait_until(lambda: "is behind" in status().err, "a silent flusher to count as behind", PATIENCE)
+
+
+def test_failure_of_a_flusher_that_has_ended_is_reported_only_for_a_while(backend, monkeypatch):
+    report.Reporter().publish(backend, flusher.mirrored_tables("default", ["pg"]), "lock", "the disk is full")
+    assert "the disk is full" in str(flusher.reported_trouble(backend))
+    monkeypatch.setattr(report, "CURRENT", 0)
+    assert flusher.reported_trouble(backend) == ()
+
+
+def test_flusher_that_waits_for_the_lock_writes_and_reports_nothing(backend, rows, monkeypatch):
+    monkeypatch.setattr(flusher, "RETRY", 0.01)
+    own = Flusher("default", databases=["pg"])
+    with Lock(own.lock_name, ttl=FOR_EVER), running(own):
+        for _ in range(2):
+            own.has_tried = False
+            wait_until(lambda: own.has_tried, "an attempt", PATIENCE)
+    assert (columns(), flusher.reported_trouble(backend)) == ([1, 1, 1], ())
+
+
+def test_changes_are_written_without_comparing_all_rows(rows, monkeypatch):
+    monkeypatch.setattr(flusher, "RETRY", PATIENCE)  # the feed is up first, so no second comparison follows
+    with flushing():
+        monkeypatch.setattr(Comparison, "next_page", None)
+        for score in (11, 12):
+            rows[0].score.set(score)
+            soon(score, 20, 30)
+
+
+@pytest.mark.parametrize("backend", [lambda: ScriptedBackend(heartbeat=0.05)], indirect=True)
+def test_running_flusher_takes_up_a_database_that_has_come_back(rows, monkeypatch):
+    monkeypatch.setattr(flusher, "REST", 0)
+    own = Flusher("default", lag=0.1, databases=["pg"], ttl=FOR_EVER)
+    reachable = []
+    monkeypatch.setattr(own, "reachable_sources", reachable.copy)
+    with running(own):
+        wait_until(lambda: own.leads, "the flusher to lead", PATIENCE)
+        reachable += own.sources()
+        soon(10, 20, 30)
 
 
 def test_idle_flusher_stops_when_its_lock_is_lost(rows, monkeypatch, caplog):

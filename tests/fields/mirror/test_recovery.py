@@ -80,6 +80,15 @@ def test_sales_after_the_restore_of_an_emptied_store_stay_sold(request, backend,
     assert (row.score.get(), columns()[0]) == (6, 6)
 
 
+def test_row_that_is_deleted_during_a_comparison_is_not_ahead(backend, row):
+    score = Article.score.field.columns
+    lose_change(row, 8)
+    page = score.last_page("pg")
+    row.delete()
+    source = columns_comparison.MirrorSource(score, ["pg"])
+    assert columns_comparison.Comparison(backend, source, "pg").differences(page).ahead == []
+
+
 def test_dry_run_lists_the_rows_and_writes_nothing(backend, row, rows):
     lose_change(row, 8)
     rows[1].score.increment()
@@ -103,6 +112,11 @@ def test_restore_shows_a_row_first_and_puts_no_concurrent_sale_back(row, sold, l
 
     Flusher("default", databases=["pg"]).restore_missing(sell_once)
     assert (seen, row.score.get()) == ([10, 10 - sold], left)
+
+
+def test_restore_does_not_count_a_row_that_it_has_skipped(row):
+    lose_change(row, 8)
+    assert Flusher("default", databases=["pg"]).restore_missing(lambda _: row.score.set(0)) == 0
 
 
 def test_flush_takes_one_round_trip_before_a_loss_and_after_the_recovery(backend, row):

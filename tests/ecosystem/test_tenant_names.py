@@ -363,6 +363,8 @@ KINDS_OF_KEYS = """
     model("ChildOfUuid", Order)
     model("ChildOfShared", Domain)
     model("Coded", code=models.CharField(primary_key=True, max_length=5))
+    article = models.ForeignKey(Article, models.CASCADE)
+    model("Copy", pk=models.CompositePrimaryKey("article_id", "code"), article=article, code=models.UUIDField())
     model("Unmanaged", meta={"managed": False})
     warnings = [each for each in run_checks(tags=["dref"]) if each.id == "dref.W125"]
 """

@@ -33,6 +33,7 @@ from dref_django.core.commands import (
     ScanLeases,
     Splice,
     Ttl,
+    Wake,
     Write,
     check_batch,
 )
@@ -177,6 +178,8 @@ def test_random_commands_answer_and_tell_as_the_store_does(
     chance = random.Random(seed)
     backend, store, commands = make_backend(LOCKS="lease"), Store(), Commands(chance)
     told = listen_in(backend, monkeypatch)
+    if seed % 4 > 1:  # each waiter first tries the statement for one whose turn has come
+        monkeypatch.setattr(backend.listener, "woken", [Wake(name, owner) for name in NAMES for owner in OWNERS])
     now = START if seed % 3 else 1
     for _ in range(STEPS):
         now = max(1, now + chance.choice(moves))

@@ -52,6 +52,11 @@ def test_nothing_is_granted_to_it(site, command):
         site.own(command)
 
 
+def test_first_waiter_is_told_to_ask_again_soon_because_the_end_wakes_nobody(site):
+    site.own(Acquire("a", "node/1", TTL))
+    assert [site.other(Acquire("a", owner, TTL, TTL)).left for owner in ("other/1", "other/2")] == [500_000, TTL]
+
+
 def test_lock_that_is_kept_after_its_release_outlasts_it(site):
     site.own(Acquire("a", "node/1", TTL), Release("a", "node/1", keep=TTL))
     site.end()

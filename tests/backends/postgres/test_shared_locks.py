@@ -172,6 +172,15 @@ async def test_locked_row_is_skipped(backend, database):
     assert (await blocked).status is Status.APPLIED
 
 
+async def test_release_of_a_locked_row_delays_only_its_own_call(backend, database):
+    grants = await run(backend, acquisitions())
+    async with holding(database, "SELECT FROM dref_lease WHERE name = 'name-00' FOR UPDATE"):
+        blocked, *free = start(backend, releases(grants))
+        assert all(reply.existed for reply in await asyncio.gather(*free))
+        assert not blocked.done()
+    assert (await blocked).existed
+
+
 async def test_row_that_is_being_inserted_blocks_only_its_own_call(backend, database):
     insert = f"INSERT INTO dref_lease (space, name) VALUES ('{backend.params.key_prefix}', '{LAST}')"  # noqa: S608
     async with holding(database, insert):

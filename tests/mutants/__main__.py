@@ -55,6 +55,8 @@ with ExitStack() as stack:
         bugs = [described(path, bug) for path in scripts for bug in bugs_of(path)]
         env.pop("DREF_TEST_REDIS_URL", None)  # a planted bug must reach no server but the run's own
         env.pop("DREF_TEST_POSTGRES_URL", None)
+        env["TMPDIR"] = folder  # a killed server leaves its directory behind
+        Path(folder).chmod(0o711)  # under root, PostgreSQL runs as another user
     else:
         for path in files:
             (copy / path).write_text(planted(path, bugs))

@@ -33,7 +33,7 @@ end
 """
 SQL_PROBE = """
 CREATE OR REPLACE FUNCTION pg_catalog.dref_reached(number integer, matters boolean) RETURNS boolean
-LANGUAGE plpgsql STABLE AS $$
+LANGUAGE plpgsql STABLE COST 0.001 AS $$  -- the cheapest condition runs first, before another one ends the query
 BEGIN
     IF matters THEN
         RAISE LOG 'reached bug %', number;
@@ -122,42 +122,47 @@ class Finder:
         start, end = span_of(parts)
         return self.text[start:end]
 
-    def add(self, parts, replacement, change, matters, is_in_where, **options):
-        # A probe in a WHERE sees only the rows that an index has found, so it cannot tell whether the bug matters.
-        if is_in_where or SIDE_EFFECT.search(matters):
-            matters = "true"
+    def add(self, parts, replacement, change, matters, where, is_boolean=True):
+        """`where` is the span of the outermost WHERE around the parts, if there is one."""
         span = span_of(parts)
         description = change.replace("…", self.source(parts))
-        self.bugs.append(Bug(*span, replacement, description, matters, span, **options))
+        if where:  # a probe inside would change the plan, and see only the rows that an index has found
+            self.bugs.append(Bug(*span, replacement, description, "true", where))
+            return
+        if SIDE_EFFECT.search(matters):
+            matters = "true"
+        self.bugs.append(Bug(*span, replacement, description, matters, span, is_boolean))
 
-    def search(self, parts, is_in_where=False):
+    def search(self, parts, where=None):
         for separator, expression in split(parts, self.separators):
             if separator == "WHEN" and NO_CONDITION.match(self.source(expression)):
                 continue
-            is_filter = is_in_where or separator == "WHERE"
-            self.drop_conditions(expression, CONDITIONS.get(separator, []), is_filter)
+            its_where = where
+            if separator == "WHERE" and not where:
+                its_where = span_of(expression)
+            self.drop_conditions(expression, CONDITIONS.get(separator, []), its_where)
             if separator == "WHERE":
                 self.drop_row_lock(expression)
             for before, part in pairwise([None, *expression]):
                 if part.word == "(" and before and before.word in EXTREMES:
-                    self.drop_extreme(before, part, is_filter)
-                self.search(part.inside, is_filter)
+                    self.drop_extreme(before, part, its_where)
+                self.search(part.inside, its_where)
 
-    def drop_conditions(self, expression, constants, is_in_where):
+    def drop_conditions(self, expression, constants, where):
         for operators, neutral in ((("or", "OR"), "false"), (("and", "AND"), "true")):
             halves = [half for _, half in split(expression, operators)]
             if len(halves) > 1:
                 constants = [each for each in constants if each != neutral]  # the halves are dropped one by one
                 for half in halves:
-                    self.force(half, neutral, "half …", is_in_where)
-                    self.drop_conditions(half, [], is_in_where)
+                    self.force(half, neutral, "half …", where, is_result=half is halves[-1])
+                    self.drop_conditions(half, [], where)
                 break
         else:
-            self.move_boundary(expression, is_in_where)
+            self.move_boundary(expression, where)
         for constant in constants:
-            self.force(expression, constant, "…", is_in_where)
+            self.force(expression, constant, "…", where)
 
-    def force(self, parts, constant, name, is_in_where):
+    def force(self, parts, constant, name, where, is_result=False):
         source = self.source(parts)
         if source == "nil":
             return
@@ -167,23 +172,25 @@ class Finder:
         else:
             replacement = f"(false and ({source}))"
             matters = f"({source})" if self.is_lua else f"({source}) IS NOT false"
-        self.add(parts, replacement, f"{name}  ->  {constant}", matters, is_in_where)
+        if self.is_lua and is_result:  # `a and b` has the value of `b`, not only its truth
+            matters = f"({source}) ~= {constant}"
+        self.add(parts, replacement, f"{name}  ->  {constant}", matters, where)
 
-    def move_boundary(self, parts, is_in_where):
+    def move_boundary(self, parts, where):
         words = [part.word for part in parts]
         source = self.source(parts)
         for place, word in enumerate(words):
             if word in BOUNDARIES:
                 moved = f"{self.source(parts[:place])} {BOUNDARIES[word]} {self.source(parts[place + 1 :])}"
                 matters = f"({moved}) {'~=' if self.is_lua else '<>'} ({source})"
-                self.add(parts, moved, "…  ->  off by one", matters, is_in_where)
+                self.add(parts, moved, "…  ->  off by one", matters, where)
         if "BETWEEN" in words:
             value, *limits = (self.source(run) for _, run in split(parts, ("NOT", "BETWEEN", "AND")))
             for limit in limits:
                 moved = f"{source} OR {value} = {limit}" if "NOT" in words else f"{source} AND {value} <> {limit}"
-                self.add(parts, f"({moved})", f"…  ->  off by one at {limit}", f"{value} = {limit}", is_in_where)
+                self.add(parts, f"({moved})", f"…  ->  off by one at {limit}", f"{value} = {limit}", where)
 
-    def drop_extreme(self, name, brackets, is_in_where):
+    def drop_extreme(self, name, brackets, where):
         arguments = [self.source(argument) for _, argument in split(brackets.inside, ",")]
         if len(arguments) < 2:  # an aggregate
             return
@@ -193,7 +200,7 @@ class Finder:
         for argument in arguments:
             replacement = f"({argument})" if self.is_lua else f"(CASE WHEN true THEN {argument} ELSE {source} END)"
             matters = f"{source} {'~=' if self.is_lua else 'IS DISTINCT FROM'} ({argument})"
-            self.add([name, brackets], replacement, f"…  ->  {argument}", matters, is_in_where, is_boolean=self.is_lua)
+            self.add([name, brackets], replacement, f"…  ->  {argument}", matters, where, is_boolean=self.is_lua)
 
     def drop_row_lock(self, condition):
         """Drops the lock of the query that has this WHERE, and also only its SKIP LOCKED."""
@@ -212,15 +219,14 @@ def live_functions(path):
 
 
 def bugs_of(path):
+    """Returns the bugs of a file. A statement or function that signals a process gets none."""
     text = path.read_text()
     finder = Finder(text, is_lua=path.suffix == ".lua")
     spans = [(0, len(text))]
     if path.parent.name == "migrations":
         spans = [function.span("body") for function in live_functions(path)]
     for start, end in spans:
-        if found := DANGEROUS.search(text, start, end):
-            print(f"{path}: no bug is planted where {found[0]}) is called.", flush=True)
-        else:
+        if not DANGEROUS.search(text, start, end):
             finder.search(parsed(text, start, end, finder.is_lua))
     return sorted(finder.bugs, key=lambda bug: bug.start)
 

@@ -2,6 +2,7 @@
 
 import operator
 import re
+import secrets
 import sys
 from contextlib import suppress
 from pathlib import Path
@@ -37,7 +38,12 @@ class Swapper:
 
     def watch_servers(self):
         """Makes all servers log into LOGS, and gives those of PostgreSQL the probe's function."""
+        launch = Server._launch
         start = PostgresServer.start
+
+        def launch_with_new_log(server):
+            server._log = LOGS / secrets.token_hex()
+            launch(server)
 
         def start_with_probe(server):
             start(server)
@@ -48,7 +54,8 @@ class Swapper:
             return server
 
         PostgresServer.start = start_with_probe
-        Server._log = property(lambda server: LOGS / f"{server.name}-{server.port}")
+        Server._launch = launch_with_new_log
+        Server._log = LOGS / "not started"
 
     def text_for(self, path, number):
         if number == PROBES:
@@ -143,8 +150,7 @@ class LogReader:
         numbers = set()
         for path in LOGS.iterdir():
             with path.open("rb") as file:
-                size = self.sizes.get(path, 0)
-                file.seek(size if size <= path.stat().st_size else 0)  # a restart empties the log
+                file.seek(self.sizes.get(path, 0))
                 numbers.update(re.findall(rb"reached bug (\d+)", file.read()))
                 self.sizes[path] = file.tell()
         return sorted(map(int, numbers))

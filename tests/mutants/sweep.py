@@ -23,6 +23,8 @@ class Worker:
     def __init__(self, tests):
         self.tests = tests
         self.pid = None
+        self.module = None
+        self.set_up_times = {}
 
     def pytest_runtest_call(self):
         self.pipe.send("set up")
@@ -67,6 +69,17 @@ class Worker:
             os.waitpid(self.pid, 0)
         self.pid = None
 
+    def set_up_time(self, test):
+        """Estimates the seconds for the fixtures of the test's module, which may start a cluster."""
+        module = self.tests[test].path
+        return 0 if module == self.module else self.set_up_times.get(module, 0)
+
+    def note_set_up(self, test, seconds):
+        module = self.tests[test].path
+        if module != self.module:  # the shortest time, because another module's teardown counts too
+            self.set_up_times[module] = min(seconds, self.set_up_times.get(module, seconds))
+        self.module = module
+
     def passes(self, test, limit, bug=0):
         if self.pid is None:
             self.start()
@@ -78,6 +91,8 @@ class Worker:
                     break
                 if (answer := self.pipe.recv()) != "set up":
                     return answer
+                if bug > 0:
+                    self.note_set_up(test, time.monotonic() - self.started)
         self.close()
         return False
 
@@ -108,9 +123,13 @@ class ScriptWorker(Worker):
         self.swapper.switch_to(bug)
 
     def affecting_bugs(self, test):
-        passes = self.passes(test, PATIENCE, PROBES) or self.passes(test, PATIENCE)  # probes change query plans
+        passes = self.passes(test, PATIENCE, PROBES)
         bugs = self.logs.reached_bugs()
-        return bugs if passes else None
+        if passes:
+            return bugs
+        if self.passes(test, PATIENCE):  # the probes have changed a query's plan, so any bug may affect it
+            return list(self.swapper.bugs)
+        return None
 
     def forget_bug(self):
         """The process stays, because new servers take seconds."""
@@ -140,10 +159,12 @@ def sweep(worker):
         for other, (test, *_) in caught.items():
             catches[test] += 1 + 20 / (1 + abs(other - bug))  # a neighbour's test is the likeliest
         affected = {test for test in tests if test in worker.tests and bug in tests[test][1]}
-        untried = sorted(affected - {*tried[bug]}, key=lambda test: (tests[test][0] + 0.01) / (1 + 9 * catches[test]))
+        untried = sorted(affected - {*tried[bug]})
         deadline = time.monotonic() + PLAN["seconds"]
         while untried and bug not in caught and time.monotonic() < deadline:
-            test = untried.pop(0)
+            costs = {test: tests[test][0] + worker.set_up_time(test) + 0.01 for test in untried}
+            test = min(untried, key=lambda test: costs[test] / (1 + 9 * catches[test]))
+            untried.remove(test)
             if worker.catches(test, 2 + 4 * tests[test][0], bug):
                 caught[bug] = [test]
             note("caught" if bug in caught else "tried", bug, test)

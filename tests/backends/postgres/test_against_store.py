@@ -141,6 +141,27 @@ class Commands:
         return Break(name, token) if kind is Break else Inspect(name)
 
 
+class Queues(Commands):
+    """Two leases that mostly have a holder and waiters."""
+
+    def batch(self) -> list[Command]:
+        return [self._queueing() for _ in range(self._chance.choice((1, 1, 1, 2)))]
+
+    def _queueing(self) -> Command:
+        choose = self._chance.choice
+        name, owner = choose(NAMES[:2]), choose(OWNERS)
+        return choose((Acquire(name, owner, 10**7, choose((50, 10**7, 10**7))), Release(name, owner)))
+
+
+class OneEntry(Commands):
+    """One entry that is often deleted or expired when the next change comes."""
+
+    def batch(self) -> list[Command]:
+        name = NAMES[0]
+        op = self._op(name)
+        return [self._chance.choice((Write(name, 1, None, self._ttl(), op), Add(name, 1, 0, op), Delete(name, op=op)))]
+
+
 def legal(batch: Sequence[Command]) -> bool:
     try:
         check_batch(batch)
@@ -169,14 +190,16 @@ def listen_in(backend: PostgresBackend, monkeypatch: pytest.MonkeyPatch) -> list
     return events
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize(
+    ("kind", "seed"), [*((Commands, seed) for seed in range(12)), (Queues, 3), (Queues, 7), (OneEntry, 1)]
+)
 def test_random_commands_answer_and_tell_as_the_store_does(
-    seed: int, make_backend: MakeBackend, bystander: Bystander, monkeypatch: pytest.MonkeyPatch
+    kind: type[Commands], seed: int, make_backend: MakeBackend, bystander: Bystander, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The store has removed an entry that a clock set back again would still show; so never both in a run.
     moves = FORWARDS + (BACKWARDS if seed % 2 else OVER_RETENTION)
     chance = random.Random(seed)
-    backend, store, commands = make_backend(LOCKS="lease"), Store(), Commands(chance)
+    backend, store, commands = make_backend(LOCKS="lease"), Store(), kind(chance)
     told = listen_in(backend, monkeypatch)
     if seed % 4 > 1:  # each waiter first tries the statement for one whose turn has come
         monkeypatch.setattr(backend.listener, "woken", [Wake(name, owner) for name in NAMES for owner in OWNERS])

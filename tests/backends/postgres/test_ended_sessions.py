@@ -64,6 +64,16 @@ def test_lock_that_is_kept_after_its_release_outlasts_it(site):
     assert [lease.name for lease in site.other(ScanLeases()).page] == ["a"]
 
 
+def test_lock_from_before_a_restart_of_the_server_lasts_until_its_deadline(site):
+    site.own(Acquire("a", "node/1", TTL))
+    site.end()
+    site.connection.execute(
+        "UPDATE dref_lease SET session = session # (1::bigint << 42) WHERE space = %s", [site.space]
+    )
+    assert site.other(Acquire("a", "other/1", TTL)).status is Status.HELD
+    assert [lease.owner for lease in site.other(ScanLeases()).page] == ["node/1"]
+
+
 def test_its_lock_is_given_away_only_after_a_moment(site):
     """A shutdown ends the sessions one by one, and must give no lock away."""
     site.own(Acquire("a", "node/1", TTL))
@@ -79,11 +89,14 @@ def test_owner_that_repeats_its_acquisition_on_another_session_keeps_its_token(s
     assert site.other(Acquire("a", "node/1", TTL)).token == token
 
 
-@pytest.mark.parametrize(("ttl", "expected"), [(20_000_000, "off"), (20_000_001, "on")])
+@pytest.mark.parametrize(
+    ("has_session", "ttl", "expected"), [(True, 20_000_000, "off"), (True, 20_000_001, "on"), (False, 1, "on")]
+)
 @pytest.mark.parametrize("others", [[], [Inspect("b")]], ids=["one", "a batch"])
-def test_release_of_a_long_lease_is_flushed(site, others, ttl, expected):
+def test_release_of_a_long_lease_is_flushed(site, others, has_session, ttl, expected):
     """A crash ends every session, and would bring the lease back until its deadline."""
-    site.own(Acquire("a", "node/1", ttl))
+    run = site.own if has_session else site.other
+    run(Acquire("a", "node/1", ttl))
     with site.connection.transaction():
-        site.own(Release("a", "node/1"), *others)
+        run(Release("a", "node/1"), *others)
         assert site.connection.execute("SHOW synchronous_commit").fetchone() == (expected,)

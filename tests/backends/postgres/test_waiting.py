@@ -97,14 +97,15 @@ class TestWakeUps:
             payloads = [each.payload for each in notified.notifies(timeout=0.1)]
             assert not any(payload.startswith(backend.node_id()) for payload in payloads)
 
+    @pytest.mark.parametrize("others", [[], [Inspect("b")]], ids=["alone", "in a batch"])
     async def test_waiter_of_another_process_is_notified(
-        self, backend: PostgresBackend, make_backend: MakeBackend
+        self, backend: PostgresBackend, make_backend: MakeBackend, others: list[Inspect]
     ) -> None:
         other = make_backend()
         async with Listening(other) as listening:
             await backend.aexecute([Acquire("a", owner(backend, 1), TTL)])
             await other.aexecute([Acquire("a", owner(other, 1), TTL, WAIT)])
-            await backend.aexecute([Release("a", owner(backend, 1))])
+            await backend.aexecute([Release("a", owner(backend, 1)), *others])
             await until(lambda: bool(listening.heard.wakes))
             assert listening.heard.wakes == [Wake("a", owner(other, 1))]
 

@@ -57,6 +57,8 @@ def test_deleted_ref_is_remembered_for_an_hour(backend: RedisBackend, client: An
     assert set(fields) == {b"v", b"g", b"n", b"r0"}
     assert int(fields[b"v"]) == deleted.version
     assert 3590 < client.ttl(key(backend, "flags")) <= 3600
+    backend.execute([Write("flags", b"again")])
+    assert client.ttl(key(backend, "flags")) == -1, "the new value must not go when that hour ends"
 
 
 async def test_value_written_by_a_plain_client_is_read_scanned_and_noticed(backend: RedisBackend, client: Any) -> None:

@@ -93,14 +93,14 @@ def test_failure_of_a_flusher_that_has_ended_is_reported_only_for_a_while(backen
     assert flusher.reported_trouble(backend) == ()
 
 
-def test_flusher_that_waits_for_the_lock_writes_and_reports_nothing(backend, rows, monkeypatch):
+def test_flusher_that_waits_for_the_lock_writes_and_reports_nothing(rows, monkeypatch, caplog):
     monkeypatch.setattr(flusher, "RETRY", 0.01)
     own = Flusher("default", databases=["pg"])
     with Lock(own.lock_name, ttl=FOR_EVER), running(own):
         for _ in range(2):
             own.has_tried = False
             wait_until(lambda: own.has_tried, "an attempt", PATIENCE)
-    assert (columns(), flusher.reported_trouble(backend)) == ([1, 1, 1], ())
+    assert (columns(), "failed" in caplog.text) == ([1, 1, 1], False)
 
 
 def test_changes_are_written_without_comparing_all_rows(rows, monkeypatch):
@@ -122,6 +122,14 @@ def test_running_flusher_takes_up_a_database_that_has_come_back(rows, monkeypatc
         wait_until(lambda: own.leads, "the flusher to lead", PATIENCE)
         reachable += own.sources()
         soon(10, 20, 30)
+
+
+def test_stop_mirrors_also_ends_a_flusher_that_has_started_automatically(rows):
+    own = StandbyFlusher("default", lag=0.1, databases=["pg"], ttl=FOR_EVER)
+    with running(own):
+        wait_until(lambda: own.leads, "the flusher to lead", PATIENCE)
+        flusher.stop_mirrors()
+        wait_until(lambda: not own.leads, "the flusher to stop", PATIENCE)
 
 
 def test_idle_flusher_stops_when_its_lock_is_lost(rows, monkeypatch, caplog):

@@ -70,8 +70,8 @@ def test_lock_from_before_a_restart_of_the_server_lasts_until_its_deadline(site)
     site.connection.execute(
         "UPDATE dref_lease SET session = session # (1::bigint << 42) WHERE space = %s", [site.space]
     )
-    assert site.other(Acquire("a", "other/1", TTL)).status is Status.HELD
     assert [lease.owner for lease in site.other(ScanLeases()).page] == ["node/1"]
+    assert site.other(Acquire("a", "other/1", TTL)).status is Status.HELD
 
 
 def test_its_lock_is_given_away_only_after_a_moment(site):

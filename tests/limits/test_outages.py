@@ -13,6 +13,7 @@ from dref_django.backends.retry import NotSent
 from dref_django.core.commands import Take
 from dref_django.limits.checks import check_support
 from dref_django.limits.keys import entry_name
+from dref_django.limits.outages import outages_of
 from dref_django.monitoring import health, metrics
 from tests.limits.conftest import logged, passes
 from tests.support.kinds import installed, make
@@ -84,6 +85,19 @@ def test_only_the_first_call_waits_and_is_logged_and_counting_goes_on_afterwards
     assert len(logged(caplog, "limit_recovered")) == 1
 
 
+def test_second_outage_delays_only_one_call_too_and_is_reported_for_a_while(away, monkeypatch):
+    limit = Limit("x", "9/h")
+    limit.take()
+    away.away = set()
+    wait_until(limit.take, "the limit to count again", PATIENCE)
+    away.away = {"x"}
+    limit.take()
+    attempts = away.takes
+    assert (passes(limit, 5), away.takes) == (0, attempts)
+    monkeypatch.setattr("dref_django.limits.outages.STABLE", -1)
+    assert outages_of(away).trouble() == ""
+
+
 def test_wait_outlasts_an_outage_or_names_it(away, monkeypatch):
     monkeypatch.setattr("dref_django.limits.limit.ASK_AGAIN", 0.01)
     with pytest.raises(LimitTimeout, match="cannot be reached"):
@@ -114,7 +128,7 @@ def test_a_back_end_without_the_command_is_reported_only_if_a_limit_needs_it():
 
 
 def test_an_unknown_alias_is_an_error_of_the_checks():
-    limit = Limit("x", "1/m", using="fats")
+    limit, _known = Limit("x", "1/m", using="fats"), Limit("y", "1/m")
     (message,) = [each for each in run_checks(tags=["dref"]) if each.id == "dref.E141"]
     assert repr(limit) in message.msg
 

@@ -52,11 +52,13 @@ def test_users_with_two_rates(clock):
     assert codes(view, 7, 7) == [200, 429]
 
 
-def test_scopes():
+def test_scopes(settings):
+    settings.REST_FRAMEWORK = {"DEFAULT_THROTTLE_RATES": {**RATES, "downloads": RATES["uploads"]}}
     first, second, free, none = (
         view_with(ScopedRateThrottle, throttle_scope=scope) for scope in ("uploads", "uploads", "free", None)
     )
     assert codes(first, 7) + codes(second, 7, 8) == [200, 429, 200]
+    assert codes(view_with(ScopedRateThrottle, throttle_scope="downloads"), 7) == [200]
     assert codes(free, 7, 7) + codes(none, 7, 7) == [200] * 4
 
 
@@ -65,6 +67,12 @@ def test_forwarded_addresses_need_num_proxies(settings, proxies, second):
     settings.REST_FRAMEWORK = {"DEFAULT_THROTTLE_RATES": RATES, "NUM_PROXIES": proxies}
     view = view_with(AnonRateThrottle)
     assert [codes(view, None, HTTP_X_FORWARDED_FOR=f"203.0.113.{host}")[0] for host in (1, 2)] == [200, second]
+
+
+def test_trusted_proxies_apply_to_throttles_too(settings):
+    settings.DREF_LIMITS = {"TRUSTED_PROXIES": ["127.0.0.1"]}
+    view = view_with(AnonRateThrottle)
+    assert [codes(view, None, HTTP_X_FORWARDED_FOR=f"203.0.113.{host}")[0] for host in (1, 2, 2)] == [200, 200, 429]
 
 
 def test_subclasses_keep_their_meaning():
@@ -116,10 +124,12 @@ def test_a_subclass_that_uses_the_cache_fails_aloud(monkeypatch):
     warned = str([each.msg for each in run_checks(tags=["dref"]) if each.id == "dref.W145"])
     assert "UserRateThrottle overrides throttle_success" in warned
     assert "AnonRateThrottle overrides cache" in warned
+    assert ".ScopedRateThrottle overrides" not in warned
 
 
 def test_the_decorator_counts_users_only_after_their_authentication():
     guard = limit("1/m", by="user")
+    assert codes(limit("1/m")(view_with()), 7, 8) == [200, 429]
     assert codes(api_view()(guard(lambda request: Response())), 7, 8, 7) == [200, 200, 429]
     for early in (view_with(), view_with().cls):
         with pytest.raises(ImproperlyConfigured, match="below @api_view"):

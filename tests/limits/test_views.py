@@ -19,6 +19,7 @@ from django.views.generic import RedirectView
 from dref_django import Limit, limit
 from dref_django.limits.limit import declared_limits
 from tests.limits.conftest import logged
+from tests.support.kinds import installed, make
 
 pytestmark = pytest.mark.usefixtures("clock")
 
@@ -79,7 +80,8 @@ FORMS = {
 def test_a_refusal_is_a_429_under_wsgi_and_asgi(route, clock, form, is_async):
     route(FORMS[form](limit("2/m"), is_async))
     ways = [Client().get, async_to_sync(AsyncClient().get)]
-    assert [get("/0").status_code for get in ways] == [200, 200]
+    passed = [get("/0") for get in ways]
+    assert [(response.status_code, "Retry-After" in response) for response in passed] == [(200, False)] * 2
     clock.advance(0.5)
     for response in (get("/0") for get in ways):
         assert (response.status_code, response["Retry-After"]) == (429, "60")
@@ -120,6 +122,7 @@ def test_by(route, view, by, expected):
 @pytest.mark.parametrize("view", [plain, awaiting])
 def test_only_the_given_methods_count(route, view):
     route(limit("1/m", methods="post")(view), limit("1/m", methods=["GET"])(view))
+    assert codes(0, 0, method="head") == [200, 200]
     assert codes(0, 0) + codes(0, 0, method="post") == [200, 200, 200, 429]
     assert codes(1) + codes(1, method="head") == [200, 429]
 
@@ -130,6 +133,23 @@ def test_views_share_a_limit_or_a_name(route):
     assert codes(0, 1, 2, 3) == [200, 429, 200, 429]
     shared.reset("127.0.0.1")
     assert codes(1) == [200]
+
+
+def test_limit_counts_on_the_backend_that_it_names(route, request):
+    with installed(make("memory", request), "other"):
+        route(limit("1/m", name="named", using="other")(plain))
+        assert codes(0) == [200]
+        assert not Limit("named", "1/m", using="other").take("127.0.0.1")
+
+
+def test_shared_limit_takes_no_further_rate():
+    with pytest.raises(ValueError, match="has its own rates"):
+        limit(Limit("shared", "1/m"), "5/h")
+
+
+def test_default_name_is_the_path_of_a_class_based_view(route):
+    route(limit("1/m")(RedirectView.as_view()))
+    assert names() == ["django.views.generic.base.RedirectView:ip"]
 
 
 def in_json(request, verdict):

@@ -16,9 +16,10 @@ from dref_django.backups.receipts import forget
 from dref_django.core.commands import Write
 from dref_django.exceptions import Unavailable
 from dref_django.logs import catalog, restore
+from dref_django.logs.backup import scanned
 from dref_django.logs.consumers import operations
 from dref_django.logs.consumers.states import states
-from dref_django.logs.pages import log_of, open_name
+from dref_django.logs.pages import filed_prefix, log_of, open_name, page_name
 from dref_django.testing import ManualClock
 from tests.backups.conftest import stored
 from tests.management.conftest import dref
@@ -151,6 +152,12 @@ def test_the_pages_of_a_log_that_was_begun_again_are_not_mixed_in(new_store, fil
     new_store()
     done("restore", file)
     assert len({event[0] for event in held(orders)}) == 1
+
+
+def test_a_scan_for_a_logs_entries_goes_past_the_first_thousand(new_store):
+    backend = new_store()
+    backend.execute([Write(page_name("orders", number), 1) for number in range(1001)])
+    assert len(scanned(backend.execute, filed_prefix("orders"), values=False)) == 1001
 
 
 @pytest.mark.usefixtures("page_by_page")

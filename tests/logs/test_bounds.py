@@ -8,6 +8,7 @@ import pytest
 from dref_django import Log, backends
 from dref_django.core.commands import Delete, Expire, Write
 from dref_django.logs import catalog, writing
+from dref_django.logs.events import origin
 from dref_django.logs.pages import PAGE_SIZE, log_of, open_name, page_name
 from dref_django.refs import catalog as refs
 from tests.logs.conftest import GAP, entries, filled, seen
@@ -170,6 +171,9 @@ class TestAge:
         assert seen(filled(log, "c").read(after=start)) == [GAP, "c"]
         assert seen(log.read(after=gap.position)) == ["c"]
 
+    def test_a_reader_from_the_very_start_gets_no_gap(self):
+        assert seen(filled(Log("orders", ttl=3600), "a").read(after=origin("orders"))) == ["a"]
+
     def test_an_append_to_a_restored_page_that_expires_soon_renews_it(self, clock):
         log = filled(Log("orders", ttl=3600), "ab")
         backends.get_backend().execute([Expire(open_name("orders"), 5_000_000)])
@@ -260,6 +264,13 @@ class TestDeploys:
         assert stored_bytes() > 50_000
         clock.advance(WEEK)
         filled(log, large(11))
+        assert stored_bytes() < 11_000
+
+    def test_appends_do_not_prolong_that_week(self, clock):
+        filled(Log("orders", keep=100), large(*range(10)))
+        for number in range(3):
+            filled(Log("orders", keep=2), large(number))
+            clock.advance(WEEK / 2)
         assert stored_bytes() < 11_000
 
     def test_trim_frees_the_room_now(self):

@@ -119,8 +119,9 @@ def test_polling_finds_an_event_that_is_never_announced(line):
     log = Log("orders")
     with Follower(log._cursor(), PATIENCE, poll=0.01) as events:
         line.losing = True
-        log.append("a")
-        assert taken(events, 1) == ["a"]
+        for value in "ab":
+            log.append(value)
+            assert taken(events, 1) == [value]
 
 
 @pytest.mark.usefixtures("line")

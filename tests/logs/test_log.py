@@ -8,9 +8,9 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from dref_django import Counter, InvalidName, InvalidValue, Log, NotFound, Position, ValueTooLarge, backends
-from dref_django.core.commands import Write
+from dref_django.core.commands import Read, Write
 from dref_django.logs import catalog
-from dref_django.logs.pages import open_name
+from dref_django.logs.pages import LogPage, open_name
 from dref_django.testing import isolate
 from tests.logs.conftest import GAP, entries, filled, seen
 from tests.support.crowd import on_threads
@@ -92,6 +92,11 @@ class TestInMemory:
         assert log.info().changed == log.read()[-1].when
         settings.USE_TZ = False
         assert log.read()[0].when.tzinfo is None
+
+    def test_small_batches_skip_no_event_of_the_open_page(self):
+        log = filled(Log("orders"), "abc")
+        cursor = log._cursor()
+        assert [seen(log._run(cursor.fetch(2))) for _ in range(3)] == [["a", "b"], ["c"], []]
 
     def test_each_isolated_block_has_its_own_events(self):
         log = filled(Log("orders"), ["outer"])
@@ -197,10 +202,28 @@ class TestInMemory:
         assert entries("orders") == []
         assert log.append(1).number == 1
 
+    @pytest.mark.parametrize(
+        "damage",
+        [
+            lambda page: page.stored()[:-1] + b"\x02",
+            lambda page: page._replace(oldest=0).stored(),
+            lambda page: page._replace(body=page.body[:-1]).stored(),
+            lambda page: page._replace(body=page.body + b"x").stored(),
+        ],
+        ids=["later format", "numbers", "cut", "too long"],
+    )
+    def test_a_page_that_is_almost_right_is_not_read(self, damage):
+        log = filled(Log("orders"), ["event"])
+        (reply,) = backends.get_backend().execute([Read(open_name("orders"))])
+        backends.get_backend().execute([Write(open_name("orders"), damage(LogPage.of("orders", reply.data)))])
+        with pytest.raises(InvalidValue, match="the log 'orders' is damaged"):
+            log.read()
+
     def test_the_catalog_has_declared_and_stored_logs(self):
         first, second = Log("shop.declared", keep=1), Log("shop.declared", keep=2)
         filled(Log("shop.stored", type=Paid, keep=2, codec="json"), map(Paid, range(3)))
         Counter("shop.visits").increment()
+        _elsewhere, _other = Log("shop.elsewhere", using="other"), Log("blog.declared")
         assert catalog.names("shop.") == ["shop.declared", "shop.stored"]
         assert seen(catalog.log_for("shop.stored").read()) == [{"order": 1}, {"order": 2}]
         assert catalog.log_for("shop.declared") is first

@@ -56,6 +56,18 @@ class TestLimits:
                 site.enter_context(psycopg.connect(database.url, user=role))
             assert backend.pool.execute(SHARE_IN_USE, (), time.monotonic() + PATIENCE)[0][0] >= 0.5
 
+    def test_limits_and_connections_of_other_customers_do_not_count(self, backend, database, role):
+        other = f"other_{role}"
+        database.sql(f"ALTER ROLE {role} CONNECTION LIMIT 20; ALTER DATABASE {database.alias} CONNECTION LIMIT 100")
+        with ExitStack() as stack:
+            for kind in ("ROLE", "DATABASE"):
+                database.sql(f"CREATE {kind} {other} CONNECTION LIMIT 2")
+                stack.callback(database.sql, f"DROP {kind} {other}")
+            for _ in range(19):
+                stack.enter_context(psycopg.connect(database.url))
+            assert "the role allows 20 connections" in {each.id: each.msg for each in backend.check()}["dref.W032"]
+            assert backend.pool.execute(SHARE_IN_USE, (), time.monotonic() + PATIENCE)[0][0] < 0.9
+
     def test_last_direct_connections_are_left_to_the_pooler(self, make_backend, database, role, through):
         database.sql(f"ALTER ROLE {role} CONNECTION LIMIT 8")
         with ExitStack() as site:

@@ -62,6 +62,12 @@ def test_group_is_changed_in_one_step(backend: RedisBackend) -> None:
     assert backend.execute([Read(a)])[0].data == 1
 
 
+def test_new_leases_of_a_group_are_granted_in_one_step_on_every_node(backend):
+    for group in NAMES:
+        replies = backend.execute([Acquire(f"{group}\x1f{name}", "n/1", 10**9) for name in "ab"])
+        assert [reply.status for reply in replies] == [Status.APPLIED] * 2
+
+
 async def test_reads_and_leases_over_all_nodes_are_answered_in_order(
     backend: RedisBackend, redis_cluster: RedisCluster
 ) -> None:

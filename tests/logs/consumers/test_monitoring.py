@@ -38,6 +38,11 @@ class TestHealth:
         consume(bill)
         assert shown() == (State.READY, "")
 
+    def test_a_new_consumer_that_starts_at_the_end_is_not_behind(self, orders, clock):
+        billing(filled(orders, [1]), start="newest")
+        clock.advance(61)
+        assert shown() == (State.READY, "")
+
     def test_a_failing_event_is_late_and_one_that_is_set_aside_needs_an_operator(self, orders, clock):
         consume(billing(filled(orders, [1]), bad=[1]), raise_errors=False)
         assert shown() == (
@@ -55,6 +60,7 @@ class TestHealth:
 
         @filled(orders, [1]).consumer("billing", time_limit=5)
         def bill(event):
+            assert not state(orders).is_stuck
             clock.advance(6)
             seen.extend(shown())
 

@@ -1,6 +1,7 @@
 """What a consumer does with its events, without threads: order, retries, gaps, renames and operators."""
 
 import sys
+from dataclasses import replace
 
 import pytest
 
@@ -8,7 +9,7 @@ from dref_django import InvalidValue, Log, Unavailable, backends
 from dref_django.core.commands import Delete, Write
 from dref_django.logs.consumers import dead_letters, operations
 from dref_django.logs.consumers.checkpoints import Stored, checkpoint_name
-from dref_django.logs.consumers.declared import consumers
+from dref_django.logs.consumers.declared import consumers, election_of
 from dref_django.logs.consumers.runner import ConsumerRunner, StepOutcome
 from dref_django.logs.consumers.states import states
 from dref_django.logs.consumers.testing import consume
@@ -65,6 +66,19 @@ class TestStart:
         assert run() is StepOutcome.IDLE
         assert bill.handled == [3, 4, 5]
 
+    def test_also_in_a_log_whose_events_have_all_expired(self, clock):
+        log = filled(Log("orders", ttl=10), [1, 2])
+        clock.advance(11)
+        bill = billing(log)
+        run()
+        log.append(3)
+        assert (run(token=2), bill.handled) == (StepOutcome.IDLE, [3])
+
+    def test_consume_runs_only_the_given_handler_on_its_own_backend(self, orders):
+        bill, mail = billing(filled(orders, [1])), billing(orders, name="mail")
+        billing(Log("orders", using="other"), name="audit")
+        assert (consume(bill), mail.handled, len(states(orders))) == (1, [], 2)
+
     def test_newest_counts_only_the_first_time(self, orders):
         bill = billing(filled(orders, [1, 2]), start="newest")
         run()
@@ -98,6 +112,11 @@ class TestFailures:
         clock.advance(60)
         assert (run(), bill.handled) == (StepOutcome.IDLE, [1, 2])
         assert (state(orders).failure, state(orders).failures) == (None, 9)
+
+    @pytest.mark.parametrize(("backoff", "longest"), [(1, 60), (600, 600)])
+    def test_the_pause_stays_the_same_after_days_of_failures(self, orders, backoff, longest):
+        billing(orders, backoff=backoff)
+        assert consumers()[0].pause_after(5000) == longest
 
     def test_a_failure_is_logged_and_shown(self, orders, caplog):
         billing(filled(orders, [1, 2, 3]), bad=[2])
@@ -194,6 +213,18 @@ class TestHolders:
         bill.bad.clear()
         clock.advance(1)
         assert (run(token=2), bill.handled) == (StepOutcome.IDLE, [1, 2, 3])
+
+    def test_a_deposed_holder_that_leaves_does_not_make_its_successor_repeat_an_event(self, orders):
+        bill, old = billing(orders), ConsumerRunner(consumers()[0])
+        run(old)
+        orders.append(1)
+        new = ConsumerRunner(consumers()[0], lambda event: (bill(event), old.look(), old.leave()))
+        assert (run(new, token=2), bill.handled) == (StepOutcome.IDLE, [1])
+
+    def test_a_checkpoint_of_a_later_format_is_not_used(self, orders):
+        consume(billing(orders))
+        Stored(orders, ["billing"]).change(lambda now: replace(now, format=2))
+        assert "newer release" in state(orders).stopped
 
     def test_a_lost_checkpoint_is_stored_again(self, orders, caplog):
         bill = billing(filled(orders, [1]), start="oldest")
@@ -381,6 +412,32 @@ class TestOperators:
         assert operations.seek(orders, "billing", "oldest")
         assert (run(), bill.handled) == (StepOutcome.IDLE, [1, 1, 2, 3])
 
+    def test_a_seek_just_before_the_handler_is_called_prevents_that(self, orders, monkeypatch):
+        bill = billing(orders)
+        run(runner := ConsumerRunner(consumers()[0]))
+        orders.append(1)
+        new_try = runner._new_try
+
+        def overtaken(*arguments):
+            operations.seek(orders, "billing", "newest")
+            return new_try(*arguments)
+
+        monkeypatch.setattr(runner, "_new_try", overtaken)
+        assert (run(runner), bill.tried) == (StepOutcome.IDLE, [])
+
+    def test_a_handler_that_fails_after_a_seek_blames_no_event(self, orders):
+        billing(filled(orders, [1]))
+        run(ConsumerRunner(consumers()[0], lambda event: operations.seek(orders, "billing", "newest") / 0))
+        assert state(orders).failure is None
+
+    def test_seek_keeps_dead_letters_and_accept_gap_skips_no_event_that_is_there(self, orders):
+        billing(filled(orders, [1]), bad=[1], tries=1)
+        run()
+        filled(orders, [2, 3])
+        assert operations.seek(orders, "billing", orders.read()[1].position)
+        assert not operations.accept_gap(orders, "billing")
+        assert (waiting(orders), state(orders).lag) == ([1], 1)
+
     def test_seek_refuses_what_it_could_not_go_on_from(self):
         log = Log("orders", keep=1)
         trimmed = log.append(0)
@@ -424,6 +481,18 @@ class TestOperators:
         operations.discard(orders, "billing")
         assert operations.forget(orders, "billing")
         assert (states(orders), undeclared("orders:billing:aside").read()) == ([], [])
+
+    def test_forget_refuses_beside_another_consumer_too_and_while_it_runs(self, orders):
+        consume(billing(filled(orders, [1]), name="mail"))
+        consume(billing(orders, bad=[1], tries=1), raise_errors=False)
+        deploy()
+        with pytest.raises(ValueError, match="discard them first"):
+            operations.forget(orders, "billing")
+        election = election_of(orders, "mail")
+        election.campaign(0)
+        with pytest.raises(ValueError, match="still running"):
+            operations.forget(orders, "mail")
+        election.resign()
 
     def test_a_mistyped_name_lists_the_known_ones(self, orders):
         billing(orders)

@@ -3,15 +3,21 @@
 import asyncio
 import threading
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from asgiref.sync import sync_to_async
 
 from dref_django import Log
+from dref_django.backends import get_backend
+from dref_django.core.commands import Write
 from dref_django.locks.inspection import break_lock
 from dref_django.logs.consumers import operations, worker
+from dref_django.logs.consumers.checkpoints import checkpoint_name
 from dref_django.logs.consumers.declared import consumers, election_of
+from dref_django.logs.consumers.runner import StepOutcome, StepResult
 from dref_django.logs.consumers.testing import consume
+from dref_django.logs.consumers.worker import ConsumerWorker, ConsumerWorkers
 from dref_django.management.dref import consume as command
 from tests.logs.conftest import filled
 from tests.logs.consumers.conftest import Handler, billing, deploy, host, reported, state, until
@@ -100,6 +106,34 @@ class TestWorkers:
                 orders.append(2)
                 until(lambda: 2 in second.handled)
 
+    def test_stopping_waits_for_the_handler_that_is_running(self, orders):
+        @filled(orders, [1]).consumer("billing")
+        def bill(event):
+            workers.stop()
+            has_returned.wait(0.1)  # in vain, unless `run` returns too early
+
+        has_returned, workers = threading.Event(), ConsumerWorkers(consumers(), stop_within=PATIENCE)
+        workers.run()
+        is_busy = bool(workers.busy)
+        has_returned.set()
+        assert not is_busy
+
+    @pytest.mark.parametrize("outcome", [StepOutcome.IDLE, StepOutcome.WAITING, StepOutcome.STOPPED])
+    def test_it_pauses_when_it_can_do_nothing(self, orders, outcome):
+        billing(orders)
+        own, pauses = ConsumerWorker(consumers()[0]), []
+        own._wakes = own._stopping = SimpleNamespace(wait=pauses.append, is_set=lambda: False)
+        own._pause(StepResult(outcome))
+        assert pauses == [worker.POLL]
+
+    def test_it_outlasts_an_error_of_the_backend(self, orders, caplog):
+        bill = billing(filled(orders, [1]))
+        get_backend().execute([Write(checkpoint_name("orders", "billing"), b"\xc1")])
+        with host():
+            until(lambda: "damaged" in caplog.text)
+            operations.seek(orders, "billing", "oldest")
+            until(lambda: bill.handled == [1])
+
     def test_an_operator_gets_a_running_consumer_past_an_event(self, orders):
         bill = billing(filled(orders, [1, 2]), bad=[1], backoff=FOR_EVER)
         with host():
@@ -140,6 +174,20 @@ class TestCommand:
             until(lambda: bill.handled == [1])
             filled(orders, range(2, 50))
             assert (dref("consume", "--drain").code, bill.handled) == (0, [*range(1, 50)])
+
+    def test_drain_fails_if_the_host_that_consumes_keeps_failing(self, orders):
+        billing(filled(orders, [1]), bad=[1], backoff=FOR_EVER)
+        with host():
+            until(lambda: state(orders).failure is not None)
+            assert "has failed once" in dref("consume", "--drain").err
+            standby = ConsumerWorker(consumers()[0])
+            standby._stand_by()
+            assert not standby.trouble, "without --drain it stays ready to take over"
+
+    def test_drain_ends_at_an_error_of_the_backend(self, orders):
+        billing(orders)
+        get_backend().execute([Write(checkpoint_name("orders", "billing"), b"\xc1")])
+        assert "cannot continue" in dref("consume", "--drain").err
 
     def test_drain_fails_at_an_event_that_nothing_sets_aside(self, orders):
         billing(filled(orders, [1, 2, 3]), bad=[2])
@@ -196,6 +244,7 @@ class TestCommand:
         def bill(event):
             go_on.wait(PATIENCE)
 
+        billing(orders, name="mail")  # it is stopped too
         found = dref("consume")
         go_on.set()
         until(lambda: state(orders).holder is None)

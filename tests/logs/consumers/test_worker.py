@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -181,7 +182,8 @@ class TestCommand:
             until(lambda: state(orders).failure is not None)
             assert "has failed once" in dref("consume", "--drain").err
             standby = ConsumerWorker(consumers()[0])
-            standby._stand_by()
+            with ThreadPoolExecutor(1) as pool:  # it closes the database connections of its thread
+                pool.submit(standby._stand_by).result()
             assert not standby.trouble, "without --drain it stays ready to take over"
 
     def test_drain_ends_at_an_error_of_the_backend(self, orders):

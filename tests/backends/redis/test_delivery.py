@@ -25,6 +25,7 @@ from dref_django.core.commands import (
 from dref_django.exceptions import DRefError, OutcomeUnknown, Unavailable
 from tests.backends.deadlines import time_limit, two_attempts
 from tests.backends.redis.conftest import MakeBackend, command
+from tests.support.dead_server import DEAD_PORT
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.proxy import TcpProxy
 from tests.support.servers import HasUrl, RedisServer
@@ -137,7 +138,7 @@ def test_change_waits_for_a_replica_to_become_primary(make_backend: MakeBackend)
     with RedisServer(appendonly=False) as server:
         backend = make_backend(URL=server.url)
         backend.execute([Add("n", 1)])
-        command(server, "REPLICAOF", "127.0.0.1", "1")
+        command(server, "REPLICAOF", "127.0.0.1", str(DEAD_PORT))
         with two_attempts(), pytest.raises(Unavailable, match="read only"):
             backend.execute([Add("n", 1, op=OP)])
         promotion = threading.Timer(0.1, lambda: command(server, "REPLICAOF", "NO", "ONE"))

@@ -21,6 +21,7 @@ from dref_django.core.splices import make_splice
 from dref_django.exceptions import Unavailable
 from tests.backends.deadlines import time_limit, two_attempts
 from tests.backends.redis.conftest import MakeBackend, command
+from tests.support.dead_server import DEAD_PORT
 from tests.support.listening import Listening, until
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.proxy import TcpProxy
@@ -166,7 +167,7 @@ async def test_server_that_became_a_replica_is_left_also_by_those_who_only_read(
         backend = make_backend(URL=server.url, heartbeat=0.05)
         await asyncio.to_thread(backend.execute, [Add("n", 1)])
         async with Listening(backend) as listening:
-            command(server, "REPLICAOF", "127.0.0.1", "1")
+            command(server, "REPLICAOF", "127.0.0.1", str(DEAD_PORT))
             await until(lambda: len(listening.heard.downs) == 1)
             assert "replica" in listening.heard.downs[0]
             with two_attempts(), pytest.raises(Unavailable, match="read only replica"):  # noqa: PT012 - within a heartbeat

@@ -6,12 +6,15 @@ import asyncio
 import importlib.util
 import logging
 import queue
+import sys
 import threading
 import time
 from collections.abc import Iterator
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from django.apps import apps
 from django.core.signals import request_started
 
 from dref_django import Change, Counter, DRef, start
@@ -351,6 +354,16 @@ class TestRegistering:
             assert backend.subscribed == ["n"]
             subscription.close()
 
+    def test_function_that_an_import_or_an_app_calls_touches_no_back_end(self, line, at_import, heard, monkeypatch):
+        def register(callback):
+            return Counter("n").on_change(callback)
+
+        with at_import(SimpleNamespace(on_change=register), heard), monkeypatch.context() as loading:
+            loading.setattr(apps, "ready", False)
+            with register(heard):
+                settle()
+                assert not line.feeds
+
     def test_first_operation_on_any_ref_starts_what_is_registered(self, at_import, heard: Heard) -> None:
         with installed(ScriptedBackend()) as backend:
             assert isinstance(backend, ScriptedBackend)
@@ -374,6 +387,12 @@ class TestRegistering:
                     receive(sender=object)
                 settle()
                 assert backend.subscribed == ["n"]
+
+    @pytest.mark.django_db
+    def test_request_works_in_a_process_that_has_not_loaded_the_callbacks(self, monkeypatch, caplog):
+        monkeypatch.delitem(sys.modules, callbacks.__name__)
+        request_started.send(sender=object, environ={})
+        assert not caplog.records
 
     def test_first_celery_task_starts_what_is_registered(self, at_import, heard: Heard) -> None:
         from celery import Celery, signals  # noqa: F401 -- a worker has imported them

@@ -10,6 +10,7 @@ import pytest
 
 from dref_django import DRef, watch
 from dref_django.core import event_loop
+from dref_django.streams import recent
 from dref_django.streams.buffer import Buffer
 from dref_django.streams.change import RawChange
 from dref_django.testing import ManualClock, isolate
@@ -99,3 +100,46 @@ os._exit(0)
 def test_callback_works_in_a_child_that_was_forked_while_a_change_waited() -> None:
     done = run(FORK_WITH_A_WAITING_CHANGE)
     assert done.stdout == "3\n", done.stderr
+
+
+FORK_AFTER_A_CHANGE = """
+import os, queue, warnings, django
+django.setup()
+from dref_django import DRef, backends, start
+from dref_django.streams.callbacks import call_back
+from tests.support.scripted import settle
+warnings.simplefilter("ignore", DeprecationWarning)
+def drained():
+    settle()
+    done = queue.SimpleQueue()
+    call_back(lambda: done.put(None))
+    done.get(timeout=60)
+backends.get_backend().survives_fork = True
+ref, seen = DRef("n", 0), []
+ref.get()
+ref.on_change(lambda change: seen.append(change.value)).started.result(60)
+ref.set(1)
+drained()
+if os.fork():
+    os.wait()
+else:
+    start()
+    with ref.changes() as changes:
+        drained()
+        print(next(changes).value, seen, flush=True)
+os._exit(0)
+"""
+
+
+def test_forked_child_does_not_repeat_a_change_that_its_parent_has_handled():
+    done = run(FORK_AFTER_A_CHANGE)
+    assert done.stdout == "1 [1]\n", done.stderr
+
+
+def test_names_that_were_written_are_not_remembered_without_bound():
+    names = recent.RecentNames()
+    read = names.begin_read()
+    for number in range(recent.MAX_NAMES + 1):
+        assert not names.outdates("another", read)
+        names.note(str(number))
+    assert names.outdates("another", read)

@@ -13,13 +13,14 @@ from dref_django.backends.memory import MemoryBackend
 from dref_django.backups.copy import Copier, no_progress
 from dref_django.backups.entries import TransferRefused, is_empty
 from dref_django.backups.receipts import forget
-from dref_django.core.commands import Write
+from dref_django.core.commands import Delete, Expire, Write
 from dref_django.exceptions import Unavailable
-from dref_django.logs import catalog, restore
+from dref_django.logs import catalog, restore, rotation
 from dref_django.logs.backup import scanned
 from dref_django.logs.consumers import operations
+from dref_django.logs.consumers.checkpoints import stored_names
 from dref_django.logs.consumers.states import states
-from dref_django.logs.pages import filed_prefix, log_of, open_name, page_name
+from dref_django.logs.pages import filed_prefix, index_name, log_of, open_name, page_name
 from dref_django.testing import ManualClock
 from tests.backups.conftest import stored
 from tests.management.conftest import dref
@@ -154,6 +155,59 @@ def test_the_pages_of_a_log_that_was_begun_again_are_not_mixed_in(new_store, fil
     assert len({event[0] for event in held(orders)}) == 1
 
 
+@pytest.mark.trial
+@pytest.mark.usefixtures("page_by_page")
+def test_a_log_that_is_begun_again_once_is_saved_whole(new_store, file):
+    for requests in itertools.count():
+        source, orders, counted = new_store(), Log("orders"), itertools.count(-requests)
+        add(orders, 10)
+
+        def begin_again(orders=orders, counted=counted):
+            if next(counted) == 0:
+                orders.delete()
+                add(orders, 10, "b")
+
+        with between_requests(source, begin_again):
+            done("backup", file)
+        new_store()
+        done("restore", file)
+        assert held(orders) in (run("a", 1, 10), run("b", 1, 10))
+        if next(counted) <= 0:
+            break
+
+
+@pytest.mark.usefixtures("page_by_page")
+def test_a_backup_keeps_the_events_before_a_lost_page(new_store, file):
+    source, orders = new_store(), Log("orders")
+    add(orders, 10)
+    source.execute([Delete(page_name("orders", 4))])
+    done("backup", file)
+    new_store()
+    done("restore", file)
+    assert held(orders) == [*run("a", 1, 3), "gap", *run("a", 7, 10)]
+
+
+@pytest.mark.usefixtures("page_by_page")
+def test_a_clear_that_is_overtaken_and_then_interrupted_leaves_no_event(new_store, file, monkeypatch):
+    monkeypatch.setattr(rotation, "MOST_REMOVED", 1)
+    source, orders = new_store(), Log("orders")
+    add(orders, 20)
+
+    def overtake_and_fail():
+        if orders.info().last.number == 20:
+            add(orders, 1)
+        elif "a 1" not in held(orders):
+            raise Unavailable("away")
+
+    with between_requests(source, overtake_and_fail), pytest.raises(Unavailable):
+        orders.clear()
+    assert (held(orders), orders.info().bytes) == ([], 0)
+    done("backup", file)
+    target = new_store()
+    done("restore", file)
+    assert not [name for name in stored(target) if "page" in name]
+
+
 def test_a_scan_for_a_logs_entries_goes_past_the_first_thousand(new_store):
     backend = new_store()
     backend.execute([Write(page_name("orders", number), 1) for number in range(1001)])
@@ -214,6 +268,31 @@ def test_nobody_sees_two_histories_during_a_restore(new_store, file, monkeypatch
     last = orders.info().last.number
     assert held(orders) == run("saved", 1, 30) + run("meanwhile", 31, last)
     assert all(int(name.rpartition(":")[2]) <= last for name in stored(target) if "page" in name)
+
+
+@pytest.mark.parametrize("lost", [[], [page_name("orders", 1), index_name("orders", 0)]])
+def test_a_restore_changes_events_and_checkpoints_in_one_step(new_store, file, lost):
+    source, orders = new_store(), Log("orders")
+    add(orders, 10, "saved")
+    for name in lost:
+        source.execute([Delete(name)])
+    saved = (held(orders), [])
+    done("backup", file)
+    target = new_store()
+    handled_up_to(orders, add(orders, 14, "present")[-1])
+    seen = []
+    with between_requests(target, lambda: seen.append((held(orders), stored_names(orders)))):
+        done("restore", file, "--replace")
+    assert [state for state, _ in itertools.groupby(seen)] == [(run("present", 1, 14), ["billing"]), saved]
+
+
+def test_a_restore_removes_a_deadline_that_the_saved_page_did_not_have(new_store, file):
+    store = new_store()
+    add(Log("orders"), 5)
+    done("backup", file)
+    store.execute([Expire(page_name("orders", 1), 10**9)])
+    done("restore", file, "--replace")
+    assert not any(row.left for row in all_rows(store.execute) if log_of(row.name))
 
 
 @pytest.mark.usefixtures("page_by_page")

@@ -5,9 +5,9 @@ from datetime import timedelta
 
 import pytest
 
-from dref_django import Log, backends
-from dref_django.core.commands import Delete, Expire, Write
-from dref_django.logs import catalog, writing
+from dref_django import Log, Unavailable, backends
+from dref_django.core.commands import Delete, Expire, Read, Write
+from dref_django.logs import catalog, rotation, writing
 from dref_django.logs.events import origin
 from dref_django.logs.pages import PAGE_SIZE, log_of, open_name, page_name
 from dref_django.refs import catalog as refs
@@ -108,6 +108,14 @@ def test_clear_removes_more_pages_than_one_batch_does_and_nothing_else():
     assert [row.name for row in entries("orders")] == [other]
 
 
+def test_a_cleared_log_without_a_ttl_keeps_its_numbers_and_logs_nothing(clock, caplog):
+    rotation._warn_of_less.cache_clear()
+    log = filled(Log("orders"), "ab")
+    log.clear()
+    clock.advance(WEEK)
+    assert (log.append("c").number, caplog.messages) == (3, [])
+
+
 def test_the_entries_of_a_log_are_no_refs():
     filled(Log("orders"), large(1, 2))
     assert {log_of(row.name) for row in entries("orders")} == {"orders"}
@@ -181,6 +189,16 @@ class TestAge:
         clock.advance(3599)
         assert seen(log.read()) == [*"abc"]
 
+    def test_an_append_succeeds_though_that_renewal_fails(self, monkeypatch, caplog):
+        def away(*_):
+            raise Unavailable("away")
+
+        log = filled(Log("orders", ttl=3600), "ab")
+        backends.get_backend().execute([Expire(open_name("orders"), 5_000_000)])
+        monkeypatch.setattr(rotation.Rotation, "attempt", away)
+        assert log.append("c").number == 3
+        assert "may expire early" in caplog.text
+
     @pytest.mark.parametrize("pause", [59, 3599, 3661, 7319])
     @pytest.mark.parametrize("writer", ["the same", "a new one", "one without bounds"])
     def test_each_event_lives_for_the_whole_ttl(self, clock, pause, writer):
@@ -238,6 +256,14 @@ class TestLostState:
         log = filled(Log("orders"), large(1, 2, 3))
         backends.get_backend().execute([Delete(page_name("orders", 2))])
         assert seen(log.read()) == [*large(1), GAP, *large(3)]
+
+    def test_a_page_of_another_history_is_read_once_between_gaps(self):
+        backend, log = backends.get_backend(), filled(Log("orders"), large(7, 8, 9))
+        (other,) = backend.execute([Read(page_name("orders", 2))])
+        log.delete()
+        filled(log, large(1, 2, 3))
+        backend.execute([Write(page_name("orders", 2), other.data)])
+        assert seen(log.read(limit=9)) == [*large(1), GAP, *large(8), GAP, *large(3)]
 
     def test_pages_that_have_lost_their_open_page_do_not_come_back(self):
         log = filled(Log("orders"), large(*range(6)))
@@ -303,4 +329,12 @@ class TestDeploys:
             filled(log, large(number))
             clock.advance(WEEK)
         clock.advance(timedelta(days=21))
+        assert entries("orders") == []
+
+    def test_pages_from_before_a_ttl_are_still_removed_after_a_long_pause(self, clock):
+        filled(Log("orders", keep=100), large(1, 2))
+        log = Log("orders", ttl=timedelta(days=10))
+        for pause in (WEEK, 10 * WEEK, 10 * WEEK):
+            filled(log, large(3, 4))
+            clock.advance(pause)
         assert entries("orders") == []

@@ -13,6 +13,7 @@ from dref_django import transaction as several
 from dref_django.backends.base import Params
 from dref_django.backends.postgres import PostgresBackend
 from dref_django.core.commands import Write
+from dref_django.logs import catalog, writing
 from tests.logs.conftest import filled, seen
 from tests.support.crowd import on_threads
 from tests.support.kinds import installed
@@ -91,6 +92,15 @@ class TestJoined:
             with joined():
                 assert log.append("committed").number == 2
             assert seen(islice(events, 2)) == ["before", "committed"]
+
+    def test_a_renewal_that_was_rolled_back_is_made_again(self):
+        log = Log("orders", ttl=3600)
+        with joined():
+            filled(log, "ab")
+            transaction.set_rollback(True, using="pg")
+        log._run(writing.keep_alive(log._bind()))  # as a consumer does
+        assert catalog.is_stored("orders")
+        log.delete()
 
     def test_following_is_refused(self):
         with joined(), pytest.raises(DRefError, match="cannot be followed within join_transaction"):

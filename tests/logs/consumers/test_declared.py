@@ -17,7 +17,7 @@ from dref_django.logs.consumers.declared import consumers
 from dref_django.logs.consumers.testing import aconsume, consume
 from dref_django.testing import isolate
 from tests.logs.conftest import filled
-from tests.logs.consumers.conftest import billing, state
+from tests.logs.consumers.conftest import billing, deploy, state
 from tests.management.conftest import dref
 from tests.support.examples import run_examples
 from tests.support.kinds import installed, make
@@ -100,6 +100,9 @@ class TestChecks:
         assert ids() == in_tests
         monkeypatch.setattr(conf, "is_test_run", lambda: False)
         assert ids() == otherwise
+        deploy()
+        billing(orders)
+        assert ids() == []
 
     def test_the_command_refuses_atomic_elsewhere(self, orders, request):
         bill = billing(orders, atomic=True)

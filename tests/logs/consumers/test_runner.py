@@ -332,6 +332,24 @@ class TestBackEndThatWasSetBack:
         operations.accept_gap(orders, "billing")
         assert (run(runner), bill.handled[-2:]) == (StepOutcome.IDLE, [3, 4])
 
+    def test_it_stops_also_if_the_older_checkpoint_has_a_try(self, orders, runner):
+        filled(orders, [3, 4])
+        runner.step(1)
+        snapshot = backends.get_backend().copy()
+        run(runner)
+        filled(orders, [5, 6])
+        runner.step(1)
+        backends.install("default", snapshot)
+        assert run(runner) is StepOutcome.STOPPED
+
+    def test_a_host_on_standby_that_has_seen_more_stops_when_it_is_elected(self, orders, runner):
+        snapshot, standby = backends.get_backend().copy(), ConsumerRunner(consumers()[0])
+        orders.append(3)
+        run(runner)
+        standby.look()
+        backends.install("default", snapshot)
+        assert run(standby, token=2) is StepOutcome.STOPPED
+
     def test_it_goes_back_if_no_event_is_lost(self, orders, bill, runner):
         """On postgres the rows of those events are gone with the checkpoint."""
         filled(orders, [3, 4])
@@ -464,6 +482,36 @@ class TestOperators:
         filled(orders, [2, 3])
         run(ConsumerRunner(consumers()[0], lambda event: (bill(event), operations.retry(orders, "billing"))))
         assert bill.handled == [2, 1, 3]
+
+    def test_a_retry_is_not_taken_for_the_event_that_was_next(self, orders):
+        bill, runner = billing(filled(orders, [1]), bad=[1], tries=1), ConsumerRunner(consumers()[0])
+        run(runner)
+        bill.bad.clear()
+        filled(orders, [2, 3])
+        runner.step(1)
+        operations.retry(orders, "billing")
+        runner.look()  # as after a lost reply
+        assert (run(runner), bill.handled, state(orders).lag) == (StepOutcome.IDLE, [2, 1, 3], 0)
+
+    @pytest.mark.parametrize("options", [{}, {"formerly": "invoices"}])
+    def test_a_discard_during_an_event_does_not_repeat_that(self, orders, options):
+        bill = billing(filled(orders, [1]), bad=[1], tries=1, **options)
+        run()
+        orders.append(2)
+        runner = ConsumerRunner(consumers()[0], lambda event: (bill(event), operations.discard(orders, "billing")))
+        assert (run(runner), bill.handled, waiting(orders)) == (StepOutcome.IDLE, [2], [])
+
+    def test_a_running_retry_is_no_problem_and_cannot_be_skipped(self, orders):
+        billing(filled(orders, [1]), bad=[1], tries=1)
+        run()
+        operations.retry(orders, "billing")
+        found = []
+
+        def call(event):
+            found.append((state(orders).problems, operations.skip(orders, "billing")))
+
+        run(ConsumerRunner(consumers()[0], call))
+        assert found == [([], False)]
 
     def test_a_second_log_that_was_cleared_is_reported(self, orders, caplog):
         billing(filled(orders, [1]), bad=[1], tries=1)

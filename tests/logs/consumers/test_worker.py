@@ -11,7 +11,7 @@ from asgiref.sync import sync_to_async
 
 from dref_django import Log
 from dref_django.backends import get_backend
-from dref_django.core.commands import Write
+from dref_django.core.commands import Delete, Write
 from dref_django.locks.inspection import break_lock
 from dref_django.logs.consumers import operations, worker
 from dref_django.logs.consumers.checkpoints import checkpoint_name
@@ -135,6 +135,14 @@ class TestWorkers:
             operations.seek(orders, "billing", "oldest")
             until(lambda: bill.handled == [1])
 
+    def test_it_goes_on_after_the_backend_has_lost_its_checkpoint(self, orders):
+        bill = billing(filled(orders, [1]))
+        with host():
+            until(lambda: state(orders).lag == 0)
+            get_backend().execute([Delete(checkpoint_name("orders", "billing"))])
+            orders.append(2)
+            until(lambda: 2 in bill.handled)
+
     def test_an_operator_gets_a_running_consumer_past_an_event(self, orders):
         bill = billing(filled(orders, [1, 2]), bad=[1], backoff=FOR_EVER)
         with host():
@@ -186,6 +194,28 @@ class TestCommand:
                 pool.submit(standby._stand_by).result()
             assert not standby.trouble, "without --drain it stays ready to take over"
 
+    def test_drain_handles_all_requested_retries(self, orders):
+        bill = billing(filled(orders, [1, 2]), bad=[1, 2], tries=1)
+        consume(bill, raise_errors=False)
+        bill.bad.clear()
+        operations.retry(orders, "billing")
+        assert (dref("consume", "--drain").code, bill.handled) == (0, [1, 2])
+
+    @pytest.mark.parametrize("left", ["event", "retry", "gap"])
+    def test_drain_on_standby_ends_early_only_at_a_gap(self, orders, left, monkeypatch):
+        consume(billing(filled(orders, [1]), bad=[1], tries=1), raise_errors=False)
+        if left == "retry":
+            operations.retry(orders, "billing")
+        else:
+            orders.append(2)
+        if left == "gap":
+            orders.clear()
+        standby = ConsumerWorker(consumers()[0], drain=True)
+        monkeypatch.setattr(standby, "_campaign", lambda: None)
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(standby._work).result()
+        assert standby._stopping.is_set() == ("--accept-gap" in standby.trouble) == (left == "gap")
+
     def test_drain_ends_at_an_error_of_the_backend(self, orders):
         billing(orders)
         get_backend().execute([Write(checkpoint_name("orders", "billing"), b"\xc1")])
@@ -219,10 +249,11 @@ class TestCommand:
         (line,) = reported(caplog, "undeclared")
         assert "--forget orders:invoices" in line
 
-    def test_async_handlers_share_one_event_loop(self, orders):
+    @pytest.mark.parametrize("options", [{}, {"time_limit": None}])
+    def test_async_handlers_share_one_event_loop(self, orders, options):
         loops, values = set(), []
 
-        @filled(orders, [1, 2]).consumer("billing")
+        @filled(orders, [1, 2]).consumer("billing", **options)
         async def bill(event):
             loops.add(asyncio.get_running_loop())
             await sync_to_async(values.append)(event.value)
@@ -237,6 +268,18 @@ class TestCommand:
         monkeypatch.setattr(worker, "clock", lambda: 0.0)  # only the event loop sees the time pass
         assert dref("consume", "--drain").code == 0
         assert "time_limit of 0.05 s" in operations.set_aside(orders, "billing")[0].failure.error
+
+    def test_an_async_handler_that_blocks_ends_the_command(self, orders, monkeypatch):
+        go_on = threading.Event()
+        monkeypatch.setattr(command, "_exit_soon", go_on.set)
+        monkeypatch.setattr(worker, "CANCEL_WITHIN", 0)
+
+        @filled(orders, [1]).consumer("billing", time_limit=0.05)
+        async def bill(event):
+            go_on.wait(PATIENCE)
+
+        assert "is stuck" in dref("consume").err
+        until(lambda: state(orders).holder is None)
 
     def test_a_plain_handler_that_hangs_ends_the_command(self, orders, monkeypatch, caplog):
         exits, go_on = [], threading.Event()

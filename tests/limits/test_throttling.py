@@ -1,10 +1,13 @@
 """The throttle classes for Django REST framework."""
 
+import sys
+
 import pytest
 from django.contrib.auth.models import User
 from django.core.cache import caches
 from django.core.checks import run_checks
 from django.core.exceptions import ImproperlyConfigured
+from django.utils.decorators import method_decorator
 from rest_framework.decorators import api_view
 from rest_framework.response import Response
 from rest_framework.test import APIRequestFactory, force_authenticate
@@ -108,6 +111,14 @@ def test_operators_find_the_scopes_and_their_keys():
     assert codes(view, 7) == [200]
 
 
+def test_scopes_load_beside_the_frameworks_own_throttles_and_without_ours(settings, monkeypatch):
+    classes = ["rest_framework.throttling.UserRateThrottle"]
+    settings.REST_FRAMEWORK = {"DEFAULT_THROTTLE_RATES": RATES, "DEFAULT_THROTTLE_CLASSES": classes}
+    assert catalog.load() == []
+    monkeypatch.delitem(sys.modules, throttling.__name__)
+    assert catalog.load() == []
+
+
 def test_a_wrong_rate_is_found_by_the_checks(settings):
     settings.REST_FRAMEWORK = {"DEFAULT_THROTTLE_RATES": {"user": "1000/month"}}
     (message,) = [each for each in run_checks(tags=["dref"]) if each.id == "dref.W142"]
@@ -134,3 +145,6 @@ def test_the_decorator_counts_users_only_after_their_authentication():
     for early in (view_with(), view_with().cls):
         with pytest.raises(ImproperlyConfigured, match="below @api_view"):
             guard(early)
+    assert codes(method_decorator(guard, "get")(view_with().cls).as_view(), 7, 8, 7) == [200, 200, 429]
+    with pytest.raises(ImproperlyConfigured, match="below @api_view"):
+        get(method_decorator(guard, "dispatch")(view_with().cls).as_view())

@@ -12,11 +12,13 @@ from django.http import HttpResponse, JsonResponse
 from django.test import AsyncClient, Client
 from django.urls import path
 from django.utils.decorators import method_decorator
+from django.utils.functional import classproperty
 from django.views import View
 from django.views.decorators.csrf import csrf_exempt
 from django.views.generic import RedirectView
 
 from dref_django import Limit, limit
+from dref_django.limits import catalog
 from dref_django.limits.limit import declared_limits
 from tests.limits.conftest import logged
 from tests.support.kinds import installed, make
@@ -140,6 +142,18 @@ def test_limit_counts_on_the_backend_that_it_names(route, request):
         route(limit("1/m", name="named", using="other")(plain))
         assert codes(0) == [200]
         assert not Limit("named", "1/m", using="other").take("127.0.0.1")
+
+
+def test_operators_find_the_limits_of_views_that_no_request_has_loaded(settings):
+    patterns = classproperty(lambda cls: [path("", limit("1/m", name="lazy")(plain))])
+    settings.ROOT_URLCONF = type("Urls", (), {"urlpatterns": patterns})
+    assert "lazy" in [each.name for each in catalog.limits("default")]
+    assert catalog.limits("other") == []
+
+
+def test_request_may_be_passed_by_name(rf):
+    view = limit("1/m")(plain)
+    assert [view(request=rf.get("/")).status_code for _ in range(2)] == [200, 429]
 
 
 def test_shared_limit_takes_no_further_rate():

@@ -18,6 +18,8 @@ def test_missing_entry_may_have_been_deleted_if_the_change_is_old(age, is_lost):
         backend = get_backend()
         change = damage.AcknowledgedChange("n", max(backend.server_times()) - age)
         assert damage.has_lost(backend, change) is is_lost
+        backend.execute([Write("n", 1)], now=change.version - 1)
+        assert damage.has_lost(backend, change), "an older version proves the loss"
 
 
 @pytest.mark.django_db(databases=["default", "pg"], transaction=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import ExitStack
 from typing import Any
 
+import psycopg
 import pytest
 from django.test import override_settings
 
@@ -131,6 +132,8 @@ def test_doctor_points_to_the_manual_when_many_sessions_listen(request, own_post
     options = {"DATABASE_ALIAS": own_postgres_tables}
     monkeypatch.setattr(listeners, "MANY", 3)
     with installed(make("postgres", request, options=options)), ExitStack() as stack:
+        elsewhere = stack.enter_context(psycopg.connect(request.getfixturevalue("postgres_server").url))
+        elsewhere.execute("LISTEN dref_other_database")
         listening()
         few = dref("doctor")
         records = ids()

@@ -71,6 +71,14 @@ def count_under_a_lock(database):
         return Counter("visits").increment()
 
 
+def lookalikes(name):
+    """Returns SQL that moves a function to another site's schema, and leaves one with other arguments in its place."""
+    return (
+        f"CREATE SCHEMA other; ALTER FUNCTION {name} SET SCHEMA other; "
+        f"CREATE FUNCTION {name}() RETURNS integer RETURN 0"
+    )
+
+
 @pytest.mark.parametrize("release", RELEASES)
 def test_migrations_alone_give_the_form_of_a_new_database(make_database, release):
     new, upgraded = make_database(), make_database(release)
@@ -85,7 +93,9 @@ def test_migrations_alone_give_the_form_of_a_new_database(make_database, release
     [
         ("a825627", None, "column dref_lease.born"),
         (RELEASES[-1], "DROP FUNCTION dref_batch", "function dref_batch"),
+        (RELEASES[-1], lookalikes("dref_sweep"), "function dref_sweep"),
         (RELEASES[-1], "DROP TABLE dref_lease", "table dref_lease"),
+        (RELEASES[-1], "CREATE SCHEMA other; ALTER TABLE dref_lease SET SCHEMA other", "table dref_lease"),
         (RELEASES[-1], "TRUNCATE dref_meta", "lacks the tables"),
     ],
 )
@@ -144,6 +154,15 @@ def test_only_logs_and_limits_wait_for_their_functions_and_need_no_restart(make_
         database.migrate()
         assert {backend.execute(commands)[0].status for commands in batches} == {Status.APPLIED}
         assert "dref.W038" not in [message.id for message in backend.check()]
+
+
+def test_function_of_limits_in_another_schema_or_with_other_arguments_counts_as_missing(make_database):
+    database = make_database()
+    database.migrate()
+    database.sql(lookalikes("dref_take"))
+    with database.in_use() as backend:
+        (message,) = [message for message in backend.check() if message.id == "dref.W038"]
+    assert "lacks: function dref_take." in message.msg
 
 
 def test_migration_waits_for_no_running_writer(make_database):

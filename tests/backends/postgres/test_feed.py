@@ -8,6 +8,7 @@ import threading
 
 import psycopg
 import pytest
+from django.db import connections
 
 from dref_django.backends.postgres import PostgresBackend, background, listener
 from dref_django.backends.postgres.channels import PAYLOAD_LIMIT, Channels, parse
@@ -90,6 +91,17 @@ class TestRareWrites:
         with psycopg.connect(database.url) as other:
             other.execute("SELECT pg_advisory_xact_lock(hashtextextended('dref_announce', 0))")
             backend.execute([Write("flag", 1, op=OP)])
+        assert [notice.data for notice in posted] == [1]
+
+    def test_do_not_notify_when_the_queue_is_full(self, backend, posted, database, monkeypatch) -> None:
+        """That would fail the write. Before PostgreSQL 17 the queue always holds 8 GB, so here it only seems full."""
+        database.sql("CREATE SCHEMA crowded")
+        database.sql("CREATE FUNCTION crowded.pg_notification_queue_usage() RETURNS float8 RETURN 1")
+        backend.close()
+        path = {"options": "-c search_path=public,crowded,pg_catalog"}
+        monkeypatch.setitem(connections.settings[database.alias], "OPTIONS", path)
+        backend.execute([Write("flag", 1, op=OP)])
+        database.sql("DROP SCHEMA crowded CASCADE")
         assert [notice.data for notice in posted] == [1]
 
     async def test_overtake_no_earlier_notice(self, backend, monkeypatch) -> None:

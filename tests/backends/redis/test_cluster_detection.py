@@ -75,6 +75,10 @@ def test_single_shard_is_used_at_its_url_until_it_grows(make_backend):
         backend = make_backend(URL=cluster.url)
         assert_works(backend)
         assert ask(first, "ZRANGE", backend.keys.names, 0, -1) == NAMES  # earlier releases list by it
+        ask(first, "CONFIG", "SET", "cluster-require-full-coverage", "no")
+        ask(first, "CLUSTER", "DELSLOTS", key_slot(backend.keys.names))
+        assert backend.execute([Add("early", 1)])[0].data == 1  # no node has the index now
+        ask(first, "CLUSTER", "ADDSLOTS", key_slot(backend.keys.names))
         ask(first, "CONFIG", "SET", "cluster-announce-port", 0)
         (second,) = cluster.add_nodes(1)
         for key in (backend.keys.names, backend.keys.entry(NAMES[0])):

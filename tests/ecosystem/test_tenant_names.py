@@ -174,6 +174,14 @@ def test_row_belongs_to_the_schema_of_its_last_whole_load_or_save(run):
     """)
 
 
+def test_without_a_namespace_only_tables_in_several_schemas_may_hide_rows(run):
+    program = """
+        from dref_django.fields.lifecycle.hidden_rows import why_hidden
+        assert why_hidden(Member, "default") and not why_hidden(Client, "default")
+    """
+    run(program, DREF_FIELD_NAMESPACE=None)
+
+
 def test_table_that_is_left_in_the_public_schema_keeps_its_values(run):
     run("""
         with connection.schema_editor() as editor:
@@ -237,8 +245,10 @@ def test_row_has_the_tenant_of_the_connection_that_saved_it(run):
         connections["other"].set_schema("globex")
         transaction.atomic("other").__enter__()
         row = Article.objects.using("other").create(pk=2)
+        (in_bulk,) = Article.objects.using("other").bulk_create([Article(pk=3)])
         connections["other"].set_schema_to_public()
         assert space(row.views) == "globex"
+        assert space(in_bulk.views) == "globex"
     """)
 
 

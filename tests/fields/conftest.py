@@ -56,3 +56,19 @@ async def asynchronous() -> AsyncIterator[None]:
     """The thread in which Django's a-methods run keeps no connection to a database that is about to be dropped."""
     yield
     await sync_to_async(connections.close_all)()
+
+
+@pytest.fixture
+def create_table():
+    """A function that creates the table of a test's own model in a database, until the test ends."""
+    created = []
+
+    def create(model, database):
+        with connections[database].schema_editor() as editor:
+            editor.create_model(model)
+        created.append((model, database))
+
+    yield create
+    for model, database in created:
+        with connections[database].schema_editor() as editor:
+            editor.delete_model(model)

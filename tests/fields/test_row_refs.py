@@ -4,9 +4,10 @@ import pytest
 from django.db.transaction import atomic, set_rollback
 from django.template import Context, Template
 
-from dref_django import Counter, InvalidValue, lock
+from dref_django import Counter, InvalidValue, backends, join_transaction, lock
 from dref_django.fields import UnsavedRow
 from tests.fields.shop.models import Article
+from tests.support.kinds import installed, make
 
 pytestmark = [pytest.mark.django_db(databases=["default", "pg"], transaction=True), pytest.mark.usefixtures("memory")]
 
@@ -31,6 +32,28 @@ def test_saved_value_shows_in_a_list_but_not_in_the_near_cache_before_its_commit
         assert [row.views.loaded for row in Article.objects.order_by("pk")] == [5, 1]
         assert (Article.objects.earliest("pk").views.get(), elsewhere.peek()) == (5, 1)
         set_rollback(True)
+
+
+def test_instance_does_not_keep_a_joined_change_that_was_rolled_back(request):
+    with installed(make("postgres", request, options={"DATABASE_ALIAS": "pg"})):
+        row = Article.objects.using("pg").create(views=5)
+        with atomic("pg"), join_transaction():
+            row.views.increment()
+            set_rollback(True, "pg")
+        assert row.views.loaded == 5
+
+
+def test_instance_keeps_its_change_if_an_earlier_read_is_answered_later(monkeypatch):
+    row, backend = Article.objects.create(views=5), backends.get_backend()
+
+    def overtaken(commands):
+        monkeypatch.undo()
+        replies = backend.execute(commands)
+        row.views.increment()  # as another task may
+        return replies
+
+    monkeypatch.setattr(backend, "execute", overtaken)
+    assert (row.views.get(), row.views.loaded) == (5, 6)
 
 
 def test_value_that_is_assigned_but_not_saved_cannot_be_changed():

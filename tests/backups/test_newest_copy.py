@@ -8,8 +8,9 @@ from dref_django import DRef
 from dref_django.backends.identity import comparison, damage, recovery
 from dref_django.backups import backup
 from dref_django.backups.file import Footer
-from dref_django.core.commands import Delete, Read, Write
+from dref_django.core.commands import Add, Delete, Read, Write
 from dref_django.fields.databases import aliases
+from tests.fields.mirror.test_flusher import forget
 from tests.fields.shop.models import Article
 from tests.management.conftest import dref
 from tests.support.patience import FOR_EVER
@@ -118,6 +119,20 @@ def test_a_value_that_has_expired_since_stays_expired(shop, row, monkeypatch):
     assert (row.hot.get(), Article.objects.get().hot_mirror) == (False, False)
 
 
+def test_a_value_that_has_expired_since_replaces_that_of_an_older_file(shop, row, monkeypatch):
+    row.hot.set(True)
+    older = shop.back_up()
+    shop.flush()
+    row.hot.set(True, ttl=FOR_EVER)
+    newer = shop.back_up()
+    shop.lose_store()
+    shop.restore(older)
+    later = max(shop.backend.server_times()) + 2 * int(FOR_EVER) * 1_000_000
+    monkeypatch.setattr(shop.backend, "server_times", lambda: [later])
+    shop.restore(newer)
+    assert not row.hot.get()
+
+
 def test_a_sold_out_column_without_a_version_stays_sold_out(shop, row):
     file = shop.back_up()
     row.score.set(SOLD_OUT)
@@ -147,6 +162,14 @@ def test_a_later_file_that_proves_nothing_leaves_the_column(shop, row, tmp_path,
     assert stocks() == [1000]
 
 
+def test_a_file_from_after_unnoticed_damage_leaves_the_column(shop, row):
+    row.score.set(7)  # evicted, and then incremented
+    file = shop.back_up()
+    damage.note(shop.backend, damage.Cause.EVICTED)
+    assert DOUBT in shop.restore(file).err
+    assert stocks() == [1000]
+
+
 @pytest.mark.parametrize("how", ["--replace", "--missing"])
 def test_a_repeated_restore_undoes_no_sale(shop, row, night, how):
     assert "To roll back and overwrite the columns" in shop.restore(night, how).out
@@ -164,6 +187,50 @@ def test_a_sale_after_an_interruption_stays_sold(shop, row, night):
     assert "0 refs restored" in shop.run("mirror", "--once", "--missing=restore").out
     shop.restore(night)
     assert stocks() == [390]
+
+
+@pytest.mark.parametrize("how", ["--replace", "--missing"])
+def test_sales_after_an_interruption_stay_sold_for_unflushed_and_refilled_rows(shop, row, how):
+    new = Article.objects.create(score=1000)
+    file = shop.back_up()
+    shop.lose_store()
+    row.score.set(2000)
+    with shop.interrupting(lambda commands: isinstance(commands[0], Write) and commands[0].name == new.score.name):
+        assert dref("restore", file, how).code == 70
+    row.score.decrement(1500)
+    new.score.decrement(10)
+    shop.restore(file)
+    assert stocks() == [500, 990]
+
+
+def increment_before_each_write(shop, ref, monkeypatch):
+    send = shop.backend.send
+
+    def increment_and_send(commands, now, timeout):
+        if any(isinstance(each, Write) and each.name == ref.name for each in commands):
+            send([Add(ref.name, 1)], now, timeout)
+        return send(commands, now, timeout)
+
+    monkeypatch.setattr(shop.backend, "send", increment_and_send)
+
+
+def test_replace_restores_a_counter_that_visitors_keep_incrementing(shop, row, night, monkeypatch):
+    increment_before_each_write(shop, row.score, monkeypatch)
+    shop.restore(night)
+    assert stocks() == [400]
+
+
+def test_a_newer_file_does_not_replace_a_change_that_is_being_made_to_a_restored_ref(shop, row, monkeypatch):
+    older = shop.back_up()
+    row.score.decrement(600)
+    newer = shop.back_up()
+    shop.lose_store()
+    shop.restore(older)
+    increment_before_each_write(shop, row.score, monkeypatch)
+    shop.restore(newer)
+    assert row.score.get() > 1000
+    shop.restore(older)
+    assert DOUBT in shop.restore(newer).err
 
 
 def test_a_ref_that_the_site_sets_meanwhile_is_kept_and_the_others_are_restored(shop, row, monkeypatch):
@@ -198,6 +265,17 @@ def test_counter_that_has_started_again_does_not_replace_the_value_of_its_insert
     refilled.score.set(2000)
     shop.restore(file)
     assert stocks() == [1000, 2000]
+
+
+def test_flag_that_was_switched_off_and_new_row_keep_their_changes_since_the_loss(shop, row):
+    row.hot.set(True)
+    shop.flush()
+    file = shop.back_up()
+    shop.lose_store()
+    row.hot.set(False)
+    Article.objects.create(score=1000).score.decrement(10)
+    shop.restore(file)
+    assert (row.hot.get(), stocks()) == (False, [1000, 990])
 
 
 def test_sale_that_a_damaged_store_has_kept_stays_sold_before_any_flush(shop):
@@ -265,6 +343,18 @@ def test_a_second_loss_is_not_hidden_by_the_first_recovery(shop, row, night):
     damage.note(shop.backend, damage.Cause.EVICTED)
     shop.restore(night)
     assert stocks() == [390]
+
+
+@pytest.mark.parametrize("lost", ["the ref", "a sale"])
+def test_column_is_kept_if_a_restored_ref_loses_data_unnoticed(request, shop, row, night, lost):
+    shop.restore(night)
+    if lost == "the ref":
+        Article.objects.update(score_version=1)  # as before the restore's last step
+        forget(request, shop.backend, row.score.name)
+    else:
+        Article.objects.update(score_mirror=390, score_version=max(shop.backend.server_times()) + 1)
+    before = columns()
+    assert ("in 1 of its rows" in shop.flush().err, columns()) == (True, before)
 
 
 def test_replace_deletes_no_ref_that_has_a_column(shop, row):

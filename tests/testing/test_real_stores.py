@@ -181,6 +181,18 @@ def test_other_suites_filter_without_changing_the_columns_of_the_site(project, c
 
 
 @pytest.mark.trial
+def test_value_of_the_tests_does_not_reach_the_sites_row_with_that_key(project, columns):
+    write_and_query = f"from shop.models import Article\nArticle.views.at(0).set(5)\n{QUERY}"
+    project.add("runner.py", RUNNER)
+    project.add("shop/refs.py", write_and_query)
+    project.add("shop/test_it.py", f"{write_and_query}\nimport unittest\nclass Plain(unittest.TestCase):")
+    project.add("shop/test_it.py", "    def test_it(self): assert popular() == [0]")
+    done = project.run("manage.py test --testrunner runner.Plain")
+    assert columns() == [(0, 900, 1)]
+    assert done.returncode == 0, done.stdout
+
+
+@pytest.mark.trial
 def test_start_up_needs_no_database_if_only_the_tests_use_postgres(project):
     project.add("conf.py", "DREF_BACKENDS = {'default': DREF_BACKENDS['redis']}\nDREF_TEST_BACKEND = 'postgres'")
     project.add("conf.py", "DATABASES['default']['NAME'] += '_missing'")
@@ -202,6 +214,24 @@ def test_start_up_starts_no_flusher(project, columns):
     assert "MainThread" in done.stdout
     assert "dref-mirror" not in done.stdout
     assert columns() == [(0, 900, 1)]
+
+
+@pytest.mark.trial
+@pytest.mark.usefixtures("columns")
+def test_request_to_the_sites_application_starts_no_flusher(project):
+    test = """
+import threading
+from django import test
+from django.core.handlers.wsgi import WSGIHandler
+from django.core.signals import request_started
+class Usual(test.TransactionTestCase):
+    def test_it(self):
+        request_started.send(WSGIHandler)
+        assert "dref-mirror" not in str(threading.enumerate())
+"""
+    project.add("shop/test_it.py", test)
+    done = project.run("manage.py test")
+    assert (done.returncode, "Ran 1 test" in done.stdout) == (0, True), done.stdout
 
 
 @pytest.mark.parametrize(

@@ -217,9 +217,9 @@ class TestLockedRows:
         assert f"the row {rows[1].pk} has been locked" in said[0]
 
     @pytest.mark.parametrize("vendor", ["postgresql", "any with SKIP LOCKED"])
-    @pytest.mark.parametrize("replaces", [None, 0])
-    def test_update_says_which_rows_it_skipped(self, rows, vendor, replaces):
-        targets, results = [Target(pk, 7, 5, replaces) for pk in (rows[0].pk, rows[1].pk, -1)], []
+    @pytest.mark.parametrize(("version", "replaces"), [(5, None), (5, 0), (0, 0)])
+    def test_update_says_which_rows_it_skipped(self, rows, vendor, version, replaces):
+        targets, results = [Target(pk, 7, version, replaces) for pk in (rows[0].pk, rows[1].pk, -1)], []
 
         def update():
             connections["pg"].vendor = vendor  # of this thread only
@@ -418,6 +418,8 @@ class TestAhead:
         rows[0].score.set(10)
         once()
         forget(request, backend, rows[0].score.name)
+        assert ("in 1 of its rows" in once().err, columns()) == (True, [10, 20, 30])
+        rows[0].score.increment()
         assert ("in 1 of its rows" in once().err, columns()) == (True, [10, 20, 30])
 
     def test_marker_is_renewed_before_it_expires(self, backend, ahead):

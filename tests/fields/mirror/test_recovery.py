@@ -71,6 +71,37 @@ def test_flag_that_is_switched_off_stays_off(backend, row, cause):
     assert (row.hot.get(), Article.objects.using("pg").filter(hot=True).count()) == (False, 0)
 
 
+def test_row_that_was_never_flushed_keeps_its_sale_and_its_lost_flag(request, backend):
+    row = Article.objects.using("pg").create(score=10, hot=True)
+    forget(request, backend, row.hot.name)
+    damage.note(backend, damage.Cause.SET_BACK)
+    row.score.decrement()
+    once()
+    recover(backend)
+    assert (row.score.get(), row.hot.get()) == (9, True)
+
+
+def test_counter_with_a_time_to_live_may_fall_unless_it_was_evicted(backend, row):
+    row.score.expire("1h")
+    once()
+    row.score.decrement()
+    assert (once().err, columns()[0]) == ("", 9)
+    damage.note(backend, damage.Cause.EVICTED)
+    row.score.set(2)
+    assert ("in 1 of its rows" in once().err, columns()[0]) == (True, 9)
+
+
+@pytest.mark.parametrize(("cause", "evictions"), [(damage.Cause.EVICTED, 0), (damage.Cause.SET_BACK, 1)])
+def test_counter_that_is_evicted_during_a_recovery_keeps_its_column(backend, row, rows, monkeypatch, cause, evictions):
+    monkeypatch.setattr(backend, "evictions", lambda: evictions)
+    lose_change(row, 50)
+    damage.note(backend, cause)
+    for score in (25, 26, 2):  # at last it starts again
+        rows[1].score.set(score)
+        once()
+    assert columns() == [50, 26, 30]
+
+
 def test_sales_after_the_restore_of_an_emptied_store_stay_sold(request, backend, row, monkeypatch):
     monkeypatch.setattr(columns_comparison, "find_loss", lambda _: comparison.Loss("default", 1, 2))
     forget(request, backend, row.score.name)
@@ -78,6 +109,18 @@ def test_sales_after_the_restore_of_an_emptied_store_stay_sold(request, backend,
     row.score.decrement(4)
     assert "0 refs restored" in once("--missing=restore").out
     assert (row.score.get(), columns()[0]) == (6, 6)
+
+
+def test_refilled_rows_follow_their_sales_while_another_column_stays_ahead(backend, row, rows, monkeypatch):
+    monkeypatch.setattr(columns_comparison, "find_loss", lambda _: comparison.Loss("default", 1, 2))
+    lose_change(row, 50)
+    put_column(rows[1], 1, 1)  # it was sold out before the loss
+    for score in (25, 25, 24):
+        once()
+        rows[1].score.set(score)
+        rows[2].score.set(score + 10)
+        once()
+    assert columns() == [50, 24, 34]
 
 
 def test_row_that_is_deleted_during_a_comparison_is_not_ahead(backend, row):

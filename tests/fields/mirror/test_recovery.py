@@ -1,11 +1,12 @@
 """Changes that are made after a data loss survive the recovery."""
 
 from contextlib import closing
+from functools import partial
 
 import pytest
 from django.core.management import CommandError
 
-from dref_django.backends.identity import comparison, damage
+from dref_django.backends.identity import comparison, damage, guard
 from dref_django.core.commands import MUTATIONS, Delete, Write
 from dref_django.fields.dropped_mirror import save_ahead
 from dref_django.fields.mirror import comparison as columns_comparison
@@ -15,6 +16,7 @@ from dref_django.fields.mirror.flusher import Flusher
 from tests.fields.counted import sent
 from tests.fields.mirror.test_flusher import backend, columns, forget, once, put_column, rows  # noqa: F401
 from tests.fields.shop.models import Article
+from tests.support.patience import PATIENCE
 
 # ruff: noqa: F811 -- the fixtures are imported
 
@@ -227,3 +229,14 @@ def test_restore_says_which_refs_would_lose_a_later_change(backend, row):
     row.score.decrement(4)
     assert "6 -> 10 (discards newer changes to the ref)" in once("--missing=restore", "--dry-run").out
     assert "6 -> 10 (discards newer changes to the ref)" in once("--missing=restore").out
+
+
+def test_new_rows_column_is_kept_if_the_flusher_is_back_before_the_next_check(request, backend, settings, monkeypatch):
+    settings.SILENCED_SYSTEM_CHECKS = [comparison.CHECK_ID]  # no record in the database
+    backend.guard = monitor = guard.StoreMonitor(backend)
+    row = Article.objects.using("pg").create(score=50)
+    forget(request, backend, row.score.name)  # as by a crash
+    monkeypatch.setattr(monitor, "is_active", lambda: True)
+    monkeypatch.setattr(monitor, "loss", partial(monitor.loss, PATIENCE))
+    Flusher("default", databases=["pg"]).compare()
+    assert columns() == [50]

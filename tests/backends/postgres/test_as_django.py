@@ -2,6 +2,7 @@
 
 import asyncio
 import secrets
+import time
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 
@@ -180,6 +181,15 @@ def test_connection_of_the_site_is_left_alone(make_site, django_db_blocker):
         assert django.connection is session
 
 
+def test_site_that_has_not_used_the_alias_yet_gets_a_connection_of_its_own(make_site):
+    site = make_site(Setup())
+    other = connections["default"]
+    with closing(site.backend()) as backend:
+        backend.execute([Read("n")])
+    assert connections[site.alias] is not other
+    assert connections[site.alias].settings_dict is site.settings
+
+
 def test_receiver_may_use_a_ref(make_site):
     site = make_site(Setup())
     seen = []
@@ -187,6 +197,17 @@ def test_receiver_may_use_a_ref(make_site):
         with receiving(lambda **_: seen.append(backend.execute([Read("n")])[0].data)):
             assert backend.execute([Add("n", 1, op=OP)])[0].data == 1
     assert seen == [None]
+
+
+def test_connection_that_no_receiver_has_set_up_is_used_only_by_the_receiver(make_site):
+    """A later call on it would miss the role or the schema that the receiver sets."""
+    site = make_site(Setup(on_connect="SET application_name = ready"))
+    deadline = time.monotonic() + PATIENCE
+    with closing(site.backend()) as backend, receiving(site.set_up_connection):
+        with receiving(lambda **_: backend.execute([Read("n")])):
+            first = backend.pool.take(deadline)
+        assert backend.pool.execute("SHOW application_name", (), deadline, reserve=1) == [("ready",)]
+        backend.pool.give(first)
 
 
 def test_receiver_may_peek_while_the_listener_connects(make_site, monkeypatch):

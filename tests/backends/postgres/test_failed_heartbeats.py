@@ -65,6 +65,14 @@ def test_lock_outlasts_other_errors(make_backend, database, failures, error):
     assert sessions_with(database, backend.listener.number)
 
 
+def test_heartbeat_may_take_longer_than_its_interval(make_backend, database, failures):
+    database.sql("CREATE SEQUENCE calls")
+    run_in_heartbeats(database, "PERFORM nextval('calls'), pg_sleep(0.12)")
+    losses = holding(make_backend(heartbeat=0.02))
+    wait_until(lambda: database.sql("SELECT FROM calls WHERE last_value > 2"), "a whole heartbeat", PATIENCE)
+    assert (losses.reasons, failures()) == ([], 0)
+
+
 @pytest.mark.trial
 def test_lock_outlasts_maintenance_behind_a_pooler_in_session_mode(
     make_backend, database, failures, behind_pgbouncer, monkeypatch
@@ -77,11 +85,14 @@ def test_lock_outlasts_maintenance_behind_a_pooler_in_session_mode(
     assert losses.reasons == []
 
 
-def test_end_of_the_session_is_noticed_without_another_heartbeat(backend, database, failures):
+@pytest.mark.parametrize("check_fails", [False, True])
+def test_end_of_the_session_is_noticed_without_another_heartbeat(backend, database, failures, monkeypatch, check_fails):
+    if check_fails:
+        monkeypatch.setattr(listener, "CHECK_SESSION", "SELECT 1 / 0")
     database.sql("CREATE SEQUENCE calls")
     run_in_heartbeats(database, "IF nextval('calls') = 2 THEN RAISE query_canceled; END IF")  # the first call connects
     losses = holding(backend)
-    wait_until(failures, "the only heartbeat", PATIENCE)
+    wait_until(lambda: failures() > check_fails, "the only heartbeat", PATIENCE)
     (session,) = sessions_with(database, backend.listener.number)
     assert losses.reasons == []
     database.sql("SELECT pg_terminate_backend(%s)", session)

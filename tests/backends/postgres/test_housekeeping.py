@@ -3,11 +3,15 @@
 import asyncio
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
+from types import SimpleNamespace
 
+import psycopg
 import pytest
 
 from dref_django.backends.base import PoolBusy
 from dref_django.backends.housekeeping import this_thread
+from dref_django.backends.postgres import connect_backoff
 from dref_django.backends.postgres import pool as module
 from dref_django.backends.postgres.pool import PostgresPool
 from tests.support.patience import FOR_EVER, PATIENCE
@@ -121,6 +125,60 @@ def test_callers_that_wait_for_each_other_grow_the_pool_at_once(pool):
     for place in [take(pool), take(pool)]:
         pool.give(place)
     assert len(pool._idle) == 2
+
+
+def test_pool_grows_by_one_and_gives_its_connections_back_to_a_full_server(pool, monkeypatch):
+    for limit, high_usage in ((1, 2), (2, 0)):
+        places = [take(pool) for _ in range(limit)]
+        with pytest.raises(PoolBusy):
+            pool.take(time.monotonic())
+        for place in places:
+            pool.give(place)
+        monkeypatch.setattr(module, "HIGH_USAGE", high_usage)
+        as_housekeeping(pool.adapt)
+    assert all(place.connection.closed for place in places)
+
+
+@pytest.mark.parametrize("is_long", [False, True])
+def test_only_a_long_wait_for_a_row_makes_room_for_another_connection(pool, database, is_long):
+    attempts = SimpleNamespace(is_long=is_long, limited=lambda *statement: statement)
+    deadline = time.monotonic() + PATIENCE
+    with ThreadPoolExecutor() as threads, psycopg.connect(database.url) as other:
+        other.execute("SELECT pg_advisory_xact_lock(1)")
+        threads.submit(pool.execute, "SELECT pg_advisory_xact_lock(1)", (), deadline, attempts=attempts)
+        wait_until(lambda: database.sql("SELECT FROM pg_locks WHERE NOT granted"), "the statement to wait", PATIENCE)
+        with nullcontext() if is_long else pytest.raises(PoolBusy):
+            pool.give(pool.take(deadline if is_long else 0))
+
+
+def test_stuck_pool_grows_without_asking_the_server_but_not_beyond_its_size(pool, monkeypatch):
+    for name, seconds in {"STUCK": 0.01, "RECHECK": 0.01, "SILENT": FOR_EVER}.items():
+        monkeypatch.setattr(module, name, seconds)
+    places = [take(pool) for _ in range(pool.size)]
+    monkeypatch.setattr(module, "RECHECK", FOR_EVER)  # the deadline alone must end the wait
+    with pytest.raises(PoolBusy, match="all 4 connections"):
+        pool.take(time.monotonic() + 0.05)
+    for place in places:
+        pool.give(place)
+
+
+@pytest.mark.parametrize(
+    ("error", "young", "kept"),
+    [
+        ("lock_not_available", 0, 2),
+        ("insufficient_privilege", 0, 1),
+        ("invalid_sql_statement_name", FOR_EVER, 1),
+        ("read_only_sql_transaction", 0, 0),
+    ],
+)
+def test_failure_closes_the_connections_on_which_it_would_repeat(pool, monkeypatch, error, young, kept):
+    monkeypatch.setattr(connect_backoff, "YOUNG", young)
+    places = [take(pool), take(pool, reserve=1)]
+    for place in places:
+        pool.give(place)
+    with pytest.raises(psycopg.Error, match=error):
+        pool.execute(f"DO $$ BEGIN RAISE {error}; END $$", (), time.monotonic() + PATIENCE)
+    assert sum(not place.connection.closed for place in places) == kept
 
 
 def test_oldest_connection_is_kept_for_its_prepared_statements(pool):

@@ -33,6 +33,12 @@ def test_reply_that_is_read_after_a_freeze_does_not_make_the_connection_fresh(th
     assert through.accepted == 2
 
 
+def test_keeping_alive_opens_no_connection(pool):
+    pool.note_call()
+    pool.keep_alive()
+    assert pool.is_empty()
+
+
 @pytest.mark.trial
 @pytest.mark.parametrize("is_async", [False, True], ids=["sync", "async"])
 async def test_idle_process_keeps_no_connection_of_a_pooler(behind_pgbouncer, pool, clock, is_async):

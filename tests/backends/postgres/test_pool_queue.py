@@ -5,10 +5,12 @@ import time
 
 import pytest
 
+from dref_django.backends.base import PoolBusy
 from dref_django.backends.postgres import pool
+from dref_django.core import event_loop
 from dref_django.core.commands import Read
 from dref_django.exceptions import Unavailable
-from tests.support.patience import PATIENCE
+from tests.support.patience import FOR_EVER, PATIENCE
 
 
 class CountingLoop(asyncio.SelectorEventLoop):
@@ -59,3 +61,27 @@ def test_connection_that_was_idle_for_too_long_is_not_lent_again(make_backend):
         new = place.connection
         backend.pool.give(place)
     assert new is not old
+
+
+async def test_call_that_blocks_a_loop_does_not_wait_for_the_tasks_of_that_loop(backend):
+    single, deadline = pool.PostgresPool(backend.address, 1, PATIENCE, lambda: None), time.monotonic() + PATIENCE
+    places = [await single.atake(deadline), single.take(deadline), single.take(deadline)]
+    for place in places[:2]:
+        single.give(place)
+    assert [place.connection.closed for place in places] == [True, False, False], "it keeps one beyond its size"
+    single.close()
+    single.give(places[2])
+    assert single.is_empty()
+
+
+async def test_only_the_background_loop_gets_one_more_connection_from_a_stalled_pool(make_backend):
+    """It renews the leases, while the tasks of a blocked loop may hold the whole pool."""
+    single = make_backend(POOL_SIZE=1).pool
+    busy = await single.atake(time.monotonic() + PATIENCE)
+    with pytest.raises(PoolBusy):
+        await single.atake(time.monotonic() + 2 * pool.STANDSTILL)
+    extra = event_loop.submit(single.atake(time.monotonic() + FOR_EVER)).result(PATIENCE)
+    with pytest.raises(PoolBusy):
+        event_loop.submit(single.atake(time.monotonic() + 2 * pool.STANDSTILL)).result(PATIENCE)
+    for place in (busy, extra):
+        single.give(place)

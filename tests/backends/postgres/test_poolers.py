@@ -89,6 +89,15 @@ async def test_sessions_of_the_project_stay_as_they_are(backend, pooler, databas
     assert len(before) == SESSIONS
 
 
+async def test_heartbeats_on_changing_sessions_are_no_outage(behind_pgbouncer, make_backend, database, monkeypatch):
+    left_behind(behind_pgbouncer(size=SESSIONS, options={"server_round_robin": "1"}), database)
+    backend, heartbeats = make_backend(heartbeat=0.01), []
+    monkeypatch.setattr(backend, "compare_clocks", lambda *reading: heartbeats.append(reading))
+    async with Listening(backend) as listening:
+        await until(lambda: len(heartbeats) > 2)
+        assert listening.heard.downs == []
+
+
 def left_behind(pooler, database):
     with ExitStack() as transactions:
         sessions = [

@@ -9,17 +9,19 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
+import psutil
 import psycopg
 import pytest
 from asgiref.sync import async_to_sync
 
-from dref_django.backends.postgres import PostgresBackend
+from dref_django.backends.postgres import PostgresBackend, blocked_rows, deadlines
 from dref_django.backends.postgres.channels import parse
 from dref_django.core.commands import Add, Notice, Read
 from tests.backends.postgres.conftest import OP, Database, MakeBackend
+from tests.backends.postgres.test_leases import take
 from tests.support.children import Child
 from tests.support.forked import STRICT
-from tests.support.patience import PATIENCE
+from tests.support.patience import FOR_EVER, PATIENCE
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -77,6 +79,24 @@ def test_child_that_is_told_nothing_leaves_the_parents_connections_alone(
     assert before & server_side(database) == before
 
 
+def test_child_keeps_no_socket_of_the_parent(backend: PostgresBackend, database: Database) -> None:
+    """Or the parent's locks would outlast its death."""
+
+    def sockets() -> set[object]:
+        return {each.laddr for each in psutil.Process().net_connections() if each.raddr[1:] == (database.port,)}
+
+    def child() -> None:
+        backend.after_fork()
+        assert not sockets() & ours
+
+    others = sockets()
+    take(backend, "a")
+    ours = sockets() - others
+    assert len(ours) >= 2
+    _connecting = [backend.pool._new_place() for _ in range(50)]  # as if other threads were about to connect
+    assert in_child(child) == 0
+
+
 @pytest.mark.trial
 def test_thousand_loops_leave_one_connection(backend: PostgresBackend, database: Database) -> None:
     add = async_to_sync(backend.aexecute)
@@ -105,8 +125,10 @@ def test_two_loops_and_threads_share_the_pool(make_backend: MakeBackend, databas
 
 
 async def test_cancelled_operation_does_not_spoil_its_connection_for_the_next(
-    make_backend: MakeBackend, database: Database
+    make_backend: MakeBackend, database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(blocked_rows, "FIRST", FOR_EVER)
+    monkeypatch.setattr(deadlines, "AFTER_CANCELLATION", PATIENCE)
     backend = make_backend(POOL_SIZE=1)
     await backend.aexecute([Add("n", 1, op=OP)])
     async with await psycopg.AsyncConnection.connect(database.url) as other:
@@ -117,6 +139,7 @@ async def test_cancelled_operation_does_not_spoil_its_connection_for_the_next(
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
         assert task.cancelled()
+        assert not database.sql("SELECT 1 FROM pg_locks WHERE NOT granted"), "it would be applied later"
         assert (await backend.aexecute([Read("n")]))[0].data == 1
 
 

@@ -130,8 +130,10 @@ def test_before_migrate_a_restart_is_a_loss(server, sides):
     sql(server, BACKWARDS)
     try:
         held = lock("a", ttl=FOR_EVER).acquire()
-        server.restart()
-        assert held.lost.wait(PATIENCE)
+        server.stop()
+        is_told = held.lost.wait(PATIENCE)
+        server.start()
+        assert is_told, "before another process can get the lock"
     finally:
         sql(server, FORWARDS)
 

@@ -4,6 +4,7 @@ import pytest
 from django.db import connections
 
 from dref_django import Counter
+from dref_django.backends.postgres.channels import PAYLOAD_LIMIT
 from dref_django.core.commands import Notice, Patch, Write
 from dref_django.migrations._layout_2 import CREATE
 from tests.backends.postgres.conftest import OP
@@ -30,15 +31,22 @@ def notify_without_origin(database, backend, notice):
     database.sql("SELECT pg_notify(%s, %s)", channel, payload)
 
 
-async def test_change_in_another_schema_is_not_heard(backend, staging):
+@pytest.mark.parametrize("expect", [None, 0], ids=["announced by the write", "announced afterwards"])
+async def test_change_in_another_schema_is_not_heard(backend, staging, expect):
     async with Listening(backend) as here, Listening(staging) as there:
         await here.feed.subscribe(["flag"], [])
         await there.feed.subscribe(["flag"], [])
-        staging.execute([Write("flag", b"on", op=OP)])
+        staging.execute([Write("flag", b"on", expect=expect, op=OP)])
         await until(lambda: bool(there.heard.notices))
         backend.execute([Write("flag", b"off", op=OP)])
         await until(lambda: bool(here.heard.notices))
         assert [notice.data for notice in here.heard.notices] == [b"off"]
+
+
+def test_no_value_makes_a_payload_too_long_beside_its_schema(backend):
+    """The server would reject it again and again, and with it all later notifications."""
+    notices = [Notice("n", 2, 1, Patch.FULL, bytes(size)) for size in range(5950, 6050)]
+    assert max(len(payload) for _, payload in backend.channels.messages(notices, "staging")) <= PAYLOAD_LIMIT
 
 
 def test_notification_of_an_older_release_is_checked_against_the_store(backend, staging, database):

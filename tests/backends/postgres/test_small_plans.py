@@ -119,8 +119,9 @@ class TestRefusals:
         database.sql(refusal.format(role))
         backend = make_backend()
         for _ in range(20):
-            with two_attempts(), pytest.raises(DRefError, match=r"not permitted to log in|lacks the tables"):
+            with two_attempts(), pytest.raises(DRefError, match=r"not permitted to log in|lacks the tables") as raised:
                 backend.execute([Read("n")])
+            assert isinstance(raised.value, Unavailable) == ("NOLOGIN" in refusal)
         assert through.accepted == connect_backoff.FREE_ATTEMPTS + 1
 
     @pytest.mark.parametrize(

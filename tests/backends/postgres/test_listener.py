@@ -1,0 +1,71 @@
+"""The listening connection while it is being opened, and when it ends again and again."""
+
+import asyncio
+from dataclasses import replace
+
+import psycopg
+import pytest
+
+from dref_django.core import event_loop
+from dref_django.core.commands import Status
+from dref_django.exceptions import Unavailable
+from tests.backends.deadlines import time_limit
+from tests.backends.postgres.test_leases import Losses, take
+from tests.support.listening import Listening
+from tests.support.patience import PATIENCE
+from tests.support.processes import wait_until
+
+
+@pytest.mark.parametrize("step", [b"readable from", b"pg_is_in_recovery", b"LISTEN dref"])
+async def test_each_outage_is_reported_with_its_reason(through, backend, caplog, step):
+    """The first is at this step of connecting, when no lock can be lost yet."""
+    losses = Losses(backend)
+    through.drop_requests(step)
+    async with Listening(backend) as listening:
+        assert losses.reasons == []
+        through.cut()
+        await listening.ups(2)
+        assert [bool(reason) for reason in listening.heard.downs] == [True, True]
+    assert "will be restarted" not in caplog.text
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_lock_that_gave_up_while_it_was_connecting_does_not_disturb_the_next(through, backend, database, caplog, fails):
+    losses = Losses(backend)
+    with psycopg.connect(database.url) as maintenance:
+        maintenance.execute("LOCK dref_meta")
+        with time_limit(backend, 0.05), pytest.raises(Unavailable, match="no listening connection"):
+            take(backend, "a")
+        wait_until(lambda: database.sql("SELECT FROM pg_locks WHERE NOT granted"), "the listener to wait", PATIENCE)
+        if fails:
+            through.cut()
+    assert take(backend, "a").status is Status.APPLIED
+    event_loop.submit(backend.listener.prove_life()).result(PATIENCE)  # as a caller that came a moment later
+    assert losses.reasons == []
+    assert "will be restarted" not in caplog.text
+
+
+@pytest.mark.parametrize("during_query", [False, True])
+async def test_closing_ends_the_session_at_once_or_after_the_running_query(backend, caplog, during_query):
+    async with Listening(backend) as listening:
+        await listening.feed.subscribe(["n"], [])  # it waits for the first heartbeat
+        connection = backend.listener._connection
+
+        async def close():
+            if during_query:
+                asyncio.get_running_loop().call_soon(backend.listener.close)
+                await backend.listener._query("SELECT pg_sleep(0.02)")
+            else:
+                backend.listener.close()
+            return connection.closed
+
+        assert event_loop.submit(close()).result(PATIENCE)
+        await listening.ups(2)
+    assert "will be restarted" not in caplog.text
+
+
+def test_slow_reply_ends_no_lock_before_the_next_heartbeat_is_due(backend, monkeypatch):
+    take(backend, "a")
+    monkeypatch.setattr(backend.listener, "_params", replace(backend.params, timeout=0.01))
+    slow = backend.listener._query("SELECT 1 FROM pg_sleep(0.15)")
+    assert event_loop.submit(slow).result(PATIENCE) == (1,)

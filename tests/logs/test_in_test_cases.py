@@ -4,8 +4,10 @@ import pytest
 from django.db import connections, transaction
 
 from dref_django import Log, join_transaction
-from dref_django.backends import isolation
+from dref_django.backends import get_backend, isolation
 from dref_django.backends.postgres.join_transaction import OwnLock
+from dref_django.core.commands import Scan
+from dref_django.core.names import GROUP_SEPARATOR, LOGS
 from dref_django.logs.consumers.testing import consume
 from dref_django.testing.rollback import rolled_back
 from tests.logs.conftest import filled, seen
@@ -66,3 +68,8 @@ def test_a_database_that_is_not_for_tests_is_never_set_back(orders, monkeypatch)
         orders.append(1)
     assert seen(orders.read()) == [1]
     orders.delete()
+
+
+def test_a_scan_of_the_log_finds_what_a_joined_append_has_written(orders):
+    pay(orders, 1)
+    assert get_backend().execute([Scan(f"{LOGS}:orders{GROUP_SEPARATOR}")])[0].page

@@ -20,6 +20,7 @@ def sold(settings, request):
     counter = Counter("sold")
     with transaction.atomic(using="pg"), join_transaction():
         counter.increment()
+        transaction.on_commit(lambda: None, using="pg")  # the project has hooks of its own
     return counter
 
 
@@ -49,4 +50,24 @@ def test_a_broken_transaction_reads_the_committed_value(sold):
             cursor.execute("SELECT 1 / 0")
         assert sold.get() == 0
         transaction.set_rollback(True, using="pg")
+        assert sold.get() == 0
+
+
+def test_a_transaction_that_is_marked_for_rollback_reads_the_committed_value(sold):
+    with transaction.atomic(using="pg"):
+        transaction.set_rollback(True, using="pg")
+        assert sold.get() == 0
+
+
+def test_another_ref_is_committed_at_once(sold):
+    assert Counter("other").increment() == asyncio.run(Counter("other").aget()) == 1
+
+
+@pytest.mark.parametrize("reason", ["isolation is off", "not a test database"])
+def test_the_committed_value_is_read_if_later_tests_could_keep_the_other(sold, monkeypatch, reason):
+    with monkeypatch.context() as patch:
+        if reason == "isolation is off":
+            patch.setattr("dref_django.backends.settings.is_replaced_in_tests", lambda: False)
+        else:
+            patch.setitem(connections["pg"].settings_dict["TEST"], "NAME", "another")
         assert sold.get() == 0

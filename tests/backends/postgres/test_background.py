@@ -5,12 +5,14 @@ from __future__ import annotations
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
+import psycopg
 import pytest
 
 from dref_django.backends.postgres import background, pool
-from dref_django.core.commands import RETENTION, Acquire, Add, Notice, Patch, Read
+from dref_django.core.commands import RETENTION, Acquire, Add, Notice, Patch, Read, Take, Window
 from tests.backends.postgres.conftest import OP, Database, MakeBackend
-from tests.support.patience import PATIENCE
+from tests.support.listening import Listening
+from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 from tests.support.proxy import TcpProxy
 
@@ -98,3 +100,62 @@ def test_closed_back_end_leaves_no_thread(make_backend: MakeBackend, through: Tc
     if is_away:
         through.accept()
     assert backend.execute([Add("n", 1, op=b"another.")], timeout=PATIENCE)[0].data == 2
+
+
+@pytest.fixture
+def without_thread(make_backend, monkeypatch):
+    """A backend whose background work runs only when the test asks for it."""
+    monkeypatch.setattr(background, "start_thread", lambda *_: None)
+    monkeypatch.setattr(background, "TAKES_PERIOD", FOR_EVER)
+    monkeypatch.setattr(background, "SWEEP_PERIOD", 1e9)
+    return make_backend()
+
+
+def test_sweep_goes_on_until_the_backlog_is_gone(without_thread, database):
+    backend, space = without_thread, without_thread.params.key_prefix
+    database.sql(OLD_ROWS[1], space)
+    backend.execute([Read("n")])
+    backend.background._next_sweep = 0
+    backend.background._round()
+    assert rows(database, space) == 0
+
+
+def test_sweep_of_rate_limits_goes_on_until_the_backlog_is_gone_and_then_ends(without_thread, database, monkeypatch):
+    monkeypatch.setattr(background, "SWEEP_LIMIT", 7)
+    backend, work = without_thread, without_thread.background
+    for number in range(20):
+        backend.execute([Take(f"key {number}", 1, (Window(1000, 5),))])
+    alive = "SELECT FROM dref_entry WHERE space = %s AND deadline >= dref_now(NULL)"
+    wait_until(lambda: not database.sql(alive, backend.params.key_prefix), "the rows to expire", PATIENCE)
+    work._next_takes = 0
+    wait_until(lambda: work._round() or not work.has_taken, "the sweep to end", PATIENCE)
+    assert rows(database, backend.params.key_prefix) == 0
+
+
+@pytest.mark.parametrize(("posts", "notices", "size"), [(21, 1, 1), (1, 21, 4000)], ids=["queued", "unsent"])
+async def test_too_many_notifications_are_announced_as_lost(without_thread, monkeypatch, posts, notices, size):
+    monkeypatch.setattr(background, "MOST_NOTICES", 20)
+    async with Listening(without_thread) as listening:
+        await listening.feed.subscribe(["n"], [])
+        for _ in range(posts):
+            without_thread.background.post([Notice("n", 2, 1, Patch.FULL, bytes(size))] * notices)
+        assert without_thread.background.flush(PATIENCE)
+        await listening.ups(2)
+
+
+def test_notification_is_sent_after_an_outage_without_another_call(through, backend, database, caplog, monkeypatch):
+    monkeypatch.setattr(background, "TICK", 0.01)
+    caplog.set_level("INFO", "dref_django")
+    backend.execute([Read("n")])
+    with psycopg.connect(database.url, autocommit=True) as other:
+        other.execute(f"LISTEN {backend.channels.of_name('n')}")
+        through.refuse()
+        backend.background.post([Notice("n", 2, 1, Patch.HINT)])
+        wait_until(lambda: caplog.text.count("notifications are delayed") > 2, "three attempts", PATIENCE)
+        through.accept()
+        assert list(other.notifies(timeout=PATIENCE, stop_after=1))
+
+
+def test_flush_gives_up_while_the_thread_is_sending(backend):
+    with backend.background._working:
+        assert not backend.background.flush(0.01)

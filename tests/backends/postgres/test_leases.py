@@ -12,11 +12,13 @@ import psycopg
 import pytest
 
 from dref_django.backends.postgres import PostgresBackend
+from dref_django.core import event_loop
 from dref_django.core.commands import Acquire, Add, Break, Inspect, LeaseInfo, Release, Renew, Reply, ScanLeases, Status
-from dref_django.exceptions import Unavailable
+from dref_django.exceptions import DRefError, Unavailable
 from dref_django.testing.conformance import Listener
 from tests.backends.postgres.conftest import Database, MakeBackend
 from tests.support.children import Child
+from tests.support.listening import Listening
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 from tests.support.proxy import TcpProxy
@@ -228,8 +230,60 @@ class TestEndOfTheSession:
         assert number_of(database, backend, "b") != number
         assert take(other, "b").status is Status.HELD
 
+    def test_process_connects_again_when_the_server_says_that_its_session_has_ended(self, backend, make_backend):
+        losses = Losses(backend)
+        take(backend, "a")
+        event_loop.submit(backend.listener._query("SELECT pg_advisory_unlock_all()")).result(PATIENCE)
+        assert take(backend, "b").status is Status.APPLIED
+        assert losses.told.wait(PATIENCE)
+        assert take(make_backend(), "b").status is Status.HELD
+
+    def test_grant_is_repeated_if_the_session_ends_before_the_reply_is_read(self, backend, database, monkeypatch):
+        """Or the caller would hold a lock that anybody may take, and never learn of it."""
+        execute = backend.pool.execute
+
+        def end_the_session_afterwards(*args, **kwargs):
+            monkeypatch.setattr(backend.pool, "execute", execute)
+            rows = execute(*args, **kwargs)
+            backend.listener.close()
+            wait_until(lambda: backend.listener.number == 0, "the session to end", PATIENCE)
+            return rows
+
+        monkeypatch.setattr(backend.pool, "execute", end_the_session_afterwards)
+        assert take(backend, "a").status is Status.APPLIED
+        assert number_of(database, backend, "a") == backend.listener.number != 0
+
+    def test_late_refusal_of_the_previous_session_ends_no_lease_of_the_new_one(self, backend, database, monkeypatch):
+        execute = backend.pool.execute
+
+        def begin_a_new_session_first(*args, **kwargs):
+            monkeypatch.setattr(backend.pool, "execute", execute)
+            backend.listener.close()
+            wait_until(lambda: backend.listener.number == 0, "the session to end", PATIENCE)
+            take(backend, "new")
+            return execute(*args, **kwargs)
+
+        monkeypatch.setattr(backend.pool, "execute", begin_a_new_session_first)
+        take(backend, "a")
+        assert number_of(database, backend, "new") == backend.listener.number
+
+    def test_other_errors_end_no_session(self, backend):
+        losses = Losses(backend)
+        take(backend, "a")
+        with pytest.raises(DRefError, match="rejected the operation"):
+            take(backend, "b\0")
+        assert losses.reasons == []
+
 
 class TestOtherWays:
+    async def test_plain_lease_neither_opens_nor_depends_on_the_listening_connection(self, make_backend, database):
+        backend = make_backend(LOCKS="lease")
+        take(backend, "a")
+        assert backend.listener.number == 0
+        async with Listening(backend):
+            take(backend, "b")
+        assert number_of(database, backend, "b") == 0
+
     def test_broken_lease_is_had_at_once_though_its_holder_does_not_react(self, make_backend: MakeBackend) -> None:
         frozen, other = make_backend(), make_backend()
         token = take(frozen, "a").token

@@ -5,6 +5,7 @@ import pytest
 from django.db import connections
 
 from dref_django.monitoring import health
+from tests.backends.postgres.test_small_plans import role  # noqa: F401
 from tests.support.kinds import installed, make
 from tests.support.patience import PATIENCE
 
@@ -39,3 +40,14 @@ def test_a_read_only_server_that_accepts_no_new_connection_is_not_down(alter):
     before = problems()
     alter("ALLOW_CONNECTIONS false")
     assert problems() == problems() == before != []
+
+
+def test_check_of_a_writable_server_opens_no_connection(through, make_backend):
+    backend = make_backend(POOL_SIZE=1)
+    assert backend.why_read_only(PATIENCE) == backend.why_read_only(PATIENCE) == ()
+    assert through.accepted == 1
+
+
+def test_user_that_may_not_write_is_named(backend, database, role):  # noqa: F811
+    database.sql(f"REVOKE UPDATE ON dref_lease FROM {role}")
+    assert ["lacks SELECT, INSERT, UPDATE or DELETE" in each for each in backend.why_read_only(PATIENCE)] == [True]

@@ -8,7 +8,7 @@ import psycopg
 import pytest
 
 from dref_django import DRefError, OutcomeUnknown, Unavailable
-from dref_django.backends.postgres import sharing, statements
+from dref_django.backends.postgres import deadlines, sharing, statements
 from dref_django.backends.postgres.connections import Prepared
 from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core.commands import INT_MAX, INT_MIN, Add, Delete, Read, Status, Write
@@ -177,3 +177,45 @@ async def test_each_call_learns_that_nothing_was_changed_while_the_server_is_dow
     through.refuse()
     outcomes = await asyncio.gather(*start(make_backend(timeout=0.1), map(add, NAMES)), return_exceptions=True)
     assert {type(outcome) for outcome in outcomes} == {Unavailable}
+
+
+async def test_calls_do_not_join_a_statement_that_has_ended(backend, database, sent):
+    async with holding(database, "SELECT FROM dref_entry WHERE name = 'name-19' FOR UPDATE"):
+        blocked = start(backend, [add(NAMES[-1])])  # as on a busy server, some call is always in progress
+        for _ in range(2):
+            await values(start(backend, map(add, NAMES[:-1])))
+    assert await values(blocked) == [119]
+    assert sent.count(statements.ADDS) == 2
+
+
+async def test_call_with_a_shorter_timeout_keeps_it(backend, make_backend):
+    single = make_backend(POOL_SIZE=1)
+    place = await single.pool.atake(time.monotonic() + PATIENCE)
+    others = start(single, map(add, NAMES))
+    with pytest.raises(Unavailable):
+        await asyncio.create_task(single.aexecute([add("hurried")], timeout=0.02))
+    single.pool.give(place)
+    assert await values(others) == list(range(100, 120))
+
+
+async def test_statement_is_not_applied_after_all_its_calls_were_cancelled(backend, database, monkeypatch):
+    monkeypatch.setattr(sharing, "FEWEST_CALLS", 1)
+    for module in (sharing, deadlines):
+        monkeypatch.setattr(module, "AFTER_CANCELLATION", PATIENCE)
+    async with holding(database, "LOCK dref_entry"):
+        tasks = start(backend, map(add, NAMES))
+        await until(lambda: database.sql("SELECT FROM pg_locks WHERE NOT granted"))
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+    assert await values(start(backend, map(Read, NAMES))) == list(range(20))
+
+
+async def test_reads_go_on_if_the_program_cancels_the_task_of_their_statement(backend, monkeypatch):
+    monkeypatch.setattr(sharing, "FEWEST_CALLS", 1)
+    tasks = start(backend, map(Read, NAMES))
+    known = asyncio.all_tasks()
+    await asyncio.sleep(0)
+    (statement,) = asyncio.all_tasks() - known
+    statement.cancel()
+    assert await values(tasks) == list(range(20))

@@ -6,8 +6,10 @@ import sys
 import threading
 
 import pytest
+from django.apps import apps
 
 from dref_django import schedule, start_schedules
+from dref_django.schedules import records
 from dref_django.schedules.background import stop_schedules
 from dref_django.schedules.command_detection import is_brief
 from tests.schedules.test_queues import has_adopted, until
@@ -55,8 +57,9 @@ class Command(BaseCommand):
         (["migrate"], ["False", "False"]),
         (["shell", "-c", "from shop.apps import start; start()"], ["False", "True", "True"]),
         (["work"], ["True"]),
+        ([], ["False"]),
     ],
-    ids=["migrate", "shell", "own command"],
+    ids=["migrate", "shell", "own command", "no command"],
 )
 def test_commands_that_load_the_project(tmp_path, command, runs):
     for name, text in FILES.items():
@@ -77,6 +80,11 @@ def test_runserver_runs_them_in_the_process_that_serves(monkeypatch):
     assert not is_brief(["runserver"])
 
 
+def test_only_servers_and_unknown_commands_run_them():
+    commands = ["migrate", "collectstatic", "--version", "runserver_plus", "rqworker"]
+    assert [is_brief([each]) for each in commands] == [True, True, True, False, False]
+
+
 @pytest.fixture
 def stopped_afterwards(request):
     with installed(make("memory", request)), installed(make("memory", request), "other"):
@@ -92,6 +100,7 @@ def test_schedule_that_is_declared_later_runs(using):
     until(has_adopted)
     schedule(every=1, name="later", using=using)((ran := threading.Event()).set)
     assert ran.wait(PATIENCE)
+    assert len(records.schedulers("default")) == 1
 
 
 @pytest.mark.usefixtures("stopped_afterwards")
@@ -101,5 +110,10 @@ def test_schedule_that_the_urls_import_runs_without_a_request(settings, tmp_path
     )
     monkeypatch.syspath_prepend(tmp_path)
     settings.ROOT_URLCONF = "urls_with_jobs"
+    with monkeypatch.context() as loading:  # URLs that are imported in ready() would lack those of later apps
+        loading.setattr(apps, "ready", False)
+        start_schedules()
+    assert "urls_with_jobs" not in sys.modules
+    stop_schedules()
     start_schedules()
     assert sys.modules.pop("urls_with_jobs").ran.wait(PATIENCE)

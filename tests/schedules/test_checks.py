@@ -1,6 +1,7 @@
 """Warnings about schedules that start, but not as they were meant to."""
 
 from functools import partial, wraps
+from types import SimpleNamespace
 
 import pytest
 from celery import Celery
@@ -9,9 +10,13 @@ from django.utils import timezone
 
 from dref_django import schedule
 from dref_django.schedules.checks import check_schedules
+from tests.schedules.mail import task as django_task
 
 
 def bill(customer): ...
+
+
+def remind(context): ...
 
 
 def with_customer(function):
@@ -34,6 +39,8 @@ def warnings():
         ({"expression": "30 2 * * * 0"}, ["dref.W096"]),
         ({"expression": "*/90 * * * *"}, ["dref.W096"]),
         ({"expression": "30 2 * * * sun"}, []),
+        ({"expression": "0 30 2 * * 0"}, []),
+        ({"every": 5, "overlap": "wait"}, []),
         ({"expression": "*/60 */24 * * *"}, []),
     ],
 )
@@ -51,6 +58,9 @@ def test_options(options, found):
         (partial(bill, "ann"), False),
         (with_customer(bill), False),
         (dict, False),
+        (django_task(bill), True),
+        (django_task(takes_context=True)(remind), False),
+        (SimpleNamespace(defer=print, func=remind, pass_context=True), False),  # as in Procrastinate
     ],
 )
 def test_function_that_cannot_be_called(job, fails):

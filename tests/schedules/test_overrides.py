@@ -5,12 +5,14 @@ from datetime import timedelta, timezone
 from zoneinfo import ZoneInfo
 
 import pytest
+from celery import Celery
+from celery.schedules import crontab
 
 from dref_django import current_run, schedule
 from dref_django.schedules import records
 from dref_django.schedules.declared import Schedule
-from dref_django.schedules.overrides import Times, with_times
-from dref_django.schedules.rules import ScheduleState, adopt, leave_times
+from dref_django.schedules.overrides import Times, read_times, upcoming, with_times
+from dref_django.schedules.rules import Run, ScheduleState, adopt, is_late, leave_times
 from dref_django.testing import ManualClock, isolate
 from tests.management.conftest import dref
 from tests.schedules.test_queues import has_adopted, until
@@ -60,10 +62,47 @@ def test_occurrence_that_is_due_survives_the_change_and_nothing_else_is_made_up_
     assert world.work_off(START + 4 * HOUR) == [START + 3 * HOUR]
 
 
+@pytest.mark.parametrize(
+    ("options", "state", "hour", "due"),
+    [
+        ({}, {}, 3, 1),
+        ({"missed": "skip"}, {}, 4, 0),
+        ({}, {"paused_by": "ann"}, 4, 0),
+        ({}, {"timetable": ""}, 4, 0),
+        ({}, {"runs": (Run(START, 1, START),)}, 4, 0),
+        ({}, {}, -1, 0),
+    ],
+    ids=["just due", "missed", "paused", "never adopted", "overlapped", "clock behind"],
+)
+def test_change_starts_only_what_the_old_times_would_have_started(options, state, hour, due):
+    before = replace(adopt(DECLARED, ScheduleState(), START), **state)
+    after = leave_times(replace(DECLARED, **options), before, START + hour * HOUR)
+    assert (len(after.requests), after.after) == (due, START + max(hour, 0) * HOUR)
+
+
+def test_frequent_job_that_is_made_daily_runs_the_next_morning():
+    world = World()
+    world.work_off(START + 23 * HOUR)
+    world.schedule = with_times(world.schedule, Times("0 5 * * *", "UTC", "ann", START))
+    assert world.work_off(START + 29 * HOUR) == [START + 29 * HOUR]
+
+
+def test_job_that_was_moved_earlier_is_not_late_until_its_declared_time():
+    world = World()
+    world.schedule, world.state = at_hour(1), adopt(DECLARED, ScheduleState(), START)
+    assert world.work_off(START + HOUR) == [START + HOUR]
+    assert not is_late(world.schedule, world.state, START + 2 * HOUR)
+
+
+def test_preview_lists_successive_times_in_the_given_zone():
+    assert upcoming(read_times("0 12 * * *", "Asia/Tokyo"), START, 2) == [START + 3 * HOUR, START + 27 * HOUR]
+
+
 def test_new_declaration_does_not_disturb_changed_times():
     state = adopt(DECLARED, ScheduleState(), START)
     changed = replace(at_hour(5), declared=replace(DECLARED, expression="0 4 * * *"))
     assert adopt(changed, state, START + 6 * HOUR).after == START
+    assert adopt(changed, ScheduleState(), START).after == START  # the backend has lost the state
 
 
 def test_running_schedulers_follow_the_change_and_the_way_back(any_backend):
@@ -112,6 +151,7 @@ def changed_to(times):
         ("CRON_TZ=Europe/Berlin 0 3 * * *", None, "Europe/Berlin"),
         ("0 3 * * *", timezone(2 * HOUR), "Etc/GMT-2"),
         ("0 3 * * *", None, "America/Lima"),
+        (crontab(0, 3, app=Celery(set_as_current=False)), None, "UTC"),
     ],
 )
 def test_change_of_times_keeps_the_time_zone(settings, line, zone, kept):
@@ -123,6 +163,12 @@ def test_change_of_times_keeps_the_time_zone(settings, line, zone, kept):
         assert changed_to("0 7 * * *") == "0 7 * * * Asia/Tokyo"
         assert changed_to("@every 1h") == "every 3600 s"
         assert changed_to("0 8 * * *") == f"0 8 * * * {kept}"
+
+
+def test_zone_is_never_replaced_by_a_rounded_offset():
+    schedule("0 3 * * *", timezone=timezone(5.5 * HOUR), name="billing")(print)
+    with isolate(), pytest.raises(ValueError, match="not a known time zone"):
+        records.change_times("billing", "ann", "0 5 * * *")
 
 
 def test_time_zone_of_a_period_is_refused_not_ignored(any_backend):

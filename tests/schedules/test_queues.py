@@ -93,6 +93,15 @@ class TestOutage:
         error.__context__ = cause
         assert tasks.may_try_again(Task(error), error, may_double=retry) is is_tried_again
 
+    def test_error_of_celery_is_tried_again_unless_the_task_may_have_run(self, mail):
+        error = RuntimeError("the queue's own error")
+        error.__cause__ = TimeoutError()
+        assert not tasks.may_try_again(mail, error, may_double=False)
+        error.__cause__.__context__ = ConnectionRefusedError()
+        assert tasks.may_try_again(mail, error, may_double=False)
+        mail.app.conf.task_always_eager = True
+        assert not tasks.may_try_again(mail, error, may_double=True)
+
     def test_mistake_fails_at_once(self):
         task = schedule(every=YEAR, retry=True, name="mail")(Task(TypeError("an argument is missing")))
         with schedulers():
@@ -136,6 +145,11 @@ def test_each_run_has_task_ids_of_its_own(mail, kind):
     assert len(set(sent)) == len(sent) >= 3
 
 
+def test_group_is_followed_by_the_ids_of_its_tasks(mail):
+    result = tasks.enqueue(CANVASES["group"](mail))
+    assert tasks.ids_of(result) == tuple(each.id for each in result.results)
+
+
 class TestOverlap:
     def tick(self, clock, *expected):
         until(has_adopted)
@@ -172,6 +186,10 @@ class TestOverlap:
             self.tick(clock, "ok", "overlapped")
             self.tick(clock, "ok", "overlapped", "ok")
         assert "has not ended in 1.5 s" in logged(caplog, "stuck")[0]
+
+    def test_task_whose_result_is_ignored_is_reported(self, mail):
+        schedule(every=1, overlap="skip", name="mail")(mail.s().set(ignore_result=True))
+        assert [message.id for message in check_schedules()] == ["dref.W093"]
 
     def test_without_the_option_every_occurrence_is_enqueued(self, clock, mail):
         schedule(every=1, name="mail")(mail)

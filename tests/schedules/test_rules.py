@@ -21,6 +21,8 @@ from dref_django.schedules.rules import (
     finish,
     give_back,
     is_late,
+    keep_pause,
+    pause,
     resume,
     wake_at,
 )
@@ -40,6 +42,7 @@ class World:
     def claim(self, now: datetime, *, ended: tuple[str, ...] = (), session: str = "a") -> Run | None:
         self.claims += 1
         step = claim(self.schedule, self.state, now, Claimant(session, "web-1", str(self.claims)), ended)
+        assert step is None or step.state != self.state  # or a scheduler would write it without end
         self.state = self.state if step is None else step.state
         return None if step is None else step.run
 
@@ -80,6 +83,10 @@ def test_after_an_outage(missed: str, expected: list[int]) -> None:
     assert (world.outcomes() == [Outcome.MISSED]) == (missed == "skip")
 
 
+def test_missed_skip_starts_what_is_within_its_grace():
+    assert World(missed="skip", grace=30).work_off(START + 60.25 * MINUTE) == [START + 60 * MINUTE]
+
+
 def test_all_is_bounded() -> None:
     world = World(missed="all")
     planned = world.work_off(START + 1000 * MINUTE)
@@ -108,6 +115,16 @@ def test_overlap_skip_leaves_out_what_was_due_while_an_asked_run_went_on() -> No
     assert world.work_off(START + 6 * MINUTE) == [START + 6 * MINUTE]
 
 
+@pytest.mark.parametrize("requests", [(), (RunRequest(START + 2.6 * MINUTE, "ann"),)])
+def test_overlap_skip_keeps_a_request_and_a_missed_occurrence_until_the_run_has_ended(requests):
+    world, now = World(missed="all"), START + 2.7 * MINUTE
+    run = world.claim(START + 2.5 * MINUTE)
+    world.state = replace(world.state, requests=requests)
+    assert world.claim(now) is None
+    world.finish(run, now)
+    assert world.work_off(now) == [*(each.planned for each in requests), START + 2 * MINUTE]
+
+
 def test_overlap_wait_starts_afterwards() -> None:
     world = World(overlap="wait")
     run = world.claim(START + MINUTE)
@@ -130,6 +147,20 @@ def test_run_of_a_dead_host_is_lost() -> None:
     assert world.outcomes() == [Outcome.LOST]
     world.finish(run, START + MINUTE * 1.7)  # it was only cut off
     assert world.outcomes() == [Outcome.OK]
+
+
+def test_lost_run_does_not_cost_the_next_occurrence():
+    world = World()
+    world.claim(START + MINUTE)
+    assert world.claim(START + 2.5 * MINUTE, ended=("a",)).planned == START + 2 * MINUTE
+
+
+def test_host_that_was_cut_off_changes_nothing_once_its_run_is_retried_or_forgotten():
+    world = World(retry=True)
+    run = world.claim(START + MINUTE)
+    world.claim(START + 1.5 * MINUTE, ended=("a",))
+    for state in (world.state, ScheduleState()):
+        assert (give_back(state, run), finish(state, run, START + 2 * MINUTE, Outcome.OK)) == (None, None)
 
 
 def test_retry_starts_it_again_but_not_for_ever() -> None:
@@ -192,6 +223,13 @@ def test_resuming_on_a_host_that_is_a_little_behind_repeats_nothing() -> None:
     assert not world.work_off(START + MINUTE)
 
 
+def test_resuming_skips_what_was_due_during_the_pause():
+    world, now = World(), START + 5.5 * MINUTE
+    assert resume(world.state, now) is None
+    world.state = resume(pause(world.state, "ann"), now)
+    assert world.work_off(now) == []
+
+
 def test_another_timetable_counts_from_now_on() -> None:
     world = World()
     other = Schedule("report", print, every=7)
@@ -199,6 +237,7 @@ def test_another_timetable_counts_from_now_on() -> None:
     state = adopt(other, world.state, START + 9 * MINUTE)
     assert state is not None
     assert (state.after, state.timetable) == (START + 9 * MINUTE, "every 7 s")
+    assert adopt(other, world.state, START - MINUTE) == replace(state, after=START)  # on a host whose clock is behind
 
 
 def test_state_that_the_back_end_has_lost_begins_anew() -> None:
@@ -206,3 +245,30 @@ def test_state_that_the_back_end_has_lost_begins_anew() -> None:
     world.state = ScheduleState()
     assert world.claim(START + 5.5 * MINUTE) is None
     assert wake_at(world.schedule, world.state) == START + 6 * MINUTE
+
+
+def test_tokens_fall_neither_with_a_pause_nor_with_a_lost_state():
+    world = World()
+    token = world.claim(START + MINUTE).token
+    assert pause(world.state, "ann").token == token < World().claim(START + 2 * MINUTE).token
+
+
+ANEW = ScheduleState(timetable="every 60 s")
+USED = replace(ANEW, token=7)
+PAUSED_BY_AN_OLDER_RELEASE = replace(ANEW, paused_by="ann")
+
+
+@pytest.mark.parametrize(
+    ("before", "found", "restored"),
+    [
+        (pause(USED, "ann"), ANEW, replace(USED, paused_by="ann")),
+        (pause(ANEW, "ann"), ANEW, replace(ANEW, paused_by="ann", token=1)),
+        (PAUSED_BY_AN_OLDER_RELEASE, ScheduleState(), ScheduleState(paused_by="ann", token=1)),
+        (PAUSED_BY_AN_OLDER_RELEASE, ANEW, None),
+        (pause(USED, "ann"), USED, None),
+        (pause(USED, "ann"), replace(ANEW, paused_by="bob"), None),
+        (USED, ANEW, None),
+    ],
+)
+def test_pause_is_restored_only_if_the_backend_has_lost_it(before, found, restored):
+    assert keep_pause(before, found) == restored

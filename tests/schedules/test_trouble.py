@@ -12,7 +12,7 @@ from prometheus_client import CollectorRegistry
 from dref_django import schedule
 from dref_django.monitoring import health, metrics
 from dref_django.schedules import records, reports
-from dref_django.schedules.rules import Outcome, stuck_run
+from dref_django.schedules.rules import Outcome, Run, ScheduleState, stuck_run
 from dref_django.schedules.signals import schedule_finished, schedule_started
 from dref_django.testing import ManualClock, isolate
 from tests.management.conftest import dref
@@ -143,6 +143,23 @@ def test_failure_is_not_hidden_by_what_it_has_held_up():
     state = records.rules.finish(world.state, run, START + 2.5 * MINUTE, Outcome.FAILED)
     status = records.ScheduleStatus(world.schedule, state, None, is_late=False)
     assert (status.has_failed, status.last.outcome) == (True, Outcome.FAILED)
+    assert not status.is_not_enqueued
+
+
+def test_later_runs_hide_no_stuck_run_and_are_no_failure_before_they_end():
+    runs = tuple(
+        Run(START, token, START, each) for token, each in enumerate(map(Outcome, ["running", "ok", "running"]))
+    )
+    status = records.ScheduleStatus(World().schedule, ScheduleState(runs=runs), None, is_late=False, stuck=runs[0])
+    assert (status.has_failed, status.last) == (False, runs[0])
+
+
+def test_request_and_pause_are_recorded_once_with_who_made_them(clock, caplog):
+    schedule(every=YEAR, name="sync")(print)
+    assert [records.run_now("sync", actor) for actor in ("ann", "bob")] == [True, False]
+    assert logged(caplog, "changed") == ["dref: schedule 'sync' was asked to run by ann"]
+    with pytest.raises(ValueError, match="actor must not be empty"):
+        records.pause("sync", "")
 
 
 @pytest.mark.parametrize(
@@ -151,6 +168,7 @@ def test_failure_is_not_hidden_by_what_it_has_held_up():
         ({"overlap": "allow"}, 5, (), "skipped", "in time, nor was any other occurrence before 2026-01-01 00:05:00"),
         ({"overlap": "allow", "missed": "skip", "grace": 5}, 2.5, (), "skipped", "within its grace period of 5 s"),
         ({}, 1.5, ("a",), "lost", "lost with its host web-1. It will not be started again"),
+        ({"retry": True}, 1.5, ("a",), "lost", "It will be started again"),
     ],
 )
 def test_what_is_given_up_is_logged(caplog, options, minutes, ended, event, text):
@@ -158,7 +176,9 @@ def test_what_is_given_up_is_logged(caplog, options, minutes, ended, event, text
     world.claim(START + MINUTE)
     before = world.state
     world.claim(START + minutes * MINUTE, ended=ended, session="b")
+    reports.step(world.schedule, before, before)
     reports.step(world.schedule, before, world.state)
+    reports.step(world.schedule, world.state, world.state)  # a later step does not repeat it
     (line,) = logged(caplog, event)
     assert text in line
 

@@ -83,6 +83,9 @@ def test_damaged_list_prevents_no_pause(wakeups):
     DRef(RECENT, group=GROUP).set("no list")
     assert records.pause("a", "ann")
     assert taken(wakeups) == {"a"}
+    DRef(RECENT, group=GROUP).set("no list")
+    pause_like_the_last_release("b")
+    assert taken(wakeups) is None
 
 
 @pytest.mark.parametrize("asked_as", ["own", "former"])

@@ -26,6 +26,7 @@ async def test_each_outage_is_reported_with_its_reason(through, backend, caplog,
         through.cut()
         await listening.ups(2)
         assert [bool(reason) for reason in listening.heard.downs] == [True, True]
+    assert "through a pooler" not in caplog.text
     assert "will be restarted" not in caplog.text
 
 

@@ -7,6 +7,7 @@ from functools import partial
 import pytest
 
 from dref_django import DRef, schedule
+from dref_django.core.concurrency.backoff import RETRY
 from dref_django.exceptions import Unavailable
 from dref_django.schedules import records, scheduler, scheduler_lease, states
 from dref_django.schedules.clock import MEASURE_EVERY
@@ -20,6 +21,7 @@ from tests.schedules.test_queues import outcomes, until
 from tests.schedules.test_scheduler import schedulers
 from tests.schedules.test_trouble import YEAR
 from tests.support.patience import FOR_EVER, PATIENCE
+from tests.support.processes import no_threads
 
 
 @pytest.fixture(autouse=True)
@@ -82,6 +84,22 @@ def test_runs_that_follow_each_other_share_a_thread_and_warn_of_nothing(clock, h
     threads[0].join(PATIENCE)
     assert [thread.is_alive() for thread in set(threads)] == [False]
     assert "schedule" not in caplog.text
+
+
+@pytest.mark.parametrize("running", [0, 1])
+def test_run_that_got_no_thread_starts_soon_after_one_can_be_started(clock, job, running):
+    host, ran = Scheduler("default"), threading.Event()
+    schedule(every=YEAR, name="long")(job)
+    schedule(every=100, name="a")(ran.set)
+    if running:
+        records.run_now("long", "ann")
+    settle(host)
+    clock.advance(100)
+    with no_threads():
+        assert settle(host) == RETRY
+    settle(host)
+    assert ran.wait(PATIENCE)
+    host._leave()
 
 
 def test_it_follows_a_server_clock_that_drifts(clock, host, monkeypatch):

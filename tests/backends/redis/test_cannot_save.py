@@ -1,6 +1,7 @@
 """A Redis that refuses writes still serves reads, and health says why."""
 
 import shutil
+from contextlib import suppress
 
 import pytest
 import redis
@@ -14,6 +15,7 @@ from dref_django.monitoring import health
 from tests.backends.redis.conftest import command
 from tests.backends.redis.test_sentinel import Sentinel, behind, sentinel  # noqa: F401 (a fixture)
 from tests.management.conftest import dref
+from tests.support.dead_server import DEAD_PORT
 from tests.support.kinds import installed
 from tests.support.listening import Listening, until
 from tests.support.patience import FOR_EVER, PATIENCE
@@ -165,3 +167,18 @@ def test_process_that_misses_the_fail_over_leaves_the_primary_that_cannot_save(s
     wait_until(writes, "a write on the new primary", PATIENCE)
     assert backend.resolve(None, FOR_EVER)[1] != primary.port
     primary.kill()
+
+
+@pytest.mark.parametrize("spoil", [fail_to_save, lambda old: command(old, "REPLICAOF", "127.0.0.1", DEAD_PORT)])
+def test_refused_write_makes_the_process_ask_the_sentinels(server, make_backend, tmp_path, spoil):
+    watching = Sentinel(tmp_path, server)
+    with watching.running(), RedisServer(appendonly=False) as other:
+        backend = behind(make_backend, watching.port)
+        backend.execute([Add("n", 1)])
+        wait_until(watching.has_listener, "the subscription", PATIENCE)
+        watching.ask("SENTINEL", "REMOVE", "shop")  # so that no failover is announced
+        watching.ask("SENTINEL", "MONITOR", "shop", "127.0.0.1", other.port, 1)
+        spoil(server)
+        with suppress(Unavailable):
+            backend.execute([Add("first", 1)])
+        assert backend.execute([Add("n", 5)])[0].data == 5

@@ -107,6 +107,7 @@ async def test_moving_slot_is_followed(backend: RedisBackend, redis_cluster: Red
     migration = Migration(redis_cluster, key_slot(backend.keys.entry("n")))
     migration.start()
     migration.move_keys()  # the source answers ASK now
+    assert [row.name for row in backend.execute([Scan("n")])[0].page] == ["n"]
     assert backend.execute([Add("n", 1)])[0].data == 3
     assert (await backend.aexecute([Add("n", 1)]))[0].data == 4
     migration.finish()  # and now MOVED
@@ -156,3 +157,10 @@ async def test_changes_on_every_node_are_heard_on_one_connection(backend: RedisB
         # Each name's own notices come in order; those of two nodes may overtake each other.
         assert sorted(listening.heard.names()) == sorted(NAMES)
         assert {notice.version for notice in listening.heard.notices} == {reply.version for reply in replies}
+
+
+def test_listing_needs_no_repair(backend):
+    for name in NAMES:
+        backend.execute([Add(name, 1)])
+    backend.repair_listing()
+    assert [row.name for row in backend.execute([Scan("n", limit=99)])[0].page] == sorted(NAMES)

@@ -3,7 +3,7 @@
 import pytest
 from redis.crc import key_slot
 
-from dref_django import Counter, LockTimeout, Presence, ReadWriteLock
+from dref_django import Counter, LockTimeout, Presence, ReadWriteLock, Unavailable
 from dref_django.backends.base import Params
 from dref_django.backends.memory import MemoryBackend
 from dref_django.backends.recipes import pages
@@ -11,9 +11,10 @@ from dref_django.backends.redis import listing
 from dref_django.backends.redis.pools import ThreadPool
 from dref_django.backups.copy import Copier
 from dref_django.core.commands import RETENTION, Acquire, Inspect, Read, Scan, ScanLeases, Write
+from tests.backends.deadlines import two_attempts
 from tests.backends.redis.moving import Migration, ask
 from tests.support.kinds import installed, make
-from tests.support.patience import FOR_EVER
+from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.servers import RedisCluster
 
 NAMES = [f"shop\x1f{number}" for number in range(6)]
@@ -106,6 +107,32 @@ def test_names_that_move_during_a_listing_are_found(backend, migration, monkeypa
         move.run()
 
 
+def test_nodes_that_hide_the_cluster_are_scanned_to_the_end(backend, cluster, migration, monkeypatch):
+    monkeypatch.setattr(listing, "SCAN_STEP", 1)
+    names = [f"n{number:02}" for number in range(30)]
+    for name in names:
+        backend.execute([Write(name, 1)])
+    assert listed(backend, Scan("n")) == names
+    migration(names[0]).run()  # to a node that the backend does not know yet
+    exchange = ThreadPool.exchange
+
+    def refuse_nodes(pool, payload, replies, deadline):
+        return exchange(pool, payload.replace(b"NODES", b"OTHER"), replies, deadline)
+
+    monkeypatch.setattr(ThreadPool, "exchange", refuse_nodes)
+    assert listed(backend, Scan("n")) == names
+
+
+def test_transaction_on_a_half_moved_slot_waits_and_reads_go_on(backend, migration):
+    backend.execute([Write(name, 1) for name in NAMES])
+    move = migration("shop")
+    move.start()
+    move.move_keys(3)
+    with two_attempts(), pytest.raises(Unavailable):
+        backend.execute([Write(name, 2) for name in NAMES])
+    assert [reply.data for reply in backend.execute([Read(name) for name in NAMES])] == [1] * len(NAMES)
+
+
 def test_slot_is_listed_without_a_scan(backend, monkeypatch):
     backend.execute([Write(NAMES[0], 1)])
     monkeypatch.setattr(listing.Lister, "_scan", None)
@@ -162,3 +189,6 @@ def test_calls_go_on_while_the_layout_key_is_moving(backend, migration):
     backend.close()
     backend.after_fork()  # forgets that it has checked the layout
     assert backend.execute([Read("a")])[0].data == 1
+    for step in (int, move.finish):
+        step()
+        assert backend.why_read_only(PATIENCE) == ()

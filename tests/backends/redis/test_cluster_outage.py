@@ -3,7 +3,9 @@
 import asyncio
 import itertools
 import secrets
+import socket
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -88,6 +90,30 @@ def test_what_needs_every_shard_fails_and_proves_nothing(shard, backend):
             read_all()
     shard.resume()
     assert store_id.identify(backend) == before
+
+
+@pytest.mark.trial
+def test_epoch_covers_every_shard_and_outlasts_one_that_is_down(cluster, backend, request):
+    def epoch():
+        return backend.run(backend.operations.state(), time.monotonic() + PATIENCE).epoch
+
+    def history(node):
+        return ask(node, "INFO", "replication")["master_replid"]
+
+    backend.execute([Read("first")])  # detects the cluster
+    first = epoch()
+    node = max(cluster.nodes, key=history)
+    old = history(node)
+    with socket.create_connection(("127.0.0.1", node.port)) as replica:  # the first one starts a new history
+        replica.sendall(b"PSYNC ? -1\r\n")
+        wait_until(lambda: history(node) != old, "a new replication id", PATIENCE)
+    second = epoch()
+    assert second != first
+    asked_first = min(cluster.nodes, key=lambda each: each.port)
+    request.addfinalizer(asked_first.resume)
+    asked_first.pause()
+    assert epoch() == second
+    assert backend.evictions() == {}
 
 
 def test_watchers_of_other_shards_are_served(cluster, shard, backend):

@@ -3,6 +3,7 @@
 import pickle
 import time
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -53,6 +54,13 @@ def test_each_step_has_its_own_time_limit(backend, steps, monkeypatch):
     monkeypatch.setattr(redis_backend, "time", SimpleNamespace(monotonic=lambda: time.monotonic() + 100 * len(steps)))
     backend.execute([Scan("n")])
     assert steps[2] - steps[0] > 199
+
+
+def test_requests_that_are_not_steps_share_one_time_limit(backend):
+    with patch.object(ThreadPool, "exchange", autospec=True, side_effect=ThreadPool.exchange) as exchange:
+        backend.server_times()
+    deadlines = [call.args[-1] for call in exchange.call_args_list if b"TIME" in call.args[1][:14]]
+    assert deadlines == [deadlines[0]] * 3
 
 
 def test_other_scans_see_new_names(backend):

@@ -56,6 +56,10 @@ def test_prefixes_share_one_listing(backend, streams, write_silently, monkeypatc
     assert len(scanned) == len(set(scanned)) == 3
 
 
+async def test_prefix_in_a_group_is_listed_on_its_own(backend, write_silently):
+    assert list(await backend.first_cursors(["group\x1f", *PREFIXES])) == PREFIXES
+
+
 def test_listing_from_before_a_missed_change_is_not_used(backend, streams, write_silently, monkeypatch):
     assert next_names(streams) == ["first"] * 4
     first_cursors, has_missed = backend.first_cursors, threading.Event()

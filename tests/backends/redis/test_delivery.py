@@ -28,6 +28,7 @@ from tests.backends.redis.conftest import MakeBackend, command
 from tests.support.dead_server import DEAD_PORT
 from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.proxy import TcpProxy
+from tests.support.rewriting import rewriting
 from tests.support.servers import HasUrl, RedisServer
 
 OP = b"12345678"
@@ -148,6 +149,37 @@ def test_change_waits_for_a_replica_to_become_primary(make_backend: MakeBackend)
         backend.close()
 
 
+def test_change_follows_a_host_name_to_the_new_primary(make_backend, redis_server):
+    with RedisServer(appendonly=False) as old, TcpProxy("127.0.0.1", old.port) as name:
+        backend = make_backend(URL=name.through(old.url))
+        backend.execute([Add("n", 1)])
+        command(old, "REPLICAOF", "127.0.0.1", DEAD_PORT)
+        name.lead_to(urlsplit(redis_server.url).port)
+        with two_attempts():
+            backend.execute([Add("n", 5)])
+    assert total(make_backend()) == 5
+
+
+def test_server_that_lacks_replicas_is_unavailable(make_backend):
+    with RedisServer(appendonly=False, extra=["--min-replicas-to-write", "1"]) as server:
+        with two_attempts(), pytest.raises(Unavailable, match="NOREPLICAS"):
+            make_backend(URL=server.url).execute([Add("n", 1)])
+
+
+def test_unreadable_reply_is_treated_as_lost(make_backend, redis_server):
+    spoiled = []
+
+    def spoil(reply):
+        return spoiled.pop() if spoiled and reply.startswith(b"$") else reply
+
+    with rewriting("127.0.0.1", urlsplit(redis_server.url).port, spoil) as port:
+        backend = make_backend(URL=f"redis://127.0.0.1:{port}")
+        backend.execute([Add("n", 1)])
+        spoiled.append(b"$1\r\n?\r\n")
+        assert backend.execute([Add("n", 1, op=OP)])[0].data == 2
+    assert not spoiled
+
+
 def test_full_server_is_said_at_once(make_backend: MakeBackend) -> None:
     with RedisServer(appendonly=False) as server:
         backend = make_backend(URL=server.url, timeout=FOR_EVER)
@@ -184,7 +216,8 @@ def test_missing_permission_is_explained_with_the_rules_that_are_needed(make_bac
         url = server.url.replace("redis://", "redis://app:pw@")
         needed = make_backend(key_prefix="shop").keys.acl.split()
         assert needed[0] == "~{shop:*"
-        for rules in ([], ["~*", "+@all"], ["~{other:*", "&*", "+@all"], ["~*", "&*", "+get", "+set", "+ping"]):
+        too_few = [], ["~*", "+@all"], ["~{other:*", "&*", "+@all"], ["~*", "&*", "+get", "+set", "+ping"]
+        for rules in (*too_few, [*needed, "-@hash"]):
             command(server, "ACL", "SETUSER", "app", "reset", "resetchannels", "on", ">pw", "+ping", *rules)
             with pytest.raises(Unavailable, match=r"permission.*ACL SETUSER <name> ~\{shop:\* &\* \+@all"):
                 make_backend(URL=url, key_prefix="shop").execute([Add("n", 1)])
@@ -207,14 +240,16 @@ def test_key_of_another_program_is_left_alone(make_backend: MakeBackend, redis_s
     backend = make_backend()
     command(redis_server, "SET", backend.keys.entry("n"), "mine")
     for change in (Add("n", 1), Write("n", b"x"), Read("n")):
-        with pytest.raises(DRefError, match="WRONGTYPE"):
+        with pytest.raises(DRefError, match="WRONGTYPE") as raised:
             backend.execute([change])
+        assert not isinstance(raised.value, Unavailable)
     assert command(redis_server, "GET", backend.keys.entry("n")) == b"mine"
 
 
 def test_additions_are_taken_back_when_an_entry_is_not_ours(make_backend: MakeBackend, redis_server: HasUrl) -> None:
     backend = make_backend()
     backend.execute([Add("a", 1)])
+    assert backend.slot("a") is None, "any two names may be changed in one step"
     command(redis_server, "HSET", backend.keys.entry("b"), "v", "1", "i", "no number")
     with pytest.raises(DRefError, match="not an integer"):
         backend.execute([Add("a", 1), Add("b", 1)])
@@ -234,6 +269,11 @@ def test_replicas_are_waited_for(make_backend: MakeBackend) -> None:
             backend.execute([Add("n", 1, op=OP)])
         with short_wait_for_replicas(), pytest.raises(OutcomeUnknown, match="0 of 1 replicas"):
             backend.execute([Acquire("l", "n/1", 10**9)])
+        command(primary, "SCRIPT", "FLUSH")
+        with short_wait_for_replicas(), pytest.raises(OutcomeUnknown, match="within 200 ms"):
+            backend.execute([Add("a", 1), Add("b", 1)])
+        with short_wait_for_replicas():
+            assert backend.execute([Write("a", 2, expect=0)])[0].status is Status.CONFLICT
         with RedisServer(appendonly=False, extra=["--replicaof", "127.0.0.1", str(primary.port)]):
             patient = make_backend(URL=primary.url, WAIT_REPLICAS=1)
             assert patient.execute([Write("v", b"x", op=OP)])[0].status is Status.APPLIED

@@ -40,6 +40,7 @@ async def test_what_is_written_after_subscribe_is_noticed(listening: Listening) 
         await listening.backend.aexecute([Add(f"n{number}", number)])
     await until(lambda: len(listening.heard.notices) == 20)
     assert [notice.data for notice in listening.heard.notices] == list(range(20))
+    assert len(listening.feed._session._latest) == 1  # type: ignore[attr-defined]
 
 
 async def test_subscribed_twice_at_once_is_confirmed_to_both(listening: Listening) -> None:
@@ -145,6 +146,33 @@ async def test_complaint_of_the_server_ends_the_connection_and_another_one_hears
     assert "GET" in listening.heard.downs[0].upper()
     await listening.backend.aexecute([Add("a", 1)])
     await until(lambda: listening.heard.names() == ["a"])
+
+
+async def test_listener_outlasts_lost_requests_and_calls_while_it_connects(make_backend, redis_server):
+    with TcpProxy("127.0.0.1", urlsplit(redis_server.url).port) as proxy:
+        listening = Listening(make_backend(URL=proxy.through(redis_server.url)))
+        lost = proxy.drop_requests(matching=b"INFO")
+        running = asyncio.ensure_future(listening.feed.run())
+        for _ in ("before it runs", "while it connects"):
+            await listening.feed.unsubscribe(["a"], [])
+            await asyncio.sleep(0)
+        await until(lambda: listening.heard.epochs or running.done())
+        assert (lost.is_set(), listening.heard.downs) == (True, [])
+        proxy.drop_requests(matching=b"SUBSCRIBE")
+        await asyncio.wait_for(listening.feed.subscribe(["a"], []), PATIENCE / 2)
+        assert running.cancel()
+        await asyncio.wait([running])
+
+
+async def test_listener_stays_up_until_the_history_of_the_server_changes(make_backend):
+    with RedisServer(appendonly=False) as server:
+        async with Listening(make_backend(URL=server.url, heartbeat=0.05)) as listening:
+            await until(lambda: command(server, "INFO", "commandstats").get("cmdstat_time", {"calls": 0})["calls"] > 5)
+            assert not listening.heard.downs
+            with redis.Redis.from_url(server.url) as client:
+                client.pipeline().slaveof("127.0.0.1", DEAD_PORT).slaveof().execute()
+            await listening.ups(2)
+        assert len(set(listening.heard.epochs)) == 2
 
 
 async def test_restarted_server_has_another_epoch(make_backend: MakeBackend) -> None:

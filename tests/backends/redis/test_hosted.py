@@ -2,12 +2,13 @@
 
 import asyncio
 import shutil
+import socket
 import ssl
 import subprocess
 import sys
 import threading
 import time
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from types import SimpleNamespace
 
 import pytest
@@ -19,7 +20,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from dref_django.backends.redis import connection, pools
-from dref_django.backends.retry import NotSent
+from dref_django.backends.retry import NotSent, ReplyLost
 from dref_django.core.commands import Add
 from dref_django.exceptions import Unavailable
 from tests.backends.deadlines import two_attempts
@@ -159,6 +160,19 @@ async def test_replaced_certificate_file_is_read_by_a_running_process(make_backe
     assert (await backend.aexecute([Add("n", 1)]))[0].data == 2
 
 
+async def test_ended_connection_is_noticed_when_another_socket_has_its_descriptor(make_backend, host):
+    backend = make_backend(URL="rediss://:pw@{tls}".format(**host.addresses), CLIENT_KWARGS={"ssl_ca_certs": str(CA)})
+    await backend.aexecute([Add("n", 1)])
+    (idle,) = backend._loop_pools()._pools[None]._idle
+    descriptor = idle._writer.get_extra_info("socket").fileno()
+    end_all_connections(host)
+    await idle.closed()
+    with ExitStack() as stack:
+        while stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)).fileno() < descriptor:
+            pass
+        assert (await backend.aexecute([Add("n", 1)]))[0].data == 2
+
+
 def with_provider(make_backend, host, provider):
     url = "redis://{plain}".format(**host.addresses)
     return make_backend(URL=url, timeout=FOR_EVER, CLIENT_KWARGS={"credential_provider": provider})
@@ -224,6 +238,17 @@ def test_call_on_a_connection_that_lost_its_authentication_may_be_repeated(make_
     with pytest.raises(NotSent, match="Authentication required"):
         backend.run(backend.operations.ask((b"TIME",)), deadline)
     assert backend.execute([Add("n", 1)])[0].data == 2
+    with pytest.raises(ReplyLost):  # the first command of this pipeline has run
+        backend.run(backend.operations.ask((b"RESET",), (b"TIME",)), time.monotonic() + PATIENCE)
+
+
+def test_exception_that_interrupts_a_new_connection_reaches_the_caller(make_backend, host):
+    class Interrupted(Tokens):
+        def get_credentials(self):
+            raise SystemExit
+
+    with pytest.raises(SystemExit):
+        with_provider(make_backend, host, Interrupted()).execute([Add("n", 1)])
 
 
 UNDER_GEVENT = """

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
+from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -16,8 +18,12 @@ from dref_django.backends.base import Params
 from dref_django.backends.redis import RedisBackend
 from dref_django.backends.redis.options import Server
 from dref_django.core.commands import Add
+from dref_django.exceptions import Unavailable
 from tests.backends.redis.conftest import MakeBackend, command
 from tests.settings import NOWHERE_REDIS
+from tests.support.patience import PATIENCE
+from tests.support.processes import wait_until
+from tests.support.rewriting import rewriting
 from tests.support.servers import HasUrl, RedisServer
 
 DJANGO_REDIS = "django_redis.cache.RedisCache"
@@ -186,6 +192,41 @@ def test_check_warns_of_eviction_and_of_a_missing_append_only_file(make_backend:
         messages = by_id(make_backend(URL=server.url).check())
         assert set(messages) == {"dref.W022", "dref.I023"}
         assert "allkeys-lru" in messages["dref.W022"].msg
+
+
+@pytest.mark.parametrize(
+    ("hidden", "denied", "ids"),
+    [
+        (rb"redis_version|maxmemory_policy|maxclients", [], ["dref.W022"]),
+        (rb"maxmemory_policy", ["-config"], []),
+        (rb"maxclients", ["-config"], ["dref.W022"]),
+        (rb"maxclients", ["-info"], ["dref.E020"]),
+    ],
+)
+def test_check_and_facts_use_what_a_managed_server_reveals(make_backend, hidden, denied, ids):
+    with (
+        RedisServer(extra=["--maxmemory-policy", "allkeys-lru"]) as server,
+        rewriting("127.0.0.1", server.port, partial(re.sub, hidden, lambda field: field[0].upper())) as port,
+    ):
+        command(server, "ACL", "SETUSER", "default", *denied)
+        backend = make_backend(URL=f"redis://127.0.0.1:{port}")
+        assert [message.id for message in backend.check()] == ids
+        assert ("role" in backend.facts()) is (denied != ["-info"])
+
+
+def test_evictions_under_a_policy_that_spared_lasting_values_are_not_counted(make_backend):
+    with RedisServer(appendonly=False, extra=["--maxmemory-policy", "volatile-lru"]) as server:
+        backend = make_backend(URL=server.url)
+        assert (backend.evictions(), backend.warnings(PATIENCE)) == ({}, ())
+        command(server, "SET", "cache", "x", "EX", "3600")
+        command(server, "CONFIG", "SET", "maxmemory", "1")
+        wait_until(lambda: not command(server, "EXISTS", "cache"), "the eviction", PATIENCE)
+        command(server, "CONFIG", "SET", "maxmemory-policy", "noeviction")
+        assert backend.evictions() == {}
+        command(server, "ACL", "SETUSER", "default", "-info")
+        assert backend.warnings(PATIENCE) == ()
+    with pytest.raises(Unavailable):
+        backend.evictions()
 
 
 def test_check_multiplies_the_connections_by_the_number_of_workers(

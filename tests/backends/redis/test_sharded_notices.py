@@ -1,5 +1,6 @@
 """SHARDED_NOTICES: a change stays in its shard, and watchers still miss nothing."""
 
+import asyncio
 import secrets
 from contextlib import ExitStack, closing
 from dataclasses import replace
@@ -62,8 +63,12 @@ def backend(cluster):
 
 
 def broadcasts(cluster):
+    return calls(cluster, "publish")
+
+
+def calls(cluster, command):
     stats = (ask(node, "INFO", "commandstats") for node in cluster.nodes)
-    return sum(each.get("cmdstat_publish", {"calls": 0})["calls"] for each in stats)
+    return sum(each.get(f"cmdstat_{command}", {"calls": 0})["calls"] for each in stats)
 
 
 def listeners(node, channel, kind="NUMSUB"):
@@ -243,6 +248,50 @@ def test_changes_during_a_lost_connection_are_read(cluster, backend):
         ask(node, "CLIENT", "KILL", "TYPE", "PUBSUB")
         changes = [next(stream) for stream in watched.streams]
         assert [(change.value, change.gap) for change in changes] == [(5, True)] * 2
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+async def test_subscription_waits_only_for_the_nodes_that_it_needs(cluster, backend, hangs):
+    healthy, frozen = cluster.nodes[2], cluster.nodes[1]
+    listen_at(backend, healthy)
+    near, far = name_on(healthy, backend, "near"), name_on(frozen, backend, "far")
+    async with Listening(backend) as listening:
+        feed = listening.feed
+        frozen.pause()
+        try:
+            waiting = [asyncio.create_task(feed.subscribe(*each)) for each in (([far], []), ([], ["shop."]))]
+            for _ in range(2):
+                await feed.subscribe([near], [])
+            assert not any(each.done() for each in waiting)
+            await feed.unsubscribe([far], [])
+            if hangs:
+                backend.operations.nodes.node_timeout = 0.1
+                for prefix in ("ends the connection.", "finds none."):
+                    await asyncio.wait_for(feed.subscribe([], [prefix]), PATIENCE)
+        finally:
+            frozen.resume()
+        await asyncio.gather(*waiting, feed.subscribe([], ["last."]))
+        assert not listeners(frozen, backend.keys.shard_channel(far), "SHARDNUMSUB")
+
+
+async def test_values_are_read_again_when_an_unheard_node_gives_away_a_slot(cluster, backend, monkeypatch, caplog):
+    monkeypatch.setattr(shard_listener, "POLL_SECONDS", 0.01)
+    listen_at(backend, cluster.nodes[0])
+    node = cluster.nodes[1]
+    name = name_on(node, backend, "n")
+    async with Listening(backend) as listening:
+        await listening.feed.subscribe([name], [])
+        ask(node, "ACL", "SETUSER", "default", "-subscribe")
+        try:
+            ask(node, "CLIENT", "KILL", "TYPE", "PUBSUB")
+            await until(lambda: "cannot listen to the node" in caplog.text)
+            polls = calls(cluster, "cluster|shards")
+            await until(lambda: calls(cluster, "cluster|shards") > polls + 10)
+            assert len(listening.heard.epochs) == 1
+            await asyncio.to_thread(Migration(cluster, key_slot(backend.keys.entry(name))).run)
+            await listening.ups(2)
+        finally:
+            ask(node, "ACL", "SETUSER", "default", "+subscribe")
 
 
 @pytest.mark.trial

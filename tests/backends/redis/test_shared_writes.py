@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from dref_django import Counter, lock
-from dref_django.core.commands import Add, Read, Write
+from dref_django.core.commands import Add, Check, Delete, Read, Write
 from dref_django.exceptions import OutcomeUnknown, Unavailable
 from tests.backends.redis.conftest import command
 from tests.backends.redis.histories import assert_linearizable
@@ -76,6 +76,30 @@ async def test_lost_reply_leaves_one_failed_condition_unknown(proxied, proxy):
     proxy.drop_replies(matching=b"n7")
     calls = [proxied.aexecute([Write(name, 1, expect=5, op=secrets.token_bytes(8))]) for name in NAMES]
     assert (await outcomes(calls)).count(OutcomeUnknown) == 1
+
+
+@pytest.mark.parametrize(
+    "batch",
+    [
+        [Add("a", 1)],
+        [Write("a", 1)],
+        [Delete("a", op=b"12345678")],
+        [Write("a", 1, op=b"12345678"), Check("b", 5)],
+    ],
+)
+async def test_change_that_may_store_no_key_shares_no_write(proxied, proxy, batch):
+    await add(proxied, "first")
+    proxy.drop_replies(matching=b"victim")
+    calls = [add(proxied, "lone"), add(proxied, "victim"), proxied.aexecute(batch)]
+    assert OutcomeUnknown not in await outcomes(calls)
+    assert not proxied._loop_pools().changing
+
+
+async def test_change_leaves_the_write_when_another_task_begins_to_change_its_name(proxied, proxy):
+    await add(proxied, "first")
+    proxy.drop_requests(matching=b"victim")
+    ended = await outcomes([add(proxied, name) for name in ("lone", "victim", "a", "a")])
+    assert set(ended[2:]) == {1, 2}
 
 
 async def test_lost_write_is_not_sent_again(proxied, backend, proxy):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import ssl
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -20,6 +21,7 @@ from dref_django.exceptions import Unavailable
 from tests.backends.deadlines import time_limit, two_attempts
 from tests.backends.redis.conftest import MakeBackend
 from tests.support.listening import Listening, until
+from tests.support.patience import PATIENCE
 from tests.support.servers import HasUrl
 
 TLS: Final = Path(__file__).parents[2] / "data" / "tls"
@@ -61,10 +63,12 @@ async def test_burst_reads_the_certificates_once(make_backend, redis_server, mon
     monkeypatch.setattr("dref_django.backends.redis.connection.TLS_SECONDS", 10**12)
     async with tls_before(redis_server, strict=False) as url:
         backend = make_backend(URL=url, CLIENT_KWARGS=OURS)
+        backend.server.tls_contexts[-1] = "of an earlier period"
         with patch("ssl.create_default_context", wraps=ssl.create_default_context) as making:
             await asyncio.gather(*(ask(backend, "async", Add("n", 1, op=b"%08d" % n)) for n in range(10)))
         backend.close()
     assert making.call_count == 1
+    assert len(backend.server.tls_contexts) == 1
 
 
 async def test_renewed_certificate_is_read_after_a_failure(make_backend, redis_server, tmp_path) -> None:
@@ -77,6 +81,15 @@ async def test_renewed_certificate_is_read_after_a_failure(make_backend, redis_s
         shutil.copy(OURS["ssl_ca_certs"], authority)
         with two_attempts():
             assert (await ask(backend, "async", Add("n", 1, op=b"12345678"))).data == 1
+        backend.close()
+
+
+async def test_slow_handshake_may_use_the_time_limit(make_backend, redis_server) -> None:
+    async with tls_before(redis_server, strict=False) as url:
+        backend = make_backend(URL=url, CLIENT_KWARGS=OURS)
+        sending = asyncio.get_running_loop().run_in_executor(None, backend.send, [Add("n", 1)], None, PATIENCE)
+        time.sleep(0.3)  # noqa: ASYNC251 - this loop is the other end of the handshake
+        assert (await sending)[0].data == 1
         backend.close()
 
 

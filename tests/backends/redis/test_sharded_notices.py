@@ -274,6 +274,17 @@ async def test_subscription_waits_only_for_the_nodes_that_it_needs(cluster, back
         assert not listeners(frozen, backend.keys.shard_channel(far), "SHARDNUMSUB")
 
 
+async def test_node_that_is_still_confirming_subscriptions_keeps_its_connection(backend):
+    async with Listening(backend) as listening:
+        node, *_ = listening.feed._session._shards._nodes.values()
+        backend.operations.nodes.node_timeout = 0
+        confirming = asyncio.create_task(node.confirm())
+        while not confirming.done():
+            node._receive([b"subscribe", b"one of thousands", 1])
+            await asyncio.sleep(0)
+        assert confirming.result()
+
+
 async def test_values_are_read_again_when_an_unheard_node_gives_away_a_slot(cluster, backend, monkeypatch, caplog):
     monkeypatch.setattr(shard_listener, "POLL_SECONDS", 0.01)
     listen_at(backend, cluster.nodes[0])

@@ -155,6 +155,17 @@ assert (first.stock.get(), first.views.get()) == (40, 7)
     site.run(SHOP + A_DAY_LATER + steps, DREF_FIELD_NAMESPACE="shop.models.tenant")
 
 
+def test_a_ref_whose_database_lacks_the_table_is_restored_from_the_file(site):
+    steps = """
+from dref_django import Counter
+archived = Counter("archive/" + first.stock.name)
+archived.set(5), dref("backup refs.dref"), lose_the_store()
+assert "tenant" not in (said := dref("restore refs.dref")), said
+assert archived.get() == 5
+"""
+    site.run(SHOP + steps)
+
+
 def test_a_newer_file_wins_also_when_the_restored_store_is_lost(site):
     """Each step is a process of its own, so that only the database remembers which store was lost."""
     site.run(SHOP + A_DAY_LATER + "lose_the_store()\ndref('restore refs.dref')")

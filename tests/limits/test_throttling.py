@@ -111,6 +111,16 @@ def test_operators_find_the_scopes_and_their_keys():
     assert codes(view, 7) == [200]
 
 
+def test_a_scope_is_listed_on_the_backend_of_its_own_throttle(settings, request):
+    class Exports(UserRateThrottle):
+        scope = "exports"
+        using = "other"
+
+    request.addfinalizer(throttling._limit.cache_clear)
+    settings.REST_FRAMEWORK = {"DEFAULT_THROTTLE_RATES": {**RATES, "exports": "1/min"}}
+    assert [each.name for each in catalog.limits("other")] == ["drf.exports"]
+
+
 def test_scopes_load_beside_the_frameworks_own_throttles_and_without_ours(settings, monkeypatch):
     classes = ["rest_framework.throttling.UserRateThrottle"]
     settings.REST_FRAMEWORK = {"DEFAULT_THROTTLE_RATES": RATES, "DEFAULT_THROTTLE_CLASSES": classes}

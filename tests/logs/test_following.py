@@ -9,6 +9,7 @@ import pytest
 from dref_django import Log, Unavailable
 from dref_django.core import event_loop
 from dref_django.logs.following import Follower
+from dref_django.logs.log import undeclared
 from dref_django.streams.hub import get_hub
 from dref_django.testing import isolate
 from tests.logs.conftest import GAP, filled, seen
@@ -104,6 +105,17 @@ def test_a_slow_one_reads_the_filed_pages_or_gets_a_gap():
         filled(log, values[20:])
         settle()
         assert taken(events, 21) == [GAP, *values[40:]]
+
+
+def test_an_outdated_copy_of_the_open_page_proves_no_gap(line):
+    log = filled(Log("orders", keep=1), "a")
+    with undeclared("orders").follow(timeout=PATIENCE) as events:
+        assert taken(events, 1) == ["a"]
+        filled(log, "bc")
+        settle()
+        line.losing = True
+        Log("orders", keep=9).trim()  # "b" was only hidden
+        assert taken(events, 2) == [*"bc"]
 
 
 def test_events_whose_notifications_were_lost_come_without_a_gap(line):

@@ -9,7 +9,7 @@ import pytest
 
 from dref_django import Counter, InvalidName, InvalidValue, Log, NotFound, Position, ValueTooLarge, backends
 from dref_django.core.commands import Read, Write
-from dref_django.logs import catalog
+from dref_django.logs import catalog, writing
 from dref_django.logs.pages import LogPage, open_name
 from dref_django.testing import isolate
 from tests.logs.conftest import GAP, entries, filled, seen
@@ -230,3 +230,15 @@ class TestInMemory:
         del first
         assert catalog.log_for("shop.declared") is second
         assert (catalog.declaring_alias("shop.declared"), catalog.declaring_alias("shop.stored")) == ("default", None)
+
+
+def test_a_log_that_is_appended_to_during_its_deletion_stays_listed(monkeypatch):
+    log, scan = filled(Log("orders"), "a"), writing.scan
+
+    def append_and_scan(*args):
+        log.append("b")
+        return scan(*args)
+
+    monkeypatch.setattr(writing, "scan", append_and_scan)
+    log.delete()
+    assert (catalog.stored_names(), seen(log.read())) == (["orders"], ["b"])

@@ -132,6 +132,14 @@ def test_sweep_of_rate_limits_goes_on_until_the_backlog_is_gone_and_then_ends(wi
     assert rows(database, backend.params.key_prefix) == 0
 
 
+@pytest.mark.parametrize("sweep", ["_sweep", "_sweep_takes"])
+def test_sweep_that_was_due_does_not_reconnect_a_closed_backend(without_thread, sweep):
+    without_thread.execute([Read("n")])
+    without_thread.close()
+    getattr(without_thread.background, sweep)()
+    assert without_thread.pool.is_empty()
+
+
 @pytest.mark.parametrize(("posts", "notices", "size"), [(21, 1, 1), (1, 21, 4000)], ids=["queued", "unsent"])
 async def test_too_many_notifications_are_announced_as_lost(without_thread, monkeypatch, posts, notices, size):
     monkeypatch.setattr(background, "MOST_NOTICES", 20)

@@ -70,3 +70,17 @@ def test_slow_reply_ends_no_lock_before_the_next_heartbeat_is_due(backend, monke
     monkeypatch.setattr(backend.listener, "_params", replace(backend.params, timeout=0.01))
     slow = backend.listener._query("SELECT 1 FROM pg_sleep(0.15)")
     assert event_loop.submit(slow).result(PATIENCE) == (1,)
+
+
+async def test_notification_that_arrives_before_the_connection_is_up_announces_no_other_store(backend, monkeypatch):
+    listening, adjust = Listening(backend), backend.listener.adjust
+    channel, payload = backend.channels.messages([None])[0]  # "everything may have changed"
+
+    async def adjust_and_notify():
+        await adjust()
+        await backend.listener._query(f"NOTIFY {channel}, {psycopg.sql.quote(payload)}")
+
+    await listening.feed.subscribe([], ["shop."])
+    monkeypatch.setattr(backend.listener, "adjust", adjust_and_notify)
+    async with listening:
+        assert None not in listening.heard.epochs

@@ -1,9 +1,13 @@
 """The health check notices a read-only PostgreSQL, and gives up no connection that it cannot replace."""
 
+import socket
+import time
+
 import psycopg
 import pytest
 from django.db import connections
 
+from dref_django.backends.postgres import inspection
 from dref_django.monitoring import health
 from tests.backends.postgres.test_small_plans import role  # noqa: F401
 from tests.support.kinds import installed, make
@@ -40,6 +44,18 @@ def test_a_read_only_server_that_accepts_no_new_connection_is_not_down(alter):
     before = problems()
     alter("ALLOW_CONNECTIONS false")
     assert problems() == problems() == before != []
+
+
+def test_check_does_not_wait_long_for_a_new_connection(through, backend, database, monkeypatch):
+    monkeypatch.setattr(inspection, "CONNECT_WAIT", 0.05)
+    options = {"options": "-c default_transaction_read_only=on"}
+    monkeypatch.setitem(connections.settings[database.alias], "OPTIONS", options)
+    before = backend.why_read_only(PATIENCE)
+    with socket.create_server((database.host, 0)) as silent:
+        through.lead_to(silent.getsockname()[1])
+        started = time.monotonic()
+        assert backend.why_read_only(PATIENCE) == before != ()
+        assert time.monotonic() - started < PATIENCE / 3
 
 
 def test_check_of_a_writable_server_opens_no_connection(through, make_backend):

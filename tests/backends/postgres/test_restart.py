@@ -93,6 +93,20 @@ def test_lock_ends_with_its_process_again_after_a_renewal(server, sides):
     wait_until(lambda: take(other, "lock:a").status is Status.APPLIED, "the lock to be free", PATIENCE)
 
 
+def test_closing_the_backend_ends_a_lock_that_awaits_a_restart(server, sides):
+    holder, _ = sides
+    held = lock("a", ttl=FOR_EVER).acquire()
+    server.stop()
+    try:
+        wait_until(lambda: holder.listener._not_before > 0, "the holder to have looked at the server", PATIENCE)
+        holder.listener.close("a late reply says that the session has ended", has_failed=True)
+        held.check()
+        holder.close()
+        assert held.lost.wait(PATIENCE)
+    finally:
+        server.start()
+
+
 def test_after_a_crash_the_holder_is_told_and_its_block_still_ends_first(server, sides):
     _, other = sides
     held = lock("a", ttl=FOR_EVER).acquire()

@@ -12,6 +12,7 @@ from dref_django.backends.postgres import deadlines, sharing, statements
 from dref_django.backends.postgres.connections import Prepared
 from dref_django.backends.recipes import new_idempotency_key
 from dref_django.core.commands import INT_MAX, INT_MIN, Add, Delete, Read, Status, Write
+from tests.backends.deadlines import time_limit
 from tests.backends.model.bystander import Bystander
 from tests.support.listening import until
 from tests.support.patience import FOR_EVER, PATIENCE
@@ -196,6 +197,22 @@ async def test_call_with_a_shorter_timeout_keeps_it(backend, make_backend):
         await asyncio.create_task(single.aexecute([add("hurried")], timeout=0.02))
     single.pool.give(place)
     assert await values(others) == list(range(100, 120))
+
+
+async def test_late_call_does_not_inherit_the_deadline_of_an_earlier_one(make_backend, database, monkeypatch):
+    monkeypatch.setattr(sharing, "FEWEST_CALLS", 1)
+    single = make_backend(POOL_SIZE=1)
+    place = await single.pool.atake(time.monotonic() + PATIENCE)
+    async with holding(database, "LOCK dref_entry"):
+        with time_limit(single, 0.2):  # as if it had already waited for most of its time
+            (early,) = start(single, [add("early")])
+            await asyncio.sleep(0)
+        late = start(single, [add("late")])
+        await asyncio.sleep(0)
+        single.pool.give(place)
+        with pytest.raises(DRefError):
+            await early
+    assert await values(late) == [100]
 
 
 async def test_statement_is_not_applied_after_all_its_calls_were_cancelled(backend, database, monkeypatch):

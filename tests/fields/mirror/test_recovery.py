@@ -197,6 +197,14 @@ def test_column_stays_ahead_for_as_long_as_its_own_marker_is_renewed(backend, ro
     assert ("in 1 of its rows" in once().err, columns()[0]) == (True, 2)
 
 
+def test_second_loss_on_a_row_replaces_the_marker_of_the_first(backend, row):
+    lose_change(row, 2)
+    backend.execute([markers.reverted(row.score.name, 6)])  # the first loss had reverted it only that far
+    once()
+    row.score.decrement()
+    assert ("in 1 of its rows" in once().err, columns()[0]) == (True, 2)
+
+
 def test_dropping_a_column_fills_a_missing_ref_and_overwrites_no_other(request, backend, row, rows):
     lose_change(row, 50)
     forget(request, backend, rows[1].score.name)

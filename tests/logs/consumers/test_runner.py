@@ -542,6 +542,19 @@ class TestOperators:
             operations.forget(orders, "mail")
         election.resign()
 
+    def test_forget_deletes_nothing_if_the_consumer_has_worked_meanwhile(self, orders, monkeypatch):
+        consume(billing(filled(orders, [1]), bad=[2], tries=1))
+        runner, delete = ConsumerRunner(consumers()[0]), Stored.delete
+        deploy()
+
+        def work_and_delete(stored):
+            orders.append(2)
+            run(runner)
+            return delete(stored)
+
+        monkeypatch.setattr(Stored, "delete", work_and_delete)
+        assert (operations.forget(orders, "billing"), waiting(orders)) == (False, [2])
+
     def test_a_mistyped_name_lists_the_known_ones(self, orders):
         billing(orders)
         with pytest.raises(LookupError, match="no consumer 'biling'; it has billing"):

@@ -7,6 +7,7 @@ import pytest
 from celery import Celery
 from celery.schedules import crontab
 from django.utils import timezone
+from rq.decorators import job as rq_job
 
 from dref_django import schedule
 from dref_django.schedules.checks import check_schedules
@@ -59,6 +60,7 @@ def test_options(options, found):
         (with_customer(bill), False),
         (dict, False),
         (django_task(bill), True),
+        (rq_job("default", connection=None)(lambda customer: None), True),
         (django_task(takes_context=True)(remind), False),
         (SimpleNamespace(defer=print, func=remind, pass_context=True), False),  # as in Procrastinate
     ],

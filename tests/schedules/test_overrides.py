@@ -165,6 +165,15 @@ def test_change_of_times_keeps_the_time_zone(settings, line, zone, kept):
         assert changed_to("0 8 * * *") == f"0 8 * * * {kept}"
 
 
+def test_changed_times_without_a_zone_follow_a_later_change_of_the_setting(settings):
+    settings.TIME_ZONE = "America/Lima"
+    schedule("0 3 * * *", name="billing")(print)
+    with isolate():
+        records.change_times("billing", "ann", "0 5 * * *")
+        settings.TIME_ZONE = "Asia/Tokyo"
+        assert records.statuses()[0].schedule.timetable.key == "0 5 * * * Asia/Tokyo"
+
+
 def test_zone_is_never_replaced_by_a_rounded_offset():
     schedule("0 3 * * *", timezone=timezone(5.5 * HOUR), name="billing")(print)
     with isolate(), pytest.raises(ValueError, match="not a known time zone"):

@@ -50,13 +50,13 @@ with ExitStack() as stack:
     copy = shutil.copytree(ROOT, Path(folder, "copy"), ignore=shutil.ignore_patterns(".*", "build", "node_modules"))
     (copy / ".servers").symlink_to(ROOT / ".servers")
     env = {**os.environ, "PYTHONPATH": str(copy)}
+    env["TMPDIR"] = folder  # a killed server leaves its directory behind
+    Path(folder).chmod(0o711)  # under root, PostgreSQL runs as another user
     bugs = []
     if scripts:
         bugs = [described(path, bug) for path in scripts for bug in bugs_of(path)]
         env.pop("DREF_TEST_REDIS_URL", None)  # a planted bug must reach no server but the run's own
         env.pop("DREF_TEST_POSTGRES_URL", None)
-        env["TMPDIR"] = folder  # a killed server leaves its directory behind
-        Path(folder).chmod(0o711)  # under root, PostgreSQL runs as another user
     else:
         for path in files:
             (copy / path).write_text(planted(path, bugs))
@@ -71,4 +71,7 @@ with ExitStack() as stack:
     (copy / "plan.json").write_text(json.dumps(plan))
     (copy / "tests/mutants/switch.py.cells").write_bytes(bytes(4 * (len(bugs) + 1)))
     command = [sys.executable, "-m", "pytest", "-qq", "--tb=no", "-p", "tests.mutants.sweep", f"--basetemp={folder}/t"]
-    sys.exit(subprocess.run([*command, *for_pytest, "-n0"], cwd=copy, env=env, check=False).returncode)
+    try:
+        sys.exit(subprocess.run([*command, *for_pytest, "-n0"], cwd=copy, env=env, check=False).returncode)
+    except KeyboardInterrupt:
+        sys.exit("Interrupted. The same command resumes the run.")

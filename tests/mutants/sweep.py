@@ -176,8 +176,10 @@ def sweep(worker):
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtestloop(session):
-    assert not session.testsfailed, "Some tests could not be collected."
-    assert session.items, "No test is selected."
+    if session.testsfailed:
+        pytest.exit("Some tests could not be collected.", pytest.ExitCode.USAGE_ERROR)
+    if not session.items:
+        pytest.exit("No test is selected. Check PYTEST_ARGS and MARKS.", pytest.ExitCode.USAGE_ERROR)
     kind = ScriptWorker if PLAN["scripts"] else Worker
     worker = kind({item.nodeid: item for item in session.items})
     session.config.pluginmanager.register(worker)

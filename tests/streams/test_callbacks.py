@@ -9,7 +9,6 @@ import queue
 import sys
 import threading
 import time
-from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
 
@@ -150,13 +149,6 @@ class TestEveryBackend:
                 source.set(number)
             heard.until(3)
         assert total.get() == 6
-
-
-@pytest.fixture
-def line() -> Iterator[ScriptedBackend]:
-    backend = ScriptedBackend()
-    with installed(backend):
-        yield backend
 
 
 @pytest.mark.usefixtures("line")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
@@ -114,13 +113,6 @@ class TestPeek:
             for each in looking:
                 assert each.result() <= 200
         wait_until(lambda: here.peek() == 200, "the last value", PATIENCE)
-
-
-@pytest.fixture
-def line() -> Iterator[ScriptedBackend]:
-    backend = ScriptedBackend()
-    with installed(backend):
-        yield backend
 
 
 def test_copy_that_is_out_of_date_decides_nothing(line: ScriptedBackend, call: Caller) -> None:

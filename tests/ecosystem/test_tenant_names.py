@@ -406,3 +406,15 @@ def test_with_tenant_types_a_clone_accepts_its_first_row_in_schema_context(site)
             assert (views.name.partition("/")[0], views.get()) == ("clone", 3)
     """
     site.run(program, HAS_MULTI_TYPE_TENANTS=True, TENANT_TYPES=types, MULTI_TYPE_DATABASE_FIELD="kind")
+
+
+def test_with_tenant_types_prune_in_schema_context_advises_tenant_context(site):
+    types = {"public": {"APPS": SETTINGS["SHARED_APPS"], "URLCONF": ""}, "shop": {"APPS": SETTINGS["TENANT_APPS"]}}
+    program = """
+        import pytest
+        from django.core.management import CommandError, call_command
+        from django_tenants.utils import schema_context
+        with schema_context("acme"), pytest.raises(CommandError, match="Use tenant_context"):
+            call_command("dref", "prune")
+    """
+    site.run(program, HAS_MULTI_TYPE_TENANTS=True, TENANT_TYPES=types, MULTI_TYPE_DATABASE_FIELD="kind")

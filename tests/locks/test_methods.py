@@ -88,6 +88,16 @@ def test_braces_that_name_nothing_stay_text(caplog):
     assert "match no argument" in caplog.text
 
 
+@pytest.mark.parametrize(
+    ("name", "calls"),
+    [("{order_id}", "all calls"), ("{shop}:{order_id}", "calls with equal values for the other placeholders")],
+)
+def test_warning_of_braces_says_which_calls_share_a_lock(caplog, name, calls):
+    with pytest.warns(Warning, match="braces"):
+        lock(name)(lambda shop, order: None)(1, 7)
+    assert f"{calls} share one lock" in caplog.text
+
+
 @pytest.mark.parametrize("guard", GUARDS.values(), ids=GUARDS)
 def test_positional_arguments_are_not_shifted(guard):
     class Bank:

@@ -231,6 +231,7 @@ def test_command_in_the_warning_frees_the_lock(system, lease, caplog):
         assert backend.execute([Inspect(lease)])[0].lease
         call_command(*shlex.split(re.search(r"`manage.py (dref break .*)`", caplog.text)[1]))
         assert not backend.execute([Inspect(lease)])[0].lease
+    assert "Add --using" in caplog.text
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems have no boot id")

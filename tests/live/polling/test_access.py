@@ -174,6 +174,12 @@ def test_oversized_poll_is_rejected():
     assert Poller(*["x"] * 10_001).request().status_code == 413
 
 
+@pytest.mark.parametrize("larger", ["MAX_NAMES", "MAX_SUBSCRIPTIONS"])
+def test_rejection_of_too_many_names_says_which_setting_applies(limits, larger):
+    limits(**{"MAX_NAMES": 2, "MAX_SUBSCRIPTIONS": 2, larger: 3})
+    assert f"at most 3 names ({larger})" in Poller(*"abcd").request().json()["message"]
+
+
 def test_names_beyond_the_limit_are_not_read(admin_client, settings, limits):
     settings.DREF_POLICY = policy.AsRendered
     limits(MAX_SUBSCRIPTIONS=1)

@@ -107,3 +107,9 @@ def only_wake_ups(no_rechecks: None, request: pytest.FixtureRequest) -> None:
 def frequent_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
     """For tests whose leases all have `ttl=FOR_EVER`."""
     renew_often(monkeypatch)
+
+
+@pytest.fixture(autouse=True)
+def _no_early_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a busy machine, an early renewal would add a request. It could also hide that a notification is missing."""
+    monkeypatch.setattr("dref_django.locks.renewal.EARLY_RENEWAL", FOR_EVER)

@@ -202,6 +202,15 @@ class TestLoss:
         assert "'report'" in err
         assert not running(command)
 
+    @pytest.mark.trial
+    def test_broken_lock_with_a_long_ttl_ends_the_command(self, on_redis: Backend, start: Start) -> None:
+        run = start(on_redis, "--lock", "report", "--ttl", "3600", "--", "sleep", "600")
+        wait_until(lambda: run.command is not None, "the command", PATIENCE)
+        command = run.command
+        assert break_lock("report")
+        assert run.ends()[0] == 76
+        assert not running(command)
+
     def test_killed_watchdog_takes_the_command_with_it(self, alone: Start) -> None:
         run = alone("--lock", "report", "--", "sh", "-c", "sleep 600; true")
         wait_until(lambda: bool(run.command and children(run.command)), "the command's own child", PATIENCE)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import socket
 import threading
+import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from typing import Any
 
@@ -17,9 +19,10 @@ from dref_django.backends.redis.resp import pack
 from dref_django.backends.redis.topology import Topology, parse_slots
 from dref_django.backends.retry import NotSent
 from dref_django.exceptions import DRefError
-from tests.support.patience import PATIENCE
+from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
-from tests.support.servers import HasUrl, RedisCluster
+from tests.support.proxy import TcpProxy
+from tests.support.servers import GivenServer, HasUrl, RedisCluster
 
 ASKED = ("asked", 1)
 
@@ -149,3 +152,61 @@ def test_real_cluster_tells_all_and_keeps_no_connection(redis_cluster: RedisClus
         )
     assert {port for _, port in topology.primaries()} == set(ports)
     assert {topology.owner(slot)[1] for slot in range(RedisCluster.SLOTS)} == set(ports)
+
+
+@pytest.fixture
+def silent(redis_cluster):
+    """A silent proxy before a real node, and a function that loads the map through it in a thread."""
+    with ThreadPoolExecutor(8) as threads, TcpProxy("127.0.0.1", redis_cluster.port) as proxy:
+        topology = topology_of(GivenServer(proxy.through(redis_cluster.url)), timeout=FOR_EVER)
+
+        def load(seconds):
+            return threads.submit(topology.load, time.monotonic() + seconds)
+
+        proxy.blackhole()
+        yield proxy, load
+
+
+def test_load_ends_at_its_callers_deadline(silent):
+    _, load = silent
+    assert isinstance(load(0.05).exception(PATIENCE), NotSent)
+
+
+def test_wait_for_another_load_ends_at_the_waiters_deadline(silent):
+    proxy, load = silent
+    first = load(FOR_EVER)
+    wait_until(lambda: proxy.robbed, "the first load", PATIENCE)
+    assert isinstance(load(0.05).exception(PATIENCE), NotSent)
+    assert not first.done()
+    assert proxy.accepted == 1
+
+
+def test_waiters_take_over_from_a_load_that_fails(silent):
+    proxy, load = silent
+    first = load(FOR_EVER)
+    wait_until(lambda: proxy.robbed, "the first load", PATIENCE)
+    waiters = [load(FOR_EVER) for _ in range(5)]
+    proxy.heal()
+    assert isinstance(first.exception(PATIENCE), NotSent)
+    assert [each.exception(PATIENCE) for each in waiters] == [None] * 5
+
+
+def test_nobody_waits_for_a_load_with_a_short_time_limit(silent):
+    proxy, load = silent
+    short = load(FOR_EVER / 10)
+    wait_until(lambda: proxy.robbed, "the first load", PATIENCE)
+    proxy.blackhole(requests=False, replies=False)
+    load(FOR_EVER).result(PATIENCE)
+    assert not short.done()
+
+
+def test_load_that_runs_out_of_time_keeps_the_fuller_map(node):
+    hanging = node(b"")
+    seed = node(whole_map(hanging.port))
+    topology = topology_of(seed)
+    topology.load()
+    seed.answer = slots((0, 5, seed.port))
+    topology.failed.add(("127.0.0.1", hanging.port))  # so that it is asked last
+    with pytest.raises(NotSent):
+        topology.reload(time.monotonic() + 0.3)
+    assert topology.primaries() == [("127.0.0.1", hanging.port)]

@@ -1,5 +1,6 @@
-"""Real servers for tests and benchmarks: those of the demo, and a Redis Cluster."""
+"""Real servers for tests and benchmarks: those of the demo, a PostgreSQL standby, a Sentinel and a Redis Cluster."""
 
+import subprocess
 from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -17,8 +18,10 @@ __all__ = [
     "GivenServer",
     "HasUrl",
     "PostgresServer",
+    "PostgresStandby",
     "RedisCluster",
     "RedisClusterNode",
+    "RedisSentinel",
     "RedisServer",
     "Server",
     "ServerError",
@@ -42,6 +45,45 @@ class GivenServer:
     """A server that somebody else runs, named by ``DREF_TEST_REDIS_URL`` or ``DREF_TEST_POSTGRES_URL``."""
 
     url: str
+
+
+class PostgresStandby(PostgresServer):
+    """A streaming replica of ``primary``, which must run at the first start."""
+
+    def __init__(self, primary: PostgresServer) -> None:
+        super().__init__(fsync=False)
+        self._primary = primary
+
+    def _make_cluster(self) -> None:
+        self._give_to_user(self.dir)
+        command = [self._program("pg_basebackup"), "--dbname", self._primary.url, "--pgdata", str(self._data)]
+        command += ["--write-recovery-conf", "--no-sync", "--checkpoint", "fast"]
+        subprocess.run(command, cwd=self.dir, env={"HOME": str(self.dir)}, **self._identity(), check=True)
+
+
+class RedisSentinel(RedisServer):
+    """A Sentinel that watches primaries by their service names. It fails over only when told to, and never gives up.
+
+    After a restart it knows only these primaries again.
+    """
+
+    def __init__(self, **primaries: RedisServer) -> None:
+        super().__init__()
+        self._primaries = primaries
+
+    @property
+    def address(self) -> str:
+        return f"127.0.0.1:{self.port}"
+
+    def _command(self) -> list[str]:
+        lines = [f"port {self.port}", "bind 127.0.0.1"]
+        for service, primary in self._primaries.items():
+            lines.append(f"sentinel monitor {service} 127.0.0.1 {primary.port} 1")
+            lines.append(f"sentinel down-after-milliseconds {service} 3600000")
+            lines.append(f"sentinel failover-timeout {service} 3600000")
+        config = self.dir / "sentinel.conf"
+        config.write_text("\n".join(lines))
+        return [redis_program(), str(config), "--sentinel"]
 
 
 class RedisClusterNode(RedisServer):

@@ -42,6 +42,17 @@ def model_form(pk, name):
     return form.errors.get_json_data()
 
 
+def disabled_form(pk, name):
+    form_class = modelform_factory(Kinds, fields=[name])
+    form_class.base_fields[name].disabled = True
+    data = as_sent(form_class(instance=Kinds.objects.get(pk=pk)))
+    data.pop(name, None)
+    form = form_class(data, instance=Kinds.objects.get(pk=pk))
+    if form.is_valid():
+        form.save()
+    return form.errors.get_json_data() or form.changed_data
+
+
 def admin_form(pk, name):
     class Admin(DRefAdminMixin, admin.ModelAdmin):
         fields = [name]
@@ -85,7 +96,7 @@ def rest_json(pk, name):
 
 
 @pytest.mark.parametrize("language", ["en", "de"])
-@pytest.mark.parametrize("save_untouched", [model_form, admin_form, rest_form, rest_json])
+@pytest.mark.parametrize("save_untouched", [model_form, disabled_form, admin_form, rest_form, rest_json])
 def test_value_is_accepted_and_stays_the_same(save_untouched, language, settings):
     settings.USE_THOUSAND_SEPARATOR = language == "de"
     faults = []

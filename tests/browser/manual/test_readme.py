@@ -5,7 +5,7 @@ import shlex
 
 import pytest
 
-from tests.project.test_tutorial import Terminal, log_in_to_the_admin, reader, save_in_the_admin  # noqa: F401
+from tests.project.test_tutorial import PASSWORD, Terminal, log_in_to_the_admin, reader, save_in_the_admin  # noqa: F401
 from tests.releases.stores import new_database
 from tests.support.examples import ROOT
 from tests.support.servers import RedisServer
@@ -118,6 +118,25 @@ def test_an_edit_in_the_admin_arrives_by_websocket(chrome, project):
         page.wait_for_text("p", "Tea: 41 likes")
     staff.address = f"{server.url}admin/shop/product/"
     assert re.search(r'class="field-likes">(<[^>]+>)*41<', staff.load())
+
+
+def test_the_arrow_keys_step_the_counter_in_the_admin(chrome, project):
+    paste(project, ADDITIONS)
+    project.run("python manage.py createsuperuser --username admin --email admin@example.com")
+    project.run("python manage.py runserver")
+    with chrome.page() as page:
+        page.open(f"{project.servers[0].url}admin/login/?next=/admin/shop/product/1/change/")
+        for selector, text in (("#id_username", "admin"), ("#id_password", PASSWORD)):
+            page.click(selector)
+            page.type(text)
+        page.click("[type=submit]")
+        page.wait_for("document.querySelector('#id_likes') !== null && document.readyState === 'complete'")
+        page.click("#id_likes")
+        for key, code, likes in (("ArrowUp", 38, "1"), ("ArrowUp", 38, "2"), ("ArrowDown", 40, "1")):
+            page.call("Input.dispatchKeyEvent", type="keyDown", key=key, windowsVirtualKeyCode=code)
+            assert page.evaluate("document.querySelector('#id_likes').value") == likes
+        page.click("[name=_save]")
+        page.wait_for_text("td.field-likes", "1")
 
 
 @pytest.mark.parametrize("reader", ["live.md"], indirect=True)

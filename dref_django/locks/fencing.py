@@ -41,6 +41,9 @@ def fence(held: Fencing | int) -> Iterator[None]:
     new holder. If the lock is lost, or a row already has a higher token, the write raises `LockLost` and changes
     nothing. This covers `save()`, `delete()` and queryset methods such as `update()`.
 
+    It doesn't protect inserts: a new row has no token to compare, so two holders can each create one. Lock an existing
+    row first with `select_for_update()`, or add a unique constraint.
+
     `held` is the lock's handle. If it is already lost, entering the block raises `LockLost`. You can also pass a token
     from another process, in which case only the rows' tokens are checked.
 

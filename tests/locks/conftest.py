@@ -110,6 +110,8 @@ def frequent_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture(autouse=True)
-def _no_early_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
+def _no_early_renewals() -> Iterator[None]:
     """On a busy machine, an early renewal would add a request. It could also hide that a notification is missing."""
-    monkeypatch.setattr("dref_django.locks.renewal.EARLY_RENEWAL", FOR_EVER)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("dref_django.locks.renewal.EARLY_RENEWAL", FOR_EVER)
+        yield

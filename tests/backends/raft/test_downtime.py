@@ -231,6 +231,15 @@ def test_command_in_the_warning_frees_the_lock(system, lease, caplog):
         assert backend.execute([Inspect(lease)])[0].lease
         call_command(*shlex.split(re.search(r"`manage.py (dref break .*)`", caplog.text)[1]))
         assert not backend.execute([Inspect(lease)])[0].lease
+
+
+def test_warning_mentions_the_option_for_another_alias(system, caplog):
+    with system.command() as backend:
+        backend.execute([Acquire(HOLD.name, HOLD.owner, HOLD.ttl, meta=HOLDER)])
+    system.wait(DAY)
+    system.reboot()
+    with system.command() as backend:
+        backend.execute([Inspect(HOLD.name)])
     assert "Add --using" in caplog.text
 
 

@@ -126,3 +126,12 @@ def test_change_meanwhile_is_noticed(offer):
 def test_misspelt_key_is_refused_with_the_nearest_one():
     form = modelform_factory(Article, fields=["mood"])({"mood": '{"hapy": 1}'})
     assert "Did you mean 'happy'?" in form.errors["mood"][0]
+
+
+def test_disabled_amount_is_valid_although_its_text_would_be_ambiguous(offer):
+    offer.price.set(Decimal("1.125"))
+    with translation.override("de"):
+        form = sent(offer)
+        form.fields["price"].disabled = True
+        form.save()
+        assert (form.changed_data, form.cleaned_data["price"]) == ([], Decimal("1.125"))

@@ -7,6 +7,7 @@ from copy import deepcopy
 from typing import Any, Self
 
 from dref_django import backends
+from dref_django.core import event_loop
 from dref_django.exceptions import InvalidName, Unavailable
 from dref_django.live.protocol.frames import WatchedName
 from dref_django.live.sources.columns import cell_of, schema_now
@@ -44,6 +45,7 @@ class ColumnStream:
             fanout = fanout_of(backend, asyncio.get_running_loop())
             if not fanout.columns.has_room([self._cell]):
                 raise Unavailable(f"{self._name!r}: one process can watch at most {column_reader.MAX_ROWS} rows.")
+            event_loop.get_loop()  # first: if it cannot start, nobody closes this stream
             fanout.join(self)
             fanout.watch(self, name=self._name)
             self._fanout = fanout

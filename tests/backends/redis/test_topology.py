@@ -200,6 +200,14 @@ def test_nobody_waits_for_a_load_with_a_short_time_limit(silent):
     assert not short.done()
 
 
+def test_callers_with_short_time_limits_share_a_load(silent):
+    proxy, load = silent
+    load(FOR_EVER / 10)
+    wait_until(lambda: proxy.robbed, "the first load", PATIENCE)
+    assert isinstance(load(0.2).exception(PATIENCE), NotSent)
+    assert proxy.accepted == 1
+
+
 def test_load_that_runs_out_of_time_keeps_the_fuller_map(node):
     hanging = node(b"")
     seed = node(whole_map(hanging.port))

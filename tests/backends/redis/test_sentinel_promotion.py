@@ -167,3 +167,20 @@ def test_listed_primary_is_not_trusted_if_the_sentinels_second_reply_is_lost(sta
     with pytest.raises(NotSent):
         backend.resolve(None, time.monotonic() + PATIENCE)
     assert increment(backend) == 1
+
+
+def test_primary_that_was_found_too_late_serves_the_next_call(start, make_backend, monkeypatch):
+    sentinel = start(RedisSentinel(shop=start(RedisServer(appendonly=False))))
+    backend = make_backend(URL="redis://shop/0", SENTINELS=[sentinel.address])
+    ask_sentinels = following.Primary._ask
+    deadlines = []
+
+    def ask_past_the_deadline(primary, deadline):
+        deadlines.append(deadline)
+        return ask_sentinels(primary, time.monotonic() + PATIENCE)
+
+    monkeypatch.setattr(following.Primary, "_ask", ask_past_the_deadline)
+    with pytest.raises(NotSent):
+        backend.send([Read("n")], None, timeout=0)
+    assert backend.execute([Add("n", 1)])[0].data == 1
+    assert len(deadlines) == 1

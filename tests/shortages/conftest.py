@@ -7,9 +7,9 @@ from tests.support.kinds import installed, make
 
 IMPORTS = """
 import contextlib, logging, os, threading
-from tests.shortages.shortage import limited, no_descriptors, no_threads
+from tests.shortages.shortage import limited, no_descriptors
 from tests.support.patience import FOR_EVER, PATIENCE
-from tests.support.processes import wait_until
+from tests.support.processes import no_threads, wait_until
 
 def on_log(emit, name="dref_django"):
     handler = logging.Handler()

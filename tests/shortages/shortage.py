@@ -13,10 +13,10 @@ import traceback
 from contextlib import ExitStack, contextmanager
 from itertools import islice
 from pathlib import Path
-from unittest import mock
 
 import dref_django
 from dref_django.backends.postgres import deadlines
+from tests.support.processes import no_threads
 
 PACKAGE = f"{Path(dref_django.__file__).parent}/"
 SHARED = ("core/concurrency/", "core/event_loop.py")
@@ -24,13 +24,6 @@ SHARED = ("core/concurrency/", "core/event_loop.py")
 AUDITED = {"open", "os.listdir", "os.scandir", "socket.__new__", "socket.getaddrinfo", "sqlite3.connect"}
 UNAUDITED = [(socket, "socketpair"), (selectors.DefaultSelector, "__init__"), (deadlines, "_connect")]
 """These take descriptors without an audit event. The last one is where libpq does."""
-
-
-def no_threads():
-    def refuse(thread):
-        raise RuntimeError("can't start new thread")
-
-    return mock.patch.object(threading.Thread, "start", refuse)
 
 
 @contextmanager

@@ -19,12 +19,25 @@ def hides_value(widget: forms.Widget) -> bool:
     return isinstance(widget, forms.PasswordInput) and not widget.render_value
 
 
+def was_withheld(form: forms.BaseForm, name: str) -> bool:
+    """Whether the form's data comes from a page that had a marker in place of this field's hidden input."""
+    return _marker_name(form, name) in form.data
+
+
+def _marker_name(form: forms.BaseForm, name: str) -> str:
+    return f"{form.add_initial_prefix(name)}-withheld"
+
+
 class _WithShown(forms.BoundField):
     """A bound field whose `as_widget()` also renders Django's hidden initial input. Wagtail calls only that method."""
 
     def as_widget(self, widget: Any = None, attrs: Any = None, only_initial: bool = False) -> SafeString:
         html = super().as_widget(widget, attrs, only_initial)
-        if only_initial or not self.field.show_hidden_initial:
+        if only_initial:
+            return html
+        if was_withheld(self.form, self.name):
+            return html + self._marker()
+        if not self.field.show_hidden_initial:
             return html
         compared = copy(self)
         row = getattr(self.form, "instance", None)
@@ -32,8 +45,11 @@ class _WithShown(forms.BoundField):
         if isinstance(state, Drafted):  # the form shows the draft's value, but replaces the stored one
             compared.initial = state.shown
         if hides_value(widget or self.field.widget) and _would_reveal_value(compared):
-            return html
+            return html + self._marker()
         return html + compared.as_hidden(only_initial=True)
+
+    def _marker(self) -> SafeString:
+        return forms.HiddenInput().render(_marker_name(self.form, self.name), "1", renderer=self.form.renderer)
 
     def __str__(self) -> SafeString:
         return self.as_widget()

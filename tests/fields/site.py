@@ -7,6 +7,7 @@ import sys
 from textwrap import dedent
 
 from tests.support.forked import Python
+from tests.support.on_mysql import is_on_mysql, new_database
 from tests.support.patience import PATIENCE
 from tests.support.processes import ROOT
 
@@ -40,6 +41,13 @@ def sqlite(name, **more):
     return {"ENGINE": "django.db.backends.sqlite3", "NAME": name, **more}
 
 
+def empty_database(name):
+    """An entry of DATABASES: a file with this name, or under `make mysql` a new database on the server."""
+    if is_on_mysql():
+        return new_database()
+    return sqlite(name)
+
+
 class Site:
     def __init__(self, folder, redis_url):
         self.folder = folder
@@ -48,7 +56,7 @@ class Site:
             "SECRET_KEY": "test",
             "INSTALLED_APPS": ["dref_django", "shop", "blog"],
             "DEFAULT_AUTO_FIELD": "django.db.models.AutoField",
-            "DATABASES": {"default": sqlite("live.db")},
+            "DATABASES": {"default": empty_database("live.db")},
             "DREF_BACKENDS": {"default": {**store, "OPTIONS": {"URL": redis_url}}},
         }
         for app in ("shop", "blog"):

@@ -23,7 +23,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = ROOT / "dref_django"
 
 # Extras that a target of the Makefile installs when it is called.
-OF_TARGETS = {"bench", "ecosystem", "docs", "dist"}
+OF_TARGETS = {"bench", "ecosystem", "mysql-tests", "docs", "dist"}
 
 
 @cache

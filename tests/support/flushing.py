@@ -3,6 +3,8 @@
 Django truncates every table and then makes all content types and permissions again, which takes longer than most tests.
 """
 
+from contextlib import nullcontext
+
 import pytest
 from django.apps import apps
 from django.db import connections, transaction
@@ -29,8 +31,11 @@ def empty_used_tables(alias):
     tables = [connection.ops.quote_name(name) for name in names if name not in MADE_BY_MIGRATE]
     if not tables:
         return
-    # Foreign keys are checked at the commit, so the order of the tables does not matter.
-    with transaction.atomic(using=alias), connection.cursor() as cursor:
+    if connection.vendor == "mysql":  # SQLite in memory records no store ids, so the tests expect none
+        tables.append("dref_django_store")
+    # Foreign keys are checked at the commit, so the order of the tables does not matter. MySQL checks them at once.
+    unchecked = connection.constraint_checks_disabled() if connection.vendor == "mysql" else nullcontext()
+    with unchecked, transaction.atomic(using=alias), connection.cursor() as cursor:
         cursor.execute("SELECT " + ", ".join(f"EXISTS (SELECT 1 FROM {table})" for table in tables))  # noqa: S608
         for table, has_rows in zip(tables, cursor.fetchone(), strict=True):
             if has_rows:

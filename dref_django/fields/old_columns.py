@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from django.core.management import CommandError
 from django.db import connections, models
+from django.db.models.functions import Cast, Collate
 
 from dref_django.backends import settings as conf
+from dref_django.core.tables import has_table
 
 from .definitions import DRefField
 from .mirror.columns import pages
+
+_EXACT_COLLATIONS: Final = {"postgresql": "C", "sqlite": "BINARY"}
+"""Collations that ignore no difference. MySQL has none that fits every character set and version."""
 
 
 def all_rows(model: type[models.Model], alias: str) -> models.QuerySet[Any]:
@@ -26,10 +31,28 @@ def all_rows(model: type[models.Model], alias: str) -> models.QuerySet[Any]:
 def column_names(rows: models.QuerySet[Any]) -> set[str]:
     """Returns the names of the columns that the table has in the database now, whatever its model says."""
     connection, table = connections[rows.db], rows.model._meta.db_table
+    if not has_table(connection, table):
+        return set()
     with connection.cursor() as cursor:
-        if table not in connection.introspection.table_names(cursor):
-            return set()
         return {each.name for each in connection.introspection.get_table_description(cursor, table)}
+
+
+def may_differ(rows: models.QuerySet[Any], column: str, other: str) -> models.QuerySet[Any]:
+    """Returns the rows in which `column` differs from the annotation `other`, and possibly more.
+
+    A column's collation may treat "cafe" and "Café" as equal, even if the model doesn't declare it.
+    """
+    connection = connections[rows.db]
+    differs = ~models.Q(**{column: models.F(other)}) | models.Q(**{other: None})
+    column_type = str(rows.model._meta.get_field(column).db_type(connection)).lower()
+    if "char" not in column_type and "text" not in column_type:
+        return rows.filter(differs)
+    collation = _EXACT_COLLATIONS.get(connection.vendor)
+    if collation is None:
+        return rows
+    # Not left to Python everywhere: PostgreSQL pads a `char` column, which would then differ from its copy.
+    rows = rows.alias(dref_exact=Collate(Cast(column, models.TextField()), collation))
+    return rows.filter(differs | ~models.Q(dref_exact=Cast(other, models.TextField())))
 
 
 def default_of(column: Any) -> Any:

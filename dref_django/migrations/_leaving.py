@@ -20,6 +20,7 @@ from django.db.migrations.loader import MigrationLoader
 from dref_django.backends.identity import database
 from dref_django.core.hooks.migration_steps import Plan, append_step, runs_own_code
 from dref_django.core.reserved import GroupKind, group_of
+from dref_django.core.tables import has_table
 from dref_django.monitoring.ref_fields import all_fields
 
 logger: Final = logging.getLogger("dref_django")
@@ -134,8 +135,8 @@ def _is_empty(state: Apps, label: str, alias: str) -> bool:
     except LookupError:
         return True
     is_here = router.allow_migrate_model(alias, model)
-    has_table = model._meta.db_table in connections[alias].introspection.table_names()
-    return is_here and has_table and not model._base_manager.using(alias).exists()
+    exists = has_table(connections[alias], model._meta.db_table)
+    return is_here and exists and not model._base_manager.using(alias).exists()
 
 
 def _has_values(alias: str) -> bool:

@@ -1,14 +1,20 @@
 """Defines `FencedModel`, whose rows refuse changes by a former lock holder.
 
-A fenced change is one transaction. First it *claims* all affected rows: it locks them and sets their token, unless a
-row has a newer token, in which case everything is rolled back. Then the change itself touches only rows with exactly
-this token. Without a fence the model behaves like any other, and no save ever lowers a row's token.
+A fenced write is one transaction. First it *claims* its rows (`claims.py`): it locks them and sets their token, unless
+a row has a newer token, in which case everything is rolled back. Then Django writes only rows with exactly this token.
+
+That condition is not enough where Django evaluates it in a subquery or an earlier SELECT, as it does for joins, child
+models and most deletions: a newer holder may change the row before the write reaches it. So the rule is: **unless
+Django's single statement compares the tokens itself, list the keys, claim those, and write only to them.**
+
+Without a fence the model behaves like any other, and no save ever lowers a row's token.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from django.core import checks
 from django.db import models, router, transaction
@@ -20,6 +26,7 @@ from django.utils.functional import cached_property
 from dref_django.core.guarded_checks import run_check
 from dref_django.exceptions import LockLost
 
+from .claims import claim, claim_queryset, row_of, token_table
 from .fencing import current_token
 
 if TYPE_CHECKING:
@@ -55,10 +62,12 @@ class FencedQuerySet(models.QuerySet[M, Row]):
     """
 
     def update(self, **kwargs: Any) -> int:
+        if "fence_token" in kwargs and (token := current_token()) is not None:
+            kwargs["fence_token"] = token  # `bulk_update()` of all fields would write the instances' old tokens
         return self._fenced(lambda rows: super(FencedQuerySet, rows).update(**kwargs))  # noqa: UP008
 
     def delete(self) -> tuple[int, dict[str, int]]:
-        return self._fenced(lambda rows: super(FencedQuerySet, rows).delete())  # noqa: UP008
+        return self._fenced(lambda rows: super(FencedQuerySet, rows).delete(), deletes=True)  # noqa: UP008
 
     def bulk_update(self, objs: Iterable[M], fields: Iterable[str], batch_size: int | None = None) -> int:
         self._for_write = True
@@ -73,15 +82,13 @@ class FencedQuerySet(models.QuerySet[M, Row]):
     update.alters_data = delete.alters_data = bulk_update.alters_data = bulk_create.alters_data = True  # type: ignore[attr-defined]
     delete.queryset_only = True  # type: ignore[attr-defined]
 
-    def _fenced(self, change: Callable[[Self], R]) -> R:
+    def _fenced(self, change: Callable[[Self], R], *, deletes: bool = False) -> R:
         token = current_token()
         if token is None:
             return change(self)
         self._for_write = True
         with transaction.atomic(using=self.db):
-            rows = self.using(self.db)
-            claim(rows, token)
-            return change(rows.filter(fence_token=token))
+            return change(claim_queryset(self.using(self.db), token, deletes=deletes))
 
 
 FencedManager = models.Manager.from_queryset(FencedQuerySet)
@@ -132,35 +139,52 @@ class FencedModel(models.Model):
         update_fields: Iterable[str] | None = None,
     ) -> None:
         """Saves the row. Inside `fence`, raises `LockLost` if a later holder of the lock has changed the row."""
-
-        def save() -> None:
-            super(FencedModel, self).save_base(raw, force_insert, force_update, using, update_fields)
-
-        self._fenced(using, save)
+        token = current_token()
+        if token is None:
+            super().save_base(raw, force_insert, force_update, using, update_fields)
+            return
+        with self._fenced_transaction(using) as row:
+            is_claimed = claim(row, token)
+            super().save_base(raw, force_insert, force_update, using, update_fields)
+            if update_fields and not is_claimed:
+                claim(row, token)  # the row was created meanwhile, and these fields may be in another table
 
     def delete(self, using: str | None = None, keep_parents: bool = False) -> tuple[int, dict[str, int]]:
         """Deletes the row. Inside `fence`, raises `LockLost` if a later holder of the lock has changed the row."""
-        return self._fenced(using, lambda: super(FencedModel, self).delete(using, keep_parents))
+        token = current_token()
+        if token is None:
+            return super().delete(using, keep_parents)
+        with self._fenced_transaction(using) as row:
+            # A trigger may skip the claim's UPDATE if the row has this token already.
+            if claim(row, token) or row.filter(fence_token=token).exists():
+                return super().delete(using, keep_parents)
+            # Django deletes by key alone, so it would find a row that a newer holder has created since.
+            total, counts = super().delete(using, keep_parents)
+            if counts.get(self._meta.label) or counts.get(row.model._meta.label):
+                raise LockLost(f"A row of {self._meta.label} was created during its deletion. Nothing was changed.")
+            return total, counts
 
     delete.alters_data = True  # type: ignore[attr-defined]
 
-    def _fenced(self, using: str | None, change: Callable[[], R]) -> R:
-        token = current_token()
-        if token is None:
-            return change()
-        alias, before = using or router.db_for_write(type(self), instance=self), self.fence_token
+    @contextmanager
+    def _fenced_transaction(self, using: str | None) -> Iterator[models.QuerySet[Any]]:
+        """Opens a fenced write's transaction, and yields the row to claim. A failure restores the instance's token."""
+        alias = using or router.db_for_write(type(self), instance=self)
+        before = vars(self).get("fence_token")  # reading a deferred column would run a query, or raise in Django 6.1
         try:
             with transaction.atomic(using=alias):
-                claim(type(self)._base_manager.using(alias).filter(pk=self.pk), token)
-                return change()
+                yield row_of(self, alias)
         except BaseException:
-            self.fence_token = before
+            if before is None:
+                vars(self).pop("fence_token", None)
+            else:
+                self.fence_token = before
             raise
 
     def _do_update(self, base_qs: Any, *args: Any, **kwargs: Any) -> Any:
         """Limits Django's UPDATE to the current fencing token, so that it skips a row inserted by a newer holder."""
         token = current_token()
-        if token is not None and base_qs.model._meta.concrete_model is _table_of(type(self)):
+        if token is not None and base_qs.model._meta.concrete_model is token_table(type(self)):
             base_qs = base_qs.filter(fence_token=token)
         return super()._do_update(base_qs, *args, **kwargs)
 
@@ -193,22 +217,3 @@ def _use_options(sender: type[models.Model], **_: object) -> None:
     if issubclass(sender, FencedModel):
         vars(sender._meta).pop("base_manager", None)
         sender._meta.__class__ = _Options
-
-
-def claim(rows: models.QuerySet[Any], token: int) -> None:
-    """Locks the rows for the transaction and sets their fencing token. Raises `LockLost` if a row's is higher."""
-    rows = rows.order_by()
-    table = _table_of(rows.model)
-    mine = rows
-    if rows.model._meta.concrete_model is not table:  # the column is in a parent's table: update that directly
-        mine = table._base_manager.using(rows.db).filter(pk__in=rows.values("pk"))
-    models.QuerySet.update(mine.filter(fence_token__lte=token), fence_token=token)
-    if rows.filter(fence_token__gt=token).exists():
-        raise LockLost(
-            f"A row of {rows.model._meta.label} was changed under a newer token than {token}: the lock has passed to "
-            "another holder. Nothing was changed."
-        )
-
-
-def _table_of(model: type[models.Model]) -> type[models.Model]:
-    return cast("type[models.Model]", model._meta.get_field("fence_token").model._meta.concrete_model)

@@ -29,7 +29,8 @@ METHODS: Final = {
     "django.db.models.Model": ["_do_insert", "_do_update", "_is_pk_set", "_save_table", "save_base"],
     "django.db.models.QuerySet": ["_clone"],
     "django.db.models.options.Options": ["base_manager"],
-    "django.db.models.sql.Query": ["get_compiler"],
+    "django.db.models.deletion.Collector": ["can_fast_delete"],
+    "django.db.models.sql.Query": ["count_active_tables", "get_compiler"],
     "django.db.models.sql.compiler.SQLCompiler": ["as_sql", "results_iter"],
     "django.template.base.Variable": ["_resolve_lookup"],
 }

@@ -1,0 +1,58 @@
+"""The kinds of fenced model. Each has a shop, a state and a note."""
+
+from django.db import models
+from django.test.utils import isolate_apps
+
+from dref_django import FencedModel
+from dref_django.locks.fenced_models import FencedManager
+
+
+class NewOnly(FencedManager):
+    def get_queryset(self):
+        return super().get_queryset().filter(state="new")
+
+
+def declare(name, /, *bases, options=(), **fields):
+    meta = type("Meta", (), {"app_label": "app", **dict(options)})
+    return type(f"Swept{name}", bases, {"__module__": __name__, "Meta": meta, **fields})
+
+
+def columns(on_delete=models.DO_NOTHING):
+    return {
+        "shop": models.ForeignKey(Shop, on_delete, null=True),
+        "state": models.CharField(max_length=9),
+        "note": models.CharField(max_length=9, default=""),
+    }
+
+
+with isolate_apps("tests.app"):
+    Shop = declare("Shop", models.Model, name=models.CharField(max_length=9))
+    Place = declare("Place", models.Model, **columns())
+    Parent = declare("Parent", FencedModel, **columns())
+    KINDS = {
+        "plain": declare("Plain", FencedModel, **columns(models.SET_NULL)),  # Django deletes it in one statement
+        "parent": Parent,  # Django first selects the rows to delete, because they may have children
+        "child": declare("Child", Parent, extra=models.CharField(max_length=9, default="")),
+        "child with its own key": declare("Keyed", Parent, code=models.IntegerField(primary_key=True, default=99)),
+        "child of an unfenced model": declare("Depot", Place, FencedModel, objects=FencedManager()),
+        "proxy": declare("Proxy", Parent, options={"proxy": True}),
+        "composite": declare(
+            "Composite",
+            FencedModel,
+            pk=models.CompositePrimaryKey("id", "part"),
+            id=models.IntegerField(),
+            part=models.IntegerField(default=1),
+            **columns(),
+        ),
+        "hidden": declare(
+            "Hidden",
+            FencedModel,
+            options={"base_manager_name": "visible"},
+            objects=FencedManager(),
+            visible=NewOnly(),
+            **columns(),
+        ),
+    }
+
+TABLES = [Shop, Place, *(model for model in KINDS.values() if not model._meta.proxy)]
+"""The concrete models, each after those that it refers to."""

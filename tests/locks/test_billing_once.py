@@ -1,7 +1,6 @@
 """The fencing guide's `bill()` creates one invoice, wherever a second holder of the lock interrupts it."""
 
 import itertools
-import threading
 from contextlib import closing, contextmanager, nullcontext
 
 import psycopg
@@ -12,13 +11,13 @@ from django.test.utils import isolate_apps
 
 from dref_django import FencedModel, fence, lock
 from dref_django.locks.inspection import break_lock
+from tests.recipes.races import Pause, watch_rows
 from tests.recipes.test_killed_holder import example
+from tests.support.on_mysql import new_database
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.usefixtures("scripted", "clock")  # the clock stands, so the first holder never finds out
-
-BLOCKED = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
 
 
 @contextmanager
@@ -57,34 +56,12 @@ def create_shop():
     return Order, names["bill"]
 
 
-class Pause:
-    """An execute wrapper that stops its thread at one point. There is a point before and after each statement."""
-
-    def __init__(self, point):
-        self.points_left = point
-        self.reached = threading.Event()
-        self.resumed = threading.Event()
-        self.is_in_transaction = False
-
-    def __call__(self, execute, *statement):
-        self.pass_point()
-        result = execute(*statement)
-        self.is_in_transaction = True
-        self.pass_point()
-        return result
-
-    def pass_point(self):
-        if self.points_left == 0:
-            self.reached.set()
-            assert self.resumed.wait(PATIENCE)
-        self.points_left -= 1
-
-
 @pytest.fixture(params=[pytest.param(fence, marks=pytest.mark.trial), nullcontext], ids=["fenced", "unfenced"])
 def interrupt_everywhere(request, in_thread, django_db_blocker):
     """Bills an order twice for each point of `bill()`, checks that it has one invoice, and returns the errors.
 
-    The first holder resumes when the second has finished, or when `is_blocked(pause)` says that it waits.
+    The first holder resumes when the second has finished, or waits. `watch(pause)` is called before the second starts,
+    and returns a function that tells whether it waits.
     """
 
     def hold_and_bill(database, bill, order, wrapper):
@@ -98,28 +75,29 @@ def interrupt_everywhere(request, in_thread, django_db_blocker):
             held.release_soon()
         return None
 
-    def interrupt(database, bill, order, pause, is_blocked):
+    def interrupt(database, bill, order, pause, watch):
         first = in_thread(hold_and_bill, database, bill, order, pause)
         try:
             wait_until(lambda: pause.reached.is_set() or first.done(), "the first holder to stop", PATIENCE)
             break_lock(f"order:{order.pk}")
+            is_blocked = watch(pause)
             start = Pause(0)
             start.resumed.set()
             second = in_thread(hold_and_bill, database, bill, order, start)
             assert start.reached.wait(PATIENCE)
-            wait_until(lambda: second.done() or is_blocked(pause), "the second holder to end or wait", PATIENCE)
+            wait_until(lambda: second.done() or is_blocked(), "the second holder to end or wait", PATIENCE)
         finally:
             pause.resumed.set()
         return {first.result(PATIENCE), second.result(PATIENCE)} - {None}
 
-    def run(database, is_blocked):
+    def run(database, watch):
         errors = set()
         with django_db_blocker.unblock(), default_database(database):
             model, bill = create_shop()
             for point in itertools.count():
                 order = model.objects.create()
                 pause = Pause(point)
-                errors |= interrupt(database, bill, order, pause, is_blocked)
+                errors |= interrupt(database, bill, order, pause, watch)
                 assert order.invoice_set.count() == 1, f"at point {point}"
                 if not pause.reached.is_set():
                     break
@@ -129,10 +107,8 @@ def interrupt_everywhere(request, in_thread, django_db_blocker):
     return run
 
 
-def waits_for_a_row(_):
-    with connection.cursor() as cursor:
-        cursor.execute(BLOCKED)
-        return cursor.fetchone() is not None
+def watch_database(_):
+    return watch_rows()
 
 
 def sqlite(folder, **options):
@@ -140,25 +116,32 @@ def sqlite(folder, **options):
 
 
 def test_on_postgres(interrupt_everywhere, own_postgres_tables):
-    assert not interrupt_everywhere(connections.settings[own_postgres_tables], waits_for_a_row)
+    assert not interrupt_everywhere(connections.settings[own_postgres_tables], watch_database)
+
+
+@pytest.mark.only_mysql
+@pytest.mark.parametrize("level", ["read committed", "repeatable read"])
+def test_on_mysql(interrupt_everywhere, level):
+    database = {**new_database(), "OPTIONS": {"isolation_level": level}}
+    assert not interrupt_everywhere(database, watch_database)
 
 
 @pytest.mark.trial
 def test_with_repeatable_read_the_second_holder_can_fail(interrupt_everywhere, own_postgres_tables):
     options = {"isolation_level": psycopg.IsolationLevel.REPEATABLE_READ}
     database = {**connections.settings[own_postgres_tables], "OPTIONS": options}
-    (error,) = interrupt_everywhere(database, waits_for_a_row)
+    (error,) = interrupt_everywhere(database, watch_database)
     assert "could not serialize" in error
 
 
 @pytest.mark.trial
 def test_on_sqlite_with_immediate_transactions(interrupt_everywhere, tmp_path):
     database = sqlite(tmp_path, transaction_mode="IMMEDIATE", timeout=PATIENCE)
-    assert not interrupt_everywhere(database, lambda pause: pause.is_in_transaction)
+    assert not interrupt_everywhere(database, lambda pause: lambda: pause.is_in_transaction)
 
 
 @pytest.mark.trial
 @pytest.mark.parametrize("journal", ["DELETE", "WAL"])
 def test_on_sqlite_with_deferred_transactions_a_holder_can_fail(interrupt_everywhere, tmp_path, journal):
     database = sqlite(tmp_path, init_command=f"PRAGMA journal_mode={journal}", timeout=0)
-    assert interrupt_everywhere(database, lambda _: False) == {"database is locked"}
+    assert interrupt_everywhere(database, lambda _: lambda: False) == {"database is locked"}

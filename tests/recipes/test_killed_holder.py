@@ -16,7 +16,10 @@ from tests.support.forked import Python
 from tests.support.patience import PATIENCE
 from tests.support.processes import wait_until
 
-pytestmark = pytest.mark.trial
+pytestmark = [
+    pytest.mark.trial,
+    pytest.mark.not_mysql("only a deferred trigger holds a commit; test_threads.py breaks a holder's lock instead"),
+]
 
 ORDERS = """
 from django.db import models

@@ -2,12 +2,13 @@
 
 import os
 import secrets
+import shutil
 import subprocess
 import sys
 from textwrap import dedent
 
+from tests.support import on_mysql
 from tests.support.forked import Python
-from tests.support.on_mysql import is_on_mysql, new_database
 from tests.support.patience import PATIENCE
 from tests.support.processes import ROOT
 
@@ -41,28 +42,35 @@ def sqlite(name, **more):
     return {"ENGINE": "django.db.backends.sqlite3", "NAME": name, **more}
 
 
-def empty_database(name):
-    """An entry of DATABASES: a file with this name, or under `make mysql` a new database on the server."""
-    if is_on_mysql():
-        return new_database()
-    return sqlite(name)
-
-
 class Site:
     def __init__(self, folder, redis_url):
         self.folder = folder
+        self._database_prefix = f"site_{secrets.token_hex(8)}_"
         store = {"BACKEND": "redis", "KEY_PREFIX": secrets.token_hex(8), "TIMEOUT": PATIENCE}
         self.settings = {
             "SECRET_KEY": "test",
             "INSTALLED_APPS": ["dref_django", "shop", "blog"],
             "DEFAULT_AUTO_FIELD": "django.db.models.AutoField",
-            "DATABASES": {"default": empty_database("live.db")},
+            "DATABASES": {"default": self.database("live.db")},
             "DREF_BACKENDS": {"default": {**store, "OPTIONS": {"URL": redis_url}}},
         }
         for app in ("shop", "blog"):
             (folder / app / "migrations").mkdir(parents=True)
             for module in ("__init__.py", "models.py", "migrations/__init__.py"):
                 (folder / app / module).touch()
+
+    def database(self, name, **more):
+        """An entry of DATABASES: the SQLite file `name`, or under `make mysql` a database whose name ends so."""
+        if on_mysql.is_on_mysql():
+            return on_mysql.database(self._database_prefix + name) | more
+        return sqlite(name, **more)
+
+    def copy_database(self, source, target):
+        """Replaces the database `target` by a copy of `source`."""
+        if on_mysql.is_on_mysql():
+            on_mysql.copy_database(self._database_prefix + source, self._database_prefix + target)
+        else:
+            shutil.copy(self.folder / source, self.folder / target)
 
     def models(self, text, app="shop"):
         (self.folder / app / "models.py").write_text(MODELS + dedent(text))

@@ -14,14 +14,19 @@ ABOUT_BACKENDS = [Path(__file__).parents[1] / folder for folder in ("backends", 
 """In these folders the backend is what is tested, so that nothing is a repeat."""
 
 
-def kinds_of(item):
-    """The backends that its parameters name, also as part of a pair such as ("pg", "redis")."""
+def words_of(item):
+    """The strings among its parameters, also as part of a pair such as ("pg", "redis")."""
     parameters = item.callspec.params.values() if hasattr(item, "callspec") else ()
     words = set()
     for parameter in parameters:
         parts = parameter if isinstance(parameter, tuple) else (parameter,)
         words.update(part for part in parts if type(part) is str)
-    return words & (FIRST | FURTHER)
+    return words
+
+
+def kinds_of(item):
+    """The backends that its parameters name."""
+    return words_of(item) & (FIRST | FURTHER)
 
 
 def function_of(item):

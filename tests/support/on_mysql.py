@@ -2,30 +2,63 @@
 
 import os
 import secrets
+from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 from django.conf import settings
 from django.db import connections
+from django.test import TransactionTestCase
 
+from tests.support.matrix import words_of
 from tests.support.mysql import SERVERS
 
 SERVER = os.environ.get("DREF_TEST_MYSQL", "mysql")
 ON_POSTGRES = {"pg", "postgres", "postgresql"}
+WITH_OWN_DATABASE = [Path(__file__).parents[1] / folder for folder in ("live", "recipes")]
+"""In these folders, the fixture `database` makes a database with the engine of `default`."""
 
 
 def is_on_mysql():
     return settings.DATABASES["default"]["ENGINE"] == "django.db.backends.mysql"
 
 
-def new_database():
-    """An entry of DATABASES for an empty database on the server."""
+@contextmanager
+def server_cursor():
+    """A cursor on the server that does not go through Django, and has no database selected."""
     import MySQLdb  # only `make mysql` installs it
 
-    entry = {key: connections.settings["default"][key] for key in ("ENGINE", "USER", "HOST", "PORT")}
-    entry["NAME"] = f"site_{secrets.token_hex(8)}"
-    with MySQLdb.connect(host=entry["HOST"], port=entry["PORT"], user=entry["USER"]) as connection:
-        connection.cursor().execute(f"CREATE DATABASE {entry['NAME']}")
-    return entry
+    entry = connections.settings["default"]
+    with MySQLdb.connect(host=entry["HOST"], port=entry["PORT"], user=entry["USER"], autocommit=True) as connection:
+        yield connection.cursor()
+
+
+def database(name):
+    """An entry of DATABASES for a database on the server, which is created if it is missing."""
+    with server_cursor() as cursor:
+        cursor.execute(f"CREATE DATABASE IF NOT EXISTS `{name}`")
+    server = {key: connections.settings["default"][key] for key in ("ENGINE", "USER", "HOST", "PORT")}
+    return {**server, "NAME": name}
+
+
+def new_database():
+    """An entry of DATABASES for an empty database on the server."""
+    return database(f"site_{secrets.token_hex(8)}")
+
+
+def copy_database(source, target):
+    """Replaces the database `target` by a copy of `source`, as restoring a dump does."""
+    with server_cursor() as cursor:
+        cursor.execute(f"DROP DATABASE IF EXISTS `{target}`")
+        cursor.execute(f"CREATE DATABASE `{target}`")
+        cursor.execute(f"USE `{target}`")
+        cursor.execute("SET foreign_key_checks = 0")
+        cursor.execute(f"SHOW TABLES FROM `{source}`")
+        for (table,) in cursor.fetchall():
+            cursor.execute(f"SHOW CREATE TABLE `{source}`.`{table}`")
+            _, definition = cursor.fetchone()
+            cursor.execute(definition)
+            cursor.execute(f"INSERT INTO `{table}` SELECT * FROM `{source}`.`{table}`")  # noqa: S608
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -44,17 +77,29 @@ def pytest_sessionstart():
         os.environ["DJANGO_SETTINGS_MODULE"] = "tests.settings"
 
 
+def is_on_postgres(item):
+    """Whether a parameter puts the test's rows or refs on PostgreSQL, which a site on MySQL does not have."""
+    return not ON_POSTGRES.isdisjoint(words_of(item)) or "on_postgres" in item.fixturenames
+
+
 def uses_default(item):
-    parameters = item.callspec.params.values() if hasattr(item, "callspec") else ()
-    parts = [part for each in parameters for part in (each if isinstance(each, tuple) else (each,))]
-    if any(type(part) is str and part in ON_POSTGRES for part in parts):
-        return False
-    if {"site", "converting"} & set(item.fixturenames) and hasattr(item.module, "Site"):
-        return item.nodeid.startswith("tests/fields/")
-    if marker := item.get_closest_marker("django_db"):
-        databases = marker.kwargs.get("databases") or ["default"]
-        return databases == "__all__" or "default" in databases
-    return not {"db", "transactional_db", "database"}.isdisjoint(item.fixturenames)
+    """Whether the test uses the database `default`, or makes one of its own with the same engine."""
+    if mark := item.get_closest_marker("django_db"):
+        aliases = mark.kwargs.get("databases") or ["default"]
+        return aliases == "__all__" or "default" in aliases
+    if item.cls is not None and issubclass(item.cls, TransactionTestCase):
+        return item.cls.databases == "__all__" or "default" in item.cls.databases
+    if "django_db_setup" in item.fixturenames:
+        return True
+    if "database" in item.fixturenames and any(map(item.path.is_relative_to, WITH_OWN_DATABASE)):
+        return True
+    return makes_a_site(item)
+
+
+def makes_a_site(item):
+    """Whether the test has a folder for a `Site` of tests/fields/site.py, and its module imports that class."""
+    site = getattr(item.module, "Site", None)
+    return site is not None and site.__module__ == "tests.fields.site" and "tmp_path_factory" in item.fixturenames
 
 
 def cannot_apply(item):
@@ -73,7 +118,9 @@ def is_selected(item):
         return not item.get_closest_marker("only_mysql")
     if is_excluded:
         return False
-    return bool(item.get_closest_marker("mysql")) or uses_default(item)
+    if item.get_closest_marker("mysql"):
+        return True
+    return uses_default(item) and not is_on_postgres(item)
 
 
 @pytest.hookimpl(wrapper=True)

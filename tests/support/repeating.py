@@ -25,6 +25,8 @@ def pytest_terminal_summary(terminalreporter, config):
     command = [os.path.relpath(sys.executable, config.rootpath), "-m", "pytest"]
     if IN_CI:
         command.insert(0, "THOROUGH=1" if THOROUGH else "CI=1")
+    if server := os.environ.get("DREF_TEST_MYSQL"):
+        command.insert(0, f"DREF_TEST_MYSQL={server}")
     if settings := config.getoption("ds", None):
         command.append(f"--ds={settings}")
     if (seed := config.getoption("randomly_seed", "default")) != "default":

@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.fields.site import Site, sqlite
+from tests.fields.site import Site
+from tests.support.on_mysql import is_on_mysql
 
 PROGRAM = """
 import atexit, threading
@@ -26,4 +27,5 @@ assert not thread.is_alive()
 def test_ordinary_exit_warns_of_nothing(tmp_path, redis_server):
     site = Site(tmp_path, redis_server.url)
     site.models("class Item(models.Model):\n    sold = DRefCounterField(mirror=True)")
-    assert site.run(PROGRAM, DATABASES={"default": sqlite("db", OPTIONS={"transaction_mode": "IMMEDIATE"})}) == ""
+    options = {} if is_on_mysql() else {"transaction_mode": "IMMEDIATE"}
+    assert site.run(PROGRAM, DATABASES={"default": site.database("db", OPTIONS=options)}) == ""

@@ -23,6 +23,7 @@ from dref_django.locks.inspection import locks
 from tests.fields.shop.models import Article
 from tests.support.children import Child
 from tests.support.kinds import installed, make
+from tests.support.on_mysql import new_database, server_cursor
 from tests.support.patience import PATIENCE
 from tests.support.processes import send, wait_until
 
@@ -35,7 +36,7 @@ from django.db import connections
 from django.conf import settings
 settings.DREF_SAME_DATABASE = {"rows": "rows"}  # as in the test, the refs are named after this alias
 given = json.loads(os.environ["DREF_TEST_ROWS"])
-connections.settings["rows"] = connections.settings[given["like"]] | {"NAME": given["name"]}
+connections.settings["rows"] = connections.settings[given["like"]] | given["entry"]
 from dref_django.fields.mirror.writer import ColumnWriter
 from dref_django.fields.mirror.flusher import Flusher
 from tests.fields.shop.models import Article, Author
@@ -86,23 +87,31 @@ class Site(NamedTuple):
 
 
 SELECT = "SELECT id, score_mirror, score_version FROM shop_article ORDER BY id"
+ON_MYSQL = pytest.param("mysql-redis", marks=pytest.mark.only_mysql)
 
 
-@pytest.fixture(params=["sqlite-redis", "pg-redis", "pg-postgres"])
+@pytest.fixture(params=["sqlite-redis", "pg-redis", "pg-postgres", ON_MYSQL])
 def site(request: pytest.FixtureRequest, tmp_path: Path, postgres_tables: str) -> Iterator[Site]:
     database, _, kind = request.param.partition("-")
-    given: dict[str, Any] = {"like": "pg", "name": postgres_tables, "rows": ROWS}
+    given: dict[str, Any] = {"like": "pg", "entry": {"NAME": postgres_tables}, "rows": ROWS}
     if database == "sqlite":
-        given |= {"like": "default", "name": str(tmp_path / "rows.sqlite3")}
+        given |= {"like": "default", "entry": {"NAME": str(tmp_path / "rows.sqlite3")}}
+    elif database == "mysql":
+        given |= {"like": "default", "entry": new_database()}
     server = connections.settings["pg"]
     url = f"postgresql://{server['USER']}@{server['HOST']}:{server['PORT']}/{postgres_tables}"
 
     def rows() -> list[tuple[int, int, int]]:
         if database == "sqlite":
-            with sqlite3.connect(given["name"], timeout=PATIENCE) as file:
+            with sqlite3.connect(given["entry"]["NAME"], timeout=PATIENCE) as file:
                 found: list[Any] = file.execute(SELECT).fetchall()
             file.close()
             return found
+        if database == "mysql":
+            with server_cursor() as cursor:
+                cursor.execute(f"USE {given['entry']['NAME']}")
+                cursor.execute(SELECT)
+                return list(cursor.fetchall())
         with psycopg.connect(url) as connection:
             return connection.execute(SELECT).fetchall()
 

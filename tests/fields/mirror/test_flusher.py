@@ -20,6 +20,7 @@ from dref_django.fields.names import Pattern
 from dref_django.locks.handle import LockHandle
 from dref_django.monitoring import health
 from dref_django.streams.hub import get_hub
+from tests.fields.mirror.databases import ON_SERVER, OTHER
 from tests.fields.mirror.test_status import of_score
 from tests.fields.shop.models import Article
 from tests.management.conftest import dref
@@ -43,14 +44,14 @@ def backend(request):
 @pytest.fixture
 def rows(backend):
     """Their columns still have the default."""
-    rows = [Article.objects.using("pg").create() for _ in range(3)]
+    rows = [Article.objects.using(ON_SERVER).create() for _ in range(3)]
     for row, score in zip(rows, (10, 20, 30), strict=True):
         row.score.set(score)
     return rows
 
 
 def columns():
-    return list(Article.objects.using("pg").order_by("pk").values_list("score", flat=True))
+    return list(Article.objects.using(ON_SERVER).order_by("pk").values_list("score", flat=True))
 
 
 def soon(*scores):
@@ -58,7 +59,7 @@ def soon(*scores):
 
 
 def once(*arguments):
-    return dref("mirror", "--once", "--database=pg", *arguments)
+    return dref("mirror", "--once", f"--database={ON_SERVER}", *arguments)
 
 
 @contextmanager
@@ -79,7 +80,7 @@ def in_thread(work):
 
 @contextmanager
 def flushing():
-    flusher = Flusher("default", lag=0.1, databases=["pg"], ttl=FOR_EVER)
+    flusher = Flusher("default", lag=0.1, databases=[ON_SERVER], ttl=FOR_EVER)
     with in_thread(flusher.run):
         try:
             wait_until(lambda: flusher.leads, "the flusher to lead", PATIENCE)
@@ -99,14 +100,14 @@ class TestFollowing:
             assert not [name for name in list(get_hub(backend).entries) if "article" in name]
 
     def test_flushers_of_two_databases_work_side_by_side(self, rows):
-        other = Flusher("default", databases=["default"])
-        with lock(other.lock_name, ttl=FOR_EVER), flushing():  # held as by `dref mirror --database default`
+        other = Flusher("default", databases=[OTHER])
+        with lock(other.lock_name, ttl=FOR_EVER), flushing():  # held as by `dref mirror --database`
             soon(10, 20, 30)
 
     def test_leaves_the_fields_of_another_backend_alone(self, request, rows):
         once()
         with installed(make("memory", request), "other"):
-            Flusher("other", databases=["pg"]).compare()
+            Flusher("other", databases=[ON_SERVER]).compare()
             assert (columns(), mirrored_tables("other"), ownership.of_all_fields("other")) == ([10, 20, 30], [], [])
 
     def test_more_changes_than_fit_into_a_page_are_all_written(self, backend, rows, monkeypatch):
@@ -118,8 +119,8 @@ class TestFollowing:
 
     def test_change_before_the_row_is_committed_is_written_once_it_is(self, backend, rows):
         with flushing():
-            with transaction.atomic("pg"):
-                Article.objects.using("pg").create().score.set(7)
+            with transaction.atomic(ON_SERVER):
+                Article.objects.using(ON_SERVER).create().score.set(7)
                 rows[0].score.increment()
                 wait_until(lambda: columns()[0] == 11, "the flusher to pass the new row", PATIENCE)
             soon(11, 20, 30, 7)
@@ -175,7 +176,7 @@ class TestFollowing:
 class TestLockedRows:
     def test_transaction_of_the_site_is_not_held_up(self, rows):
         with flushing():
-            with transaction.atomic("pg"):
+            with transaction.atomic(ON_SERVER):
                 rows[1].save()
                 for row in rows:
                     row.score.increment()
@@ -194,9 +195,9 @@ class TestLockedRows:
 
         def compare():
             is_locked.wait(PATIENCE)
-            Flusher("default", databases=["pg"]).compare()
+            Flusher("default", databases=[ON_SERVER]).compare()
 
-        with in_thread(compare), transaction.atomic("pg"):
+        with in_thread(compare), transaction.atomic(ON_SERVER):
             rows[1].save()
             is_locked.set()
             soon(10, 1, 30)
@@ -204,28 +205,27 @@ class TestLockedRows:
 
     def test_row_that_another_flusher_has_written_does_not_count_as_locked(self, rows):
         put_column(rows[0], 7, 9)
-        left = ColumnWriter(Article.score.field.columns).update("pg", [Target(rows[0].pk, 3, 5, replaces=8)])
+        left = ColumnWriter(Article.score.field.columns).update(ON_SERVER, [Target(rows[0].pk, 3, 5, replaces=8)])
         assert (left.locked, columns()[0]) == ([], 7)
 
     def test_single_comparison_does_not_wait_for_ever(self, rows, monkeypatch):
         monkeypatch.setattr("dref_django.fields.mirror.flusher.LOCKED_WAIT", 0)
         said = []
-        with transaction.atomic("pg"):
+        with transaction.atomic(ON_SERVER):
             rows[1].save()
             with in_thread(lambda: said.append(once().err)):
                 pass
         assert f"the row {rows[1].pk} has been locked" in said[0]
 
-    @pytest.mark.parametrize("vendor", ["postgresql", "any with SKIP LOCKED"])
+    @pytest.mark.mysql
     @pytest.mark.parametrize(("version", "replaces"), [(5, None), (5, 0), (0, 0)])
-    def test_update_says_which_rows_it_skipped(self, rows, vendor, version, replaces):
+    def test_update_says_which_rows_it_skipped(self, rows, version, replaces):
         targets, results = [Target(pk, 7, version, replaces) for pk in (rows[0].pk, rows[1].pk, -1)], []
 
         def update():
-            connections["pg"].vendor = vendor  # of this thread only
-            results.append(ColumnWriter(Article.score.field.columns).update("pg", targets))
+            results.append(ColumnWriter(Article.score.field.columns).update(ON_SERVER, targets))
 
-        with transaction.atomic("pg"):
+        with transaction.atomic(ON_SERVER):
             rows[1].save()
             with in_thread(update):
                 pass
@@ -249,7 +249,7 @@ class TestLastCopy:
             assert columns() == [10, 20, 30]
         restored = once("--missing=restore")
         assert ("3 refs restored" in restored.out, restored.err) == (True, "")
-        assert [row.score.get() for row in Article.objects.using("pg").order_by("pk")] == columns() == [10, 20, 30]
+        assert [row.score.get() for row in Article.objects.using(ON_SERVER).order_by("pk")] == columns() == [10, 20, 30]
 
     def test_running_flusher_reports_them_and_they_can_be_reset(self, missing):
         with flushing():
@@ -274,7 +274,7 @@ class TestLastCopy:
             lose()
             rows[0].score.set(2)
             rows[1].score.increment()
-            Article.objects.using("pg").create().score.set(40)
+            Article.objects.using(ON_SERVER).create().score.set(40)
             soon(10, 21, 30, 40)
             wait_until(lambda: "in 1 of its rows" in str(reported_trouble(backend)), "the report", PATIENCE)
 
@@ -287,7 +287,7 @@ class TestLastCopy:
         assert "dref accept" in done.err
 
     def test_assigned_value_of_a_new_row_is_kept_if_it_is_lost_before_a_flusher_came(self, request, backend, lose):
-        row = Article.objects.using("pg").create(score=5)
+        row = Article.objects.using(ON_SERVER).create(score=5)
         forget(request, backend, row.score.name)
         lose()
         assert ("in 1 of its rows" in once().err, columns()) == (True, [5])
@@ -318,7 +318,7 @@ def test_flusher_that_has_lost_its_lock_does_not_claim_that_another_has_it(backe
 
 
 def put_column(row, value, version):
-    Article.objects.using("pg").filter(pk=row.pk).update(score_mirror=value, score_version=version)
+    Article.objects.using(ON_SERVER).filter(pk=row.pk).update(score_mirror=value, score_version=version)
 
 
 def reasons():
@@ -348,8 +348,8 @@ class TestAhead:
         once()
         row, version = rows[0], rows[0].score.version()
         if request.param == "restored row":
-            Article.objects.using("pg").filter(pk=row.pk).delete()
-            Article.objects.using("pg").create(pk=row.pk)
+            Article.objects.using(ON_SERVER).filter(pk=row.pk).delete()
+            Article.objects.using(ON_SERVER).create(pk=row.pk)
             put_column(row, 10, version)
         elif request.param == "older snapshot":
             row.score.set(4)
@@ -388,9 +388,9 @@ class TestAhead:
     def test_restored_row_is_kept_if_a_visitor_comes_before_the_flusher(self, backend, rows):
         once()
         row, version = rows[0], rows[0].score.version()
-        Article.objects.using("pg").filter(pk=row.pk).delete()
+        Article.objects.using(ON_SERVER).filter(pk=row.pk).delete()
         with flushing():
-            Article.objects.using("pg").create(pk=row.pk)
+            Article.objects.using(ON_SERVER).create(pk=row.pk)
             put_column(row, 10, version)
             row.score.increment()
             wait_until(lambda: "ahead of the store" in reasons(), "the report", PATIENCE)
@@ -400,8 +400,8 @@ class TestAhead:
         once()
         rows[0].score.decrement()
         rows[1].score.delete()
-        Article.objects.using("pg").filter(pk=rows[2].pk).delete()
-        again = Article.objects.using("pg").create(pk=rows[2].pk, score=5)
+        Article.objects.using(ON_SERVER).filter(pk=rows[2].pk).delete()
+        again = Article.objects.using(ON_SERVER).create(pk=rows[2].pk, score=5)
         assert (once().err, columns()) == ("", [9, 1, 5])
         again.score.set(2)
         assert (once().err, columns()) == ("", [9, 1, 2])

@@ -11,6 +11,7 @@ from dref_django.fields.mirror.flusher import Flusher
 from dref_django.fields.mirror.standby import StandbyFlusher
 from dref_django.fields.mirror.writer import ColumnWriter
 from dref_django.locks.lock import Lock
+from tests.fields.mirror.databases import ON_SERVER
 from tests.fields.mirror.test_flusher import backend, columns, flushing, in_thread, rows, soon  # noqa: F401
 from tests.fields.mirror.test_status import of_score, status
 from tests.support.patience import FOR_EVER, PATIENCE
@@ -55,13 +56,13 @@ def run_briefly(own, pages):
 
 
 def test_new_worker_begins_with_the_newest_rows(rows):
-    run_briefly(StandbyFlusher("default", databases=["pg"], ttl=FOR_EVER), pages=1)
+    run_briefly(StandbyFlusher("default", databases=[ON_SERVER], ttl=FOR_EVER), pages=1)
     assert columns() == [1, 1, 30]
 
 
 def test_each_flusher_continues_where_the_last_one_stopped(rows):
     for expected in ([10, 1, 1], [10, 20, 1], [10, 20, 30], [11, 20, 30]):
-        run_briefly(Flusher("default", lag=0, databases=["pg"], ttl=FOR_EVER), pages=2)  # one page of each field
+        run_briefly(Flusher("default", lag=0, databases=[ON_SERVER], ttl=FOR_EVER), pages=2)  # one page of each field
         assert columns() == expected
         rows[0].score.set(11)
 
@@ -75,7 +76,7 @@ def test_status_shows_a_flusher_that_is_catching_up(rows, monkeypatch):
         return update(*arguments)
 
     monkeypatch.setattr(ColumnWriter, "update", slow)
-    with running(Flusher("default", lag=0.1, databases=["pg"], ttl=FOR_EVER)):
+    with running(Flusher("default", lag=0.1, databases=[ON_SERVER], ttl=FOR_EVER)):
         assert has_begun.wait(PATIENCE)
         assert of_score()["lag"] > 0
         assert "shop.Article.score is behind" in status().err
@@ -87,7 +88,7 @@ def test_status_shows_a_flusher_that_is_catching_up(rows, monkeypatch):
 
 
 def test_failure_of_a_flusher_that_has_ended_is_reported_only_for_a_while(backend, monkeypatch):
-    report.Reporter().publish(backend, flusher.mirrored_tables("default", ["pg"]), "lock", "the disk is full")
+    report.Reporter().publish(backend, flusher.mirrored_tables("default", [ON_SERVER]), "lock", "the disk is full")
     assert "the disk is full" in str(flusher.reported_trouble(backend))
     monkeypatch.setattr(report, "CURRENT", 0)
     assert flusher.reported_trouble(backend) == ()
@@ -95,7 +96,7 @@ def test_failure_of_a_flusher_that_has_ended_is_reported_only_for_a_while(backen
 
 def test_flusher_that_waits_for_the_lock_writes_and_reports_nothing(rows, monkeypatch, caplog):
     monkeypatch.setattr(flusher, "RETRY", 0.01)
-    own = Flusher("default", databases=["pg"])
+    own = Flusher("default", databases=[ON_SERVER])
     with Lock(own.lock_name, ttl=FOR_EVER), running(own):
         for _ in range(2):
             own.has_tried = False
@@ -115,7 +116,7 @@ def test_changes_are_written_without_comparing_all_rows(rows, monkeypatch):
 @pytest.mark.parametrize("backend", [lambda: ScriptedBackend(heartbeat=0.05)], indirect=True)
 def test_running_flusher_takes_up_a_database_that_has_come_back(rows, monkeypatch):
     monkeypatch.setattr(flusher, "REST", 0)
-    own = Flusher("default", lag=0.1, databases=["pg"], ttl=FOR_EVER)
+    own = Flusher("default", lag=0.1, databases=[ON_SERVER], ttl=FOR_EVER)
     reachable = []
     monkeypatch.setattr(own, "reachable_sources", reachable.copy)
     with running(own):
@@ -125,7 +126,7 @@ def test_running_flusher_takes_up_a_database_that_has_come_back(rows, monkeypatc
 
 
 def test_stop_mirrors_also_ends_a_flusher_that_has_started_automatically(rows):
-    own = StandbyFlusher("default", lag=0.1, databases=["pg"], ttl=FOR_EVER)
+    own = StandbyFlusher("default", lag=0.1, databases=[ON_SERVER], ttl=FOR_EVER)
     with running(own):
         wait_until(lambda: own.leads, "the flusher to lead", PATIENCE)
         flusher.stop_mirrors()

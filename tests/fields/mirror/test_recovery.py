@@ -14,6 +14,7 @@ from dref_django.fields.mirror import markers
 from dref_django.fields.mirror.changes import ChangedNames
 from dref_django.fields.mirror.flusher import Flusher
 from tests.fields.counted import sent
+from tests.fields.mirror.databases import ON_SERVER
 from tests.fields.mirror.test_flusher import backend, columns, forget, once, put_column, rows  # noqa: F401
 from tests.fields.shop.models import Article
 from tests.support.patience import PATIENCE
@@ -70,11 +71,11 @@ def test_flag_that_is_switched_off_stays_off(backend, row, cause):
     row.hot.set(False)
     once()
     recover(backend)
-    assert (row.hot.get(), Article.objects.using("pg").filter(hot=True).count()) == (False, 0)
+    assert (row.hot.get(), Article.objects.using(ON_SERVER).filter(hot=True).count()) == (False, 0)
 
 
 def test_row_that_was_never_flushed_keeps_its_sale_and_its_lost_flag(request, backend):
-    row = Article.objects.using("pg").create(score=10, hot=True)
+    row = Article.objects.using(ON_SERVER).create(score=10, hot=True)
     forget(request, backend, row.hot.name)
     damage.note(backend, damage.Cause.SET_BACK)
     row.score.decrement()
@@ -128,10 +129,10 @@ def test_refilled_rows_follow_their_sales_while_another_column_stays_ahead(backe
 def test_row_that_is_deleted_during_a_comparison_is_not_ahead(backend, row):
     score = Article.score.field.columns
     lose_change(row, 8)
-    page = score.last_page("pg")
+    page = score.last_page(ON_SERVER)
     row.delete()
-    source = columns_comparison.MirrorSource(score, ["pg"])
-    assert columns_comparison.Comparison(backend, source, "pg").differences(page).ahead == []
+    source = columns_comparison.MirrorSource(score, [ON_SERVER])
+    assert columns_comparison.Comparison(backend, source, ON_SERVER).differences(page).ahead == []
 
 
 def test_dry_run_lists_the_rows_and_writes_nothing(backend, row, rows):
@@ -139,7 +140,7 @@ def test_dry_run_lists_the_rows_and_writes_nothing(backend, row, rows):
     rows[1].score.increment()
     with sent(backend) as batches:
         said = once("--missing=restore", "--dry-run")
-    assert said.out.splitlines()[0] == f"shop.Article.score, row {row.pk} in 'pg': 10 -> 8"
+    assert said.out.splitlines()[0] == f"shop.Article.score, row {row.pk} in {ON_SERVER!r}: 10 -> 8"
     assert [command for batch in batches for command in batch if isinstance(command, MUTATIONS)] == []
     assert "requires --missing restore" in once("--missing=reset", "--dry-run").err
     assert columns() == [8, 20, 30]
@@ -155,17 +156,17 @@ def test_restore_shows_a_row_first_and_puts_no_concurrent_sale_back(row, sold, l
         if len(seen) == 1:
             row.score.decrement(sold)
 
-    Flusher("default", databases=["pg"]).restore_missing(sell_once)
+    Flusher("default", databases=[ON_SERVER]).restore_missing(sell_once)
     assert (seen, row.score.get()) == ([10, 10 - sold], left)
 
 
 def test_restore_does_not_count_a_row_that_it_has_skipped(row):
     lose_change(row, 8)
-    assert Flusher("default", databases=["pg"]).restore_missing(lambda _: row.score.set(0)) == 0
+    assert Flusher("default", databases=[ON_SERVER]).restore_missing(lambda _: row.score.set(0)) == 0
 
 
 def test_flush_takes_one_round_trip_before_a_loss_and_after_the_recovery(backend, row):
-    flusher = Flusher("default", databases=["pg"])
+    flusher = Flusher("default", databases=[ON_SERVER])
     for _ in range(2):
         score = row.score.increment()
         with sent(backend) as batches:
@@ -208,10 +209,10 @@ def test_second_loss_on_a_row_replaces_the_marker_of_the_first(backend, row):
 def test_dropping_a_column_fills_a_missing_ref_and_overwrites_no_other(request, backend, row, rows):
     lose_change(row, 50)
     forget(request, backend, rows[1].score.name)
-    source = columns_comparison.MirrorSource(Article.score.field.columns, ["pg"])
-    ahead = columns_comparison.Comparison(backend, source, "pg").next_page().ahead
+    source = columns_comparison.MirrorSource(Article.score.field.columns, [ON_SERVER])
+    ahead = columns_comparison.Comparison(backend, source, ON_SERVER).next_page().ahead
     with pytest.raises(CommandError, match="50 --new  # now 10"):
-        save_ahead("shop.0002", Article.score.field, "pg", ahead)
+        save_ahead("shop.0002", Article.score.field, ON_SERVER, ahead)
     assert [each.score.get() for each in rows] == [10, 20, 30]
 
 
@@ -222,7 +223,7 @@ def test_column_that_release_0_4_has_marked_as_falling_is_kept(backend, row, is_
     backend.execute([Write(markers.entry(kind, row.score.name), version, ttl=10**9) for kind in ("note", "falling")])
     row.score.decrement()
     if is_flushed_first:
-        flusher = Flusher("default", databases=["pg"])
+        flusher = Flusher("default", databases=[ON_SERVER])
         with closing(ChangedNames(backend, flusher.sources())) as changed:
             flusher.flush(flusher.sources(), [row.score.name], changed)
     assert ("in 1 of its rows" in once().err, columns()[0]) == (True, 2)
@@ -242,9 +243,9 @@ def test_restore_says_which_refs_would_lose_a_later_change(backend, row):
 def test_new_rows_column_is_kept_if_the_flusher_is_back_before_the_next_check(request, backend, settings, monkeypatch):
     settings.SILENCED_SYSTEM_CHECKS = [comparison.CHECK_ID]  # no record in the database
     backend.guard = monitor = guard.StoreMonitor(backend)
-    row = Article.objects.using("pg").create(score=50)
+    row = Article.objects.using(ON_SERVER).create(score=50)
     forget(request, backend, row.score.name)  # as by a crash
     monkeypatch.setattr(monitor, "is_active", lambda: True)
     monkeypatch.setattr(monitor, "loss", partial(monitor.loss, PATIENCE))
-    Flusher("default", databases=["pg"]).compare()
+    Flusher("default", databases=[ON_SERVER]).compare()
     assert columns() == [50]

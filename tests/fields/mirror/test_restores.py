@@ -4,6 +4,7 @@ import pytest
 import redis
 
 from dref_django.fields.mirror.flusher import Flusher, reported_trouble
+from tests.fields.mirror.databases import ON_SERVER
 from tests.fields.mirror.test_flusher import backend, flushing, in_thread, pytestmark, rows, soon  # noqa: F401
 from tests.fields.shop.models import Article
 from tests.management.conftest import dref
@@ -19,7 +20,7 @@ def test_columns_follow_a_restore_and_later_changes(backend, rows, tmp_path):  #
     with flushing():
         assert dref("backup", file).code == 0
         rows[0].score.increment(5)
-        Article.objects.using("pg").create().score.set(40)
+        Article.objects.using(ON_SERVER).create().score.set(40)
         soon(15, 20, 30, 40)
         assert dref("restore", file, "--replace").code == 0
         soon(10, 20, 30, 1)
@@ -31,9 +32,9 @@ def test_columns_follow_a_restore_and_later_changes(backend, rows, tmp_path):  #
 @pytest.mark.trial
 def test_columns_follow_again_although_the_snapshot_has_an_earlier_flushers_lock(request):
     with RedisServer(appendonly=False) as server, installed(make("redis", request, options={"URL": server.url})):
-        row = Article.objects.using("pg").create()
-        earlier = Flusher("default", lag=0.1, databases=["pg"], ttl=3)
-        later = Flusher("default", lag=0.1, databases=["pg"], ttl=3)
+        row = Article.objects.using(ON_SERVER).create()
+        earlier = Flusher("default", lag=0.1, databases=[ON_SERVER], ttl=3)
+        later = Flusher("default", lag=0.1, databases=[ON_SERVER], ttl=3)
         with in_thread(earlier.run), in_thread(later.run):
             try:
                 wait_until(lambda: earlier.leads or later.leads, "a flusher to lead", PATIENCE)

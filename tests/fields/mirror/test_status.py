@@ -18,6 +18,7 @@ from dref_django.fields.mirror.flusher import Flusher
 from dref_django.fields.mirror.writer import ColumnWriter
 from dref_django.monitoring import metrics
 from dref_django.testing import isolate
+from tests.fields.mirror.databases import ON_SERVER
 from tests.fields.shop.models import Article
 from tests.management.conftest import Outcome, dref
 from tests.support.patience import FOR_EVER, PATIENCE
@@ -26,12 +27,14 @@ from tests.support.processes import wait_until
 pytestmark = pytest.mark.django_db(
     databases=["default", "pg"], transaction=True, available_apps=["dref_django", "tests.fields.shop"]
 )
-everywhere = pytest.mark.parametrize("pair", [("pg", "redis"), ("pg", "postgres")], indirect=True, ids="-".join)
+everywhere = pytest.mark.parametrize(
+    "pair", [(ON_SERVER, "redis"), (ON_SERVER, "postgres")], indirect=True, ids="-".join
+)
 Articles = DRefQuerySet[Article]
 
 
 def status(*arguments: str) -> Outcome:
-    return dref("mirror", "--status", "--database=pg", *arguments)
+    return dref("mirror", "--status", f"--database={ON_SERVER}", *arguments)
 
 
 def of_score(*arguments: str) -> dict[str, Any]:
@@ -43,14 +46,14 @@ def of_score(*arguments: str) -> dict[str, Any]:
 @pytest.fixture
 def article(articles: Articles) -> Article:
     article = articles.create(title="a", score=5)
-    Flusher("default", databases=["pg"]).compare()
+    Flusher("default", databases=[ON_SERVER]).compare()
     return article
 
 
 @pytest.fixture
 def following(article: Article) -> Iterator[None]:
     """A flusher works in this process."""
-    flusher = Flusher("default", lag=0.1, databases=["pg"], ttl=FOR_EVER)
+    flusher = Flusher("default", lag=0.1, databases=[ON_SERVER], ttl=FOR_EVER)
 
     def run() -> None:
         flusher.run()
@@ -72,7 +75,7 @@ class TestNobodyFlushes:
         said = status()
         assert (said.code, "nobody" in said.out) == (1, True)
         assert of_score() == {
-            "field": "shop.Article.score", "using": "default", "databases": ["pg"], "holder": None, "behind": None,
+            "field": "shop.Article.score", "using": "default", "databases": [ON_SERVER], "holder": None, "behind": None,
             "lag": None, "waiting": None, "flushed": None, "last_flush": None, "reported": None, "trouble": "",
         }  # fmt: skip
 
@@ -81,21 +84,21 @@ class TestNobodyFlushes:
         for _ in range(2):
             assert of_score("--count")["behind"] == 1
         assert "ROWS BEHIND" in status("--count").out
-        Flusher("default", databases=["pg"]).compare()
+        Flusher("default", databases=[ON_SERVER]).compare()
         assert of_score("--count")["behind"] == 0
 
 
 @everywhere
 def test_columns_that_an_empty_server_has_reset_are_behind_and_are_mended(article: Article, backend: Backend) -> None:
     def column() -> Any:
-        return Article.objects.using("pg").values_list("score", flat=True).get()
+        return Article.objects.using(ON_SERVER).values_list("score", flat=True).get()
 
     with isolate():  # a wrong address for one deploy
-        Flusher("default", databases=["pg"]).compare()
+        Flusher("default", databases=[ON_SERVER]).compare()
         assert column() == 1
     assert backends.get_backend() is backend
     assert (article.score.get(), of_score("--count")["behind"]) == (5, 1)
-    Flusher("default", databases=["pg"]).compare()
+    Flusher("default", databases=[ON_SERVER]).compare()
     assert (column(), of_score("--count")["behind"]) == (5, 0)
 
 

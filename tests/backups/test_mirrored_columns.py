@@ -102,6 +102,7 @@ def test_every_mirrored_value_ends_as_its_column_had_it_on_redis(site):
     site.run(SHOP + RECOVERIES)
 
 
+@pytest.mark.not_mysql("about PostgreSQL")
 def test_every_mirrored_value_ends_as_its_column_had_it_on_postgres(site, postgres_server):
     name = f"shop_{secrets.token_hex(6)}"
     with psycopg.connect(postgres_server.url, autocommit=True) as connection:
@@ -131,10 +132,10 @@ def test_unreadable_columns_stop_it_and_a_ref_without_a_row_comes_from_the_file(
     steps = """
 lose_the_store()
 sql = connection.cursor().execute
-sql("ALTER TABLE shop_item RENAME stock_mirror TO other")
+sql("ALTER TABLE shop_item RENAME COLUMN stock_mirror TO other")
 assert "Nothing was changed" in (said := manage("dref restore refs.dref")) and "dref accept" in said, said
 assert first.views.get() == 0
-sql("ALTER TABLE shop_item RENAME other TO stock_mirror")
+sql("ALTER TABLE shop_item RENAME COLUMN other TO stock_mirror")
 sql("DELETE FROM shop_item WHERE id = 2")
 dref("restore refs.dref")
 assert (first.stock.get(), second.stock.get()) == (40, 100)

@@ -10,6 +10,8 @@ from tests.backends.identity.site import command, crash, evict
 from tests.fields.site import Site, sqlite
 from tests.support.servers import RedisServer
 
+restores_the_folder = pytest.mark.not_mysql("restores the site from a folder with its SQLite file")
+
 BEFORE = "class Article(models.Model):\n    score = DRefCounterField(mirror=True)\n    views = models.IntegerField()"
 AFTER = BEFORE.replace("models.IntegerField()", "DRefCounterField()")
 PATIENT = """
@@ -134,6 +136,7 @@ def outcome(request, healthy):
     return request.param, json.loads((site.folder / "cells.json").read_text())
 
 
+@restores_the_folder
 @pytest.mark.parametrize("writer", WRITERS)
 def test_the_last_copy_survives_and_a_probe_speaks(outcome, writer):
     loss, cells = outcome
@@ -146,6 +149,7 @@ def test_the_last_copy_survives_and_a_probe_speaks(outcome, writer):
         assert "dref accept" in cell["said"]
 
 
+@restores_the_folder
 def test_what_is_left_after_a_loss_is_saved(outcome, healthy):
     folder = healthy[0].folder
     assert json.loads((folder / "new.json").read_text())[0]["fields"].keys() >= {"score", "views"}

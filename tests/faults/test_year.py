@@ -24,7 +24,7 @@ from tests.support.patience import PATIENCE
 from tests.support.processes import ROOT, wait_until
 from tests.support.servers import PostgresServer, RedisServer
 
-pytestmark = pytest.mark.trial
+pytestmark = [pytest.mark.trial, pytest.mark.not_mysql("restores the site from a folder with its SQLite file")]
 
 MODELS = "class Article(models.Model):\n    views = DRefCounterField(mirror=True)"
 TOOLS = """

@@ -4,6 +4,7 @@ import pytest
 
 from tests.fields.site import Site
 from tests.fields.test_migration_guard import TOOLS
+from tests.support.on_mysql import is_on_mysql
 
 pytestmark = pytest.mark.trial
 
@@ -13,12 +14,12 @@ FINISH = 'FinishCopyToRefs("Product", "before", "stock"), RemoveField("product",
 ROWS = """
         def insert(*values):
             for value in values:
-                sql(f"INSERT INTO shop_product (before) VALUES ({value})")
+                sql(f"INSERT INTO shop_product (`before`) VALUES ({value})")
         def stocks():
             return [Product.stock.at(pk).get() for (pk,) in sql("SELECT id FROM shop_product ORDER BY id")]
 """
 START = TOOLS + ROWS
-FILL = 'RunSQL("UPDATE shop_product SET before = 900")'
+FILL = 'RunSQL("UPDATE shop_product SET `before` = 900")'
 
 
 @pytest.fixture
@@ -45,7 +46,7 @@ def test_late_writes_count_once_however_often_the_second_release_is_applied(conv
         succeeds("migrate")
         assert stocks() == [900, 39, 7]
         succeeds("migrate shop 0002")
-        sql("UPDATE shop_product SET before = before + 1")
+        sql("UPDATE shop_product SET `before` = `before` + 1")
         succeeds("migrate")
         assert stocks() == [901, 40, 8]
     """
@@ -57,7 +58,7 @@ def test_without_a_constant_default_both_migrations_warn(converting, options):
     site = converting(options)
     assert "no constant default" in site.run(START + '        insert(5), succeeds("migrate shop 0002")')
     program = """
-        sql("UPDATE shop_product SET before = 6"), insert(0, 10, 3)
+        sql("UPDATE shop_product SET `before` = 6"), insert(0, 10, 3)
         Product.stock.at(2).set(40), Product.stock.at(4).set(3)
         succeeds("migrate")
         assert stocks() == [6, 0, 10, 3]
@@ -75,7 +76,7 @@ def test_offline_conversion_needs_no_default(converting):
 def test_copied_null_does_not_reset_the_ref(converting):
     program = """
         insert("NULL", 5), succeeds("migrate shop 0002"), Product.stock.at(1).set(40)
-        sql("UPDATE shop_product SET before = NULL"), succeeds("migrate")
+        sql("UPDATE shop_product SET `before` = NULL"), succeeds("migrate")
         assert stocks() == [40, 0]
     """
     converting("null=True, default=0").run(START + program)
@@ -84,7 +85,7 @@ def test_copied_null_does_not_reset_the_ref(converting):
 def test_late_writes_that_are_not_kept_are_reported(converting):
     program = """
         insert(900), succeeds("migrate shop 0002")
-        sql("UPDATE shop_product SET before = 950"), succeeds("migrate shop 0001")
+        sql("UPDATE shop_product SET `before` = 950"), succeeds("migrate shop 0001")
         succeeds("migrate")
     """
     site = converting()
@@ -92,7 +93,10 @@ def test_late_writes_that_are_not_kept_are_reported(converting):
     site.migration("shop.0003", "shop.0002", f"{rebuild}, {FINISH}", atomic=False)
     logged = site.run(START + program)
     assert "replaces a late write of 950" in logged
-    assert "SQLite has rebuilt the table" in logged
+    if is_on_mysql():
+        assert "rebuilt" not in logged
+    else:
+        assert "SQLite has rebuilt the table" in logged
 
 
 def test_rows_that_the_base_manager_hides_are_converted(converting):
@@ -110,7 +114,7 @@ class Hiding(models.Manager):
         insert(900, 5), succeeds("migrate")
         assert stocks() == [900, 5]
         succeeds("migrate shop 0001")
-        assert sql("SELECT before FROM shop_product") == [(900,), (5,)]
+        assert sql("SELECT `before` FROM shop_product") == [(900,), (5,)]
     """
     converting(head=head).run(START + program)
 

@@ -22,11 +22,12 @@ NUMBERS = [(number, str(number)) for number in range(4)]
 LISTS = [[], ["a"], ["b"], ["c"]]
 DICTS = [{}, {"a": 1}, {"a": 2}, {"a": 3}]
 
+CharField = partial(models.CharField, max_length=20)  # MySQL needs a length
 KINDS = {
     "counter": (models.BigIntegerField, DRefCounterField, range(4)),
     "flag": (models.BooleanField, DRefFlagField, [False, True, False, False]),
-    "text": (models.CharField, DRefField, "abcd"),
-    "optional text": (partial(models.CharField, null=True), partial(DRefField, type=str | None), [None, *"bcd"]),
+    "text": (CharField, DRefField, "abcd"),
+    "optional text": (partial(CharField, null=True), partial(DRefField, type=str | None), [None, *"bcd"]),
     "integer": (models.IntegerField, DRefField, range(4)),
     "optional integer": (partial(models.IntegerField, null=True), partial(DRefField, type=int | None), range(4)),
     "float": (models.FloatField, DRefField, [0.5, 1.5, 2.5, 3.5]),
@@ -36,9 +37,9 @@ KINDS = {
     "datetime": (models.DateTimeField, DRefField, [datetime(2030, 1, 1, n, tzinfo=UTC) for n in range(4)]),
     "duration": (models.DurationField, DRefField, [timedelta(days=n) for n in range(4)]),
     "uuid": (models.UUIDField, DRefField, [UUID(int=n) for n in range(4)]),
-    "choice": (partial(models.CharField, choices=LETTERS), partial(DRefField, choices=LETTERS), "abcd"),
+    "choice": (partial(CharField, choices=LETTERS), partial(DRefField, choices=LETTERS), "abcd"),
     "number choice": (partial(models.IntegerField, choices=NUMBERS), partial(DRefField, choices=NUMBERS), range(4)),
-    "enum": (partial(models.CharField, choices=Size), DRefField, list(Size)),
+    "enum": (partial(CharField, choices=Size), DRefField, list(Size)),
     "list": (models.JSONField, DRefField, LISTS),
     "list of strings": (models.JSONField, partial(DRefField, type=list[str]), LISTS),
     "dict": (models.JSONField, DRefField, DICTS),

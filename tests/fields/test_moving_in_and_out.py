@@ -7,7 +7,7 @@ import textwrap
 import pytest
 
 from tests.fields.removal import add_the_pages_function, convert_by_the_page
-from tests.fields.site import Site, sqlite
+from tests.fields.site import Site
 from tests.fields.test_migration_guard import COLUMN, COPY, DROP, FINISH, REF
 from tests.releases.stores import new_database
 from tests.support.patience import PATIENCE
@@ -18,7 +18,7 @@ TOOLS = """
 def sql(text):
     with django.db.connection.cursor() as cursor:
         cursor.execute(text)
-        return cursor.fetchall() if cursor.description else None
+        return list(cursor.fetchall()) if cursor.description else None
 def succeeds(command, **options):
     assert "FAILED" not in (said := manage(command, **options)), said
     return said
@@ -170,7 +170,7 @@ def test_the_page_takes_all_values_along(request, site, backend, mirror):
 
 @pytest.mark.parametrize("migrated_as", ["eu", "eu_owner"], ids=["own alias", "second alias"])
 def test_each_database_keeps_its_own_values(site, migrated_as):
-    site.settings["DATABASES"] |= {"eu": sqlite("eu.db"), "eu_owner": sqlite("eu.db")}
+    site.settings["DATABASES"] |= {"eu": site.database("eu.db"), "eu_owner": site.database("eu.db")}
     site.models(REF)
     fill = """
         succeeds("makemigrations shop"), succeeds("migrate"), succeeds("migrate --database eu")
@@ -200,7 +200,7 @@ class Router:
 
 def test_values_are_copied_where_a_router_puts_the_model(site):
     (site.folder / "shop" / "routers.py").write_text(ARTICLES_IN_EU)
-    site.settings["DATABASES"]["eu"] = sqlite("eu.db")
+    site.settings["DATABASES"]["eu"] = site.database("eu.db")
     site.settings["DATABASE_ROUTERS"] = ["shop.routers.Router"]
     migrate = 'succeeds("migrate"), succeeds("migrate --database eu")'
     site.models(REF)

@@ -26,7 +26,8 @@ def test_only_tables_with_rows_are_emptied(alias):
     with CaptureQueriesContext(connections[alias]) as queries:
         Case()._fixture_teardown()
     emptying = {query["sql"] for query in queries if query["sql"].startswith(("DELETE", "TRUNCATE"))}
-    assert emptying == {'DELETE FROM "shop_article"', 'DELETE FROM "shop_author"'}
+    quote = connections[alias].ops.quote_name
+    assert emptying == {f"DELETE FROM {quote(table)}" for table in ("shop_article", "shop_author")}  # noqa: S608
     assert not Article.objects.using(alias).exists()
 
 

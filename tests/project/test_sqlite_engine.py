@@ -11,6 +11,7 @@ from tests.support.processes import wait_until
 
 
 @pytest.mark.django_db(transaction=True)
+@pytest.mark.not_mysql("about SQLite")
 def test_query_waits_for_the_transaction_of_another_thread():
     attempts = []
 

@@ -21,8 +21,10 @@ from dref_django.live.policy import Policy
 from dref_django.rollouts.visitor import COOKIE
 from tests.live.client import Client as Page
 from tests.rollouts.test_visitor import MIDDLEWARE
+from tests.support.on_mysql import is_on_mysql
 
-pytestmark = pytest.mark.django_db
+# A socket closes the connection of a TestCase, except to SQLite in memory.
+pytestmark = pytest.mark.django_db(transaction=is_on_mysql())
 
 flag = Flag("table")
 PEOPLE = {1: "ann", 2: "bob", 3: "cyd", 4: "dan"}

@@ -19,6 +19,7 @@ from dref_django.exceptions import DRefError
 from tests.backends.deadlines import two_attempts
 from tests.backends.postgres.conftest import OP, MakeBackend
 from tests.backends.postgres.test_making_way import in_background
+from tests.support.on_mysql import is_on_mysql
 from tests.support.patience import PATIENCE
 
 
@@ -76,8 +77,8 @@ def test_database_is_cloned_and_dropped_under_live_connections(make_backend: Mak
 
 
 @pytest.mark.django_db(transaction=True)
-def test_migration_makes_no_table_of_the_back_end_on_sqlite() -> None:
-    assert connection.vendor == "sqlite"
+def test_migration_makes_no_table_of_the_back_end_on_other_databases() -> None:
+    assert connection.vendor == ("mysql" if is_on_mysql() else "sqlite")
     assert [name for name in connection.introspection.table_names() if name.startswith("dref_")] == [
         "dref_django_store"
     ]

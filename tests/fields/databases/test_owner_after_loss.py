@@ -1,16 +1,13 @@
 """A copy of the database does not become the owner of the values because the store was lost, restored or moved."""
 
-import shutil
-
 import pytest
 
 from tests.backends.identity.site import command, evict
-from tests.fields.site import Site, sqlite
+from tests.fields.site import Site
 from tests.support.servers import RedisServer
 
 pytestmark = pytest.mark.trial
 
-COPY = {"DATABASES": {"default": sqlite("copy.db")}}
 HARM = """
 assert "FAILED" in (said := manage("migrate shop 0001")), said
 Article.objects.all().delete(), Article.objects.create(pk=1), manage("migrate")
@@ -36,8 +33,12 @@ def site(tmp_path, server):
     site.run('manage("makemigrations shop")')
     site.migration("shop.0002", "shop.0001_initial", 'RenameRefField("Article", "hits", "views")')
     site.run('manage("migrate"), Article.objects.create(views=135), manage("dref backup refs.dref")')
-    shutil.copy(tmp_path / "live.db", tmp_path / "copy.db")
+    site.copy_database("live.db", "copy.db")
     return site
+
+
+def on_copy(site):
+    return {"DATABASES": {"default": site.database("copy.db")}}
 
 
 def another_store(site):
@@ -46,18 +47,18 @@ def another_store(site):
 
 def test_restore_settles_the_owner(site, server):
     command(server, "FLUSHDB")
-    site.run('manage("migrate")', **COPY)
+    site.run('manage("migrate")', **on_copy(site))
     site.run('manage("dref restore refs.dref --replace")')
-    site.run(HARM, **COPY)
+    site.run(HARM, **on_copy(site))
     site.run(OWNS)
 
 
 def test_no_database_becomes_the_owner_until_the_loss_is_accepted(site, server):
     evict(server, "*")
     site.run("Article.views.at(1).increment(135)")
-    assert "dref accept" in site.run(HARM, **COPY)
+    assert "dref accept" in site.run(HARM, **on_copy(site))
     site.run('manage("dref accept")')
-    site.run(HARM, **COPY)
+    site.run(HARM, **on_copy(site))
     site.run(OWNS)
 
 
@@ -66,10 +67,10 @@ def test_a_move_takes_the_owner_along(site):
     stores["new"] = another_store(site)
     site.run('manage("dref copy --from default --to new --once")')
     stores["default"] = stores.pop("new")
-    site.run(HARM, **COPY)
+    site.run(HARM, **on_copy(site))
     site.run(OWNS)
 
 
 def test_staging_owns_what_it_restores_into_a_store_of_its_own(site):
     restore = 'assert " restored, " in (said := manage("dref restore refs.dref")), said'
-    site.run(restore + OWNS, DREF_BACKENDS={"default": another_store(site)}, **COPY)
+    site.run(restore + OWNS, DREF_BACKENDS={"default": another_store(site)}, **on_copy(site))

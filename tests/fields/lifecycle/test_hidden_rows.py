@@ -54,7 +54,7 @@ PRUNE = """
 @pytest.fixture
 def site(tmp_path, redis_server):
     made = Site(tmp_path, redis_server.url)
-    made.settings["DATABASES"]["archive"] = sqlite("archive.db")
+    made.settings["DATABASES"]["archive"] = made.database("archive.db")
     made.models(MODELS)
     return made
 

@@ -43,8 +43,11 @@ class Catches(AsRendered):
 
 class RawSql(AsRendered):
     def allows(self, user, ref_name, action):
+        insert = "WITH one AS (SELECT %s) INSERT INTO auth_group (name) SELECT * FROM one"
+        if connection.vendor == "mysql":
+            insert = "INSERT INTO auth_group (name) WITH one AS (SELECT %s AS name) SELECT * FROM one"
         with connection.cursor() as cursor, suppress(IntegrityError):
-            cursor.execute("WITH one AS (SELECT %s) INSERT INTO auth_group (name) SELECT * FROM one", [ref_name])
+            cursor.execute(insert, [ref_name])
             return True
         return False
 
@@ -194,6 +197,7 @@ class TestOnSocket:
 
 
 @pytest.mark.django_db
+@pytest.mark.not_mysql("a socket closes the connection of a TestCase, except to SQLite in memory")
 def test_vote_in_a_test_case_which_never_commits(install, settings):
     async def vote():
         return await votes(await Visitor.named("ann"))

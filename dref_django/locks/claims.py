@@ -75,34 +75,38 @@ def _is_one_statement(rows: models.QuerySet[Any], *, deletes: bool) -> bool:
 def _claim_by_key(rows: Rows, token: int) -> Rows:
     """Claims the rows that the filter matches now, and limits the queryset to their keys if one statement can."""
     table = token_table(rows.model)
-    every_row: models.QuerySet[Any] = models.QuerySet(table, using=rows.db)
     key_name = table._meta.pk.name  # a child may have another primary key
-    selected = rows.order_by().values_list(key_name)
-    if connections[rows.db].vendor == "sqlite":
-        # It has one writer at a time, and would not wait for another one after a SELECT.
-        claim(every_row.filter(pk__in=selected), token)
-        return rows
-    keys = _fetch_keys(selected)
-    for start in range(0, len(keys), MOST_KEYS):
-        claim(every_row.filter(pk__in=keys[start : start + MOST_KEYS]), token)
-    if len(keys) > MOST_KEYS:
-        # The write itself can't be split, because one part could change what the filter matches in the next.
-        return rows
-    return rows.filter(**{f"{key_name}__in": keys})
+    every_row: models.QuerySet[Any] = models.QuerySet(table, using=rows.db)
+    matching = every_row.filter(pk__in=rows.order_by().values(key_name))
+    vendor = connections[rows.db].vendor
+    # SQLite needs no keys, because it has one writer at a time. After a SELECT, it wouldn't even wait for its turn.
+    if vendor != "sqlite":
+        keys = _fetch_keys(matching, limit=MOST_KEYS + 1)
+        if len(keys) <= MOST_KEYS:
+            claim(every_row.filter(pk__in=keys), token)
+            return rows.filter(**{f"{key_name}__in": keys})
+    # With too many keys, the write is limited only by the token. Split, one part could change what the next matches.
+    if vendor == "mysql":  # it can't update a table by a subquery of that table
+        keys = _fetch_keys(matching)
+        for start in range(0, len(keys), MOST_KEYS):
+            claim(every_row.filter(pk__in=keys[start : start + MOST_KEYS]), token)
+    else:
+        claim(matching, token)
+    return rows
 
 
-def _fetch_keys(selected: models.QuerySet[Any, Any]) -> list[Any]:
-    """Runs a query of one key past query caches, whose result may be stale, and returns each key once."""
-    connection = connections[selected.db]
-    compiler = selected.query.get_compiler(connection=connection)
+def _fetch_keys(rows: models.QuerySet[Any], limit: int | None = None) -> list[Any]:
+    """Returns the rows' primary keys. It bypasses query caches, whose result may be stale."""
+    selected = rows.order_by().values_list("pk")[:limit]
+    compiler = selected.query.get_compiler(rows.db)
     try:
         sql, parameters = compiler.as_sql()
     except EmptyResultSet:
         return []
-    with connection.cursor() as cursor:
+    with connections[rows.db].cursor() as cursor:
         cursor.execute(sql, parameters)
         fetched = cursor.fetchall()
-    return list(dict.fromkeys(row[0] for row in compiler.results_iter([fetched])))
+    return [key for (key,) in compiler.results_iter([fetched])]
 
 
 def _has_subquery(rows: models.QuerySet[Any]) -> bool:

@@ -6,6 +6,7 @@ a row has a newer token, in which case everything is rolled back. Then Django wr
 That condition is not enough where Django evaluates it in a subquery or an earlier SELECT, as it does for joins, child
 models and most deletions: a newer holder may change the row before the write reaches it. So the rule is: **unless
 Django's single statement compares the tokens itself, list the keys, claim those, and write only to them.**
+A write of more than `MOST_KEYS` rows is claimed alike, but is limited only by the token.
 
 Without a fence the model behaves like any other, and no save ever lowers a row's token.
 """

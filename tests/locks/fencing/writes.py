@@ -47,9 +47,17 @@ class Subject:
             self.rows.create(id=KEY, fence_token=self.token, **values)
 
     def add_rows(self, count):
-        """Adds rows that match every filter."""
-        rows = (self.model(id=KEY + 1 + number, fence_token=OLDER, **INSIDE) for number in range(count))
-        self.rows.bulk_create(rows, batch_size=5000)
+        """Adds rows that match every filter, after `KEY`. SQL doubles them, which is much quicker than Django."""
+        self.rows.bulk_create([self.model(id=KEY + 1, fence_token=OLDER, **INSIDE)])
+        table = self.model._meta.db_table
+        others = ", ".join(field.column for field in self.model._meta.concrete_fields if field.name != "id")
+        copy = f"INSERT INTO {table} (id, {others}) SELECT id + %s, {others} FROM {table} WHERE id BETWEEN %s AND %s"  # noqa: S608
+        added = 1
+        while added < count:
+            more = min(added, count - added)
+            with connections[self.alias].cursor() as cursor:
+                cursor.execute(copy, [added, KEY + 1, KEY + more])
+            added += more
 
 
 def empty(alias, tables):

@@ -3,13 +3,16 @@
 import io
 import os
 import shutil
+import sysconfig
 
 import pytest
 
 from example_project.servers import programs
+from tests.support import mysql_driver
 
 COPY, MAKE_FOLDER = shutil.which("cp"), shutil.which("mkdir")
 REDIS = programs.PROGRAMS["redis"]
+MYSQL = programs.PROGRAMS["mysql"]
 
 
 class Terminal(io.StringIO):
@@ -84,6 +87,40 @@ def test_other_users_are_asked_first(machine, monkeypatch, installer):
     monkeypatch.setattr("sys.stdin", Terminal(" Yes\n"))
     programs.provide("redis")
     assert machine.calls[-1] == f"{installer} install"
+
+
+@pytest.fixture
+def without_mysql(machine, monkeypatch):
+    monkeypatch.delenv(MYSQL.variable, raising=False)
+    monkeypatch.setattr(programs, "OFF_PATH", ())
+
+
+@pytest.mark.usefixtures("without_mysql")
+def test_mysqld_of_mariadb_does_not_count_as_mysql(machine):
+    machine.has("mysqld", "echo $0 Ver 10.11.19-MariaDB-0+deb12u1")
+    assert MYSQL.find() is None
+    machine.has("mysqld", "echo $0 Ver 8.4.2")
+    assert MYSQL.find() == machine.bin / "mysqld"
+    machine.has("mysqld", "echo $0 Ver 5.7.44")
+    assert MYSQL.find() is None
+
+
+@pytest.mark.usefixtures("without_mysql")
+def test_mysql_is_not_sought_at_debian(machine, monkeypatch):
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    machine.has_installer("apt-get")
+    with pytest.raises(SystemExit, match="conda-forge") as advice:
+        programs.provide("mysql")
+    assert "apt-get" not in str(advice.value)
+    assert machine.calls == []
+
+
+def test_missing_headers_of_python_are_installed(machine, monkeypatch):
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(sysconfig, "get_path", lambda name: str(machine.root))
+    machine.has("apt-get", f"""echo "$@" >> '{machine.log}'; : > '{machine.root}/Python.h'""")
+    programs.install(mysql_driver.HEADERS)
+    assert machine.calls[-1].endswith(f" python{sysconfig.get_python_version()}-dev")
 
 
 def test_mistyped_variable_is_named(machine, monkeypatch):

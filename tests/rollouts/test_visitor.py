@@ -194,7 +194,7 @@ async def test_in_coroutines() -> None:
 
 @pytest.mark.django_db
 def test_user_as_the_key_of_a_mapping_is_that_user():
-    users = User.objects.bulk_create(User(username=f"user {number}") for number in range(20))
+    users = [User.objects.create(username=f"user {number}") for number in range(20)]
     flag = Flag("new-checkout")
     flag.roll_out(percent=50)
     assert [flag.on({"key": user}) for user in users] == [flag.on(user) for user in users]

@@ -11,7 +11,10 @@ from example_project.servers.programs import PROGRAMS
 
 
 class MySQLServer(Server):
-    """MySQL with its default behaviour, except that it does not wait for the disk. `root` has no password."""
+    """MySQL with its default behaviour, except that it does not wait for the disk.
+
+    Its two accounts, `root` and `other`, have no password.
+    """
 
     name = "mysql"
     graceful = signal.SIGKILL  # its data is thrown away, and an orderly shutdown takes seconds
@@ -22,6 +25,7 @@ class MySQLServer(Server):
         "--character-set-server=utf8mb4",
         "--collation-server=utf8mb4_0900_ai_ci",
     )
+    accounts = ("CREATE USER IF NOT EXISTS other", "GRANT ALL ON *.* TO other")
 
     @property
     def url(self) -> str:
@@ -72,6 +76,8 @@ class MySQLServer(Server):
                 if Path(data).resolve() != self._data.resolve():
                     return False
                 cursor.execute("CREATE DATABASE IF NOT EXISTS dref")
+                for statement in self.accounts:
+                    cursor.execute(statement)
         except MySQLdb.OperationalError:
             return False
         return True
@@ -82,6 +88,7 @@ class MariaDBServer(MySQLServer):
 
     name = "mariadb"
     own_options = ("--skip-grant-tables", "--character-set-server=utf8mb4", "--lower-case-table-names=1")
+    accounts = ()  # it accepts any name
 
     def _make_data_folder(self) -> None:
         self._data.mkdir()  # without accounts, it needs no system tables

@@ -56,7 +56,7 @@ async def locked():
         yield
 
 
-@pytest.mark.parametrize(("database", "trouble"), [("sqlite", renamed), ("postgresql", locked)], indirect=["database"])
+@pytest.mark.parametrize(("database", "trouble"), [("default", renamed), ("postgresql", locked)], indirect=["database"])
 async def test_table_in_trouble_is_stale_and_stops_no_other(database, trouble, tickets_changed, monkeypatch):
     monkeypatch.setattr(column_reader, "LAG", 0.1)
     monkeypatch.setattr(column_queries, "SLOW", 0.1)

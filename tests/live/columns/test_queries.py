@@ -10,7 +10,7 @@ from tests.live.columns.pages import ALIAS
 
 pytestmark = [
     pytest.mark.usefixtures("database"),
-    pytest.mark.parametrize("database", ["sqlite", "postgresql"], indirect=True),
+    pytest.mark.parametrize("database", ["default", "postgresql"], indirect=True),
 ]
 
 

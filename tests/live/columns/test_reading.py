@@ -26,7 +26,7 @@ from tests.support.patience import FOR_EVER, PATIENCE
 from tests.support.processes import wait_until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.usefixtures("database")]
-on_both = pytest.mark.parametrize("database", ["sqlite", "postgresql"], indirect=True)
+on_both = pytest.mark.parametrize("database", ["default", "postgresql"], indirect=True)
 
 
 @pytest.fixture(autouse=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any, Final, TypeVar, cast
 
 from django.core.exceptions import EmptyResultSet
@@ -37,39 +38,78 @@ def claim(rows: models.QuerySet[Any], token: int) -> int:
     return claimed
 
 
-def claim_queryset(rows: Rows, token: int, *, deletes: bool) -> Rows:
-    """Claims the rows that a queryset is about to update or delete, and returns a queryset of the claimed rows."""
-    if _is_one_statement(rows, deletes=deletes):
+def claim_for_update(rows: Rows, token: int, names: Iterable[str]) -> Rows:
+    """Claims the rows in which the fields `names` are about to change, and returns a queryset of the claimed rows."""
+    tables = {_table_of(rows.model, name) for name in names}
+    if _reads_one_table(rows) and tables <= {token_table(rows.model)}:
         claim(rows, token)
     else:
         rows = _claim_by_key(rows, token)
     return rows.filter(fence_token=token)
 
 
-def row_of(instance: models.Model, alias: str) -> models.QuerySet[Any]:
-    """Selects an instance's row in the token's table, even if a manager hides it or its child row is missing."""
+def claim_for_delete(rows: Rows, token: int) -> Rows:
+    """Claims the rows that are about to be deleted, and returns a queryset of the claimed rows."""
+    rows = rows.all()
+    rows.query.select_for_update = False  # as in Django's `delete()`; `skip_locked` would leave rows out
+    if _reads_one_table(rows) and _is_deleted_directly(rows):
+        claim(rows, token)
+    else:
+        rows = _claim_by_key(rows, token)
+    return rows.filter(fence_token=token)
+
+
+def row_of(instance: models.Model, alias: str, *, saves_parents: bool) -> models.QuerySet[Any]:
+    """Selects an instance's row in the token's table, even if a manager hides it or its child row is missing.
+
+    With inheritance, several fields hold that row's key, and they may differ in an instance that was built by hand.
+    Django goes by the parent's field if it saves the parents too, and otherwise by the child's link.
+    """
     table = token_table(type(instance))
-    key = getattr(instance, table._meta.pk.attname)
-    if key is None and (link := instance._meta.get_ancestor_link(table)):
-        key = getattr(instance, link.attname)
+    origin = _origin_of(table._meta.pk)
+    fields = [field for field in instance._meta.concrete_fields if _origin_of(field) == origin]  # parents first
+    if not saves_parents:
+        fields.reverse()
+    loaded = (vars(instance).get(field.attname) for field in fields)
+    key = next((value for value in loaded if value is not None), None)
+    if key is None:  # it may be composite or deferred
+        key = getattr(instance, table._meta.pk.attname)
     return models.QuerySet(table, using=alias).filter(pk=key)
 
 
 def token_table(model: type[models.Model]) -> type[models.Model]:
     """Returns the concrete model whose table has the column `fence_token`: that of `model`, or of a parent."""
-    return cast("type[models.Model]", model._meta.get_field("fence_token").model._meta.concrete_model)
+    return _table_of(model, "fence_token")
 
 
-def _is_one_statement(rows: models.QuerySet[Any], *, deletes: bool) -> bool:
-    """Whether Django writes these rows in one statement that compares their tokens. Otherwise it selects them first."""
-    if rows.model._meta.concrete_model is not token_table(rows.model) or rows.query.count_active_tables() > 1:
-        return False
-    if not deletes:
-        return True
+def _table_of(model: type[models.Model], field_name: str) -> type[models.Model]:
+    return cast("type[models.Model]", model._meta.get_field(field_name).model._meta.concrete_model)
+
+
+def _origin_of(field: Any) -> Any:
+    """Follows links to parent models, and returns the field at which they end."""
+    while field.remote_field and field.remote_field.parent_link:
+        field = field.target_field
+    return field
+
+
+def _reads_one_table(rows: models.QuerySet[Any]) -> bool:
+    """Whether the queryset selects from the token's own table, without joins."""
+    return rows.model._meta.concrete_model is token_table(rows.model) and rows.query.count_active_tables() <= 1
+
+
+def _is_deleted_directly(rows: models.QuerySet[Any]) -> bool:
+    """Whether Django deletes these rows of one table by their filter, without selecting them first."""
     if not Collector(rows.db).can_fast_delete(rows):
         return False
-    # On MySQL, Django moves the whole filter into a subquery if it reads the table from which it deletes.
-    return connections[rows.db].features.update_can_self_select or not _has_subquery(rows)
+    if connections[rows.db].features.update_can_self_select:
+        return True
+    # On MySQL, Django selects first if a subquery reads the same table.
+    try:
+        sql, _ = rows.order_by().values("pk").query.get_compiler(rows.db).as_sql()
+    except EmptyResultSet:
+        return True
+    return "(SELECT " not in sql
 
 
 def _claim_by_key(rows: Rows, token: int) -> Rows:
@@ -77,41 +117,36 @@ def _claim_by_key(rows: Rows, token: int) -> Rows:
     table = token_table(rows.model)
     key_name = table._meta.pk.name  # a child may have another primary key
     every_row: models.QuerySet[Any] = models.QuerySet(table, using=rows.db)
-    matching = every_row.filter(pk__in=rows.order_by().values(key_name))
+    selected = rows.order_by().values_list(key_name)
     vendor = connections[rows.db].vendor
-    # SQLite needs no keys, because it has one writer at a time. After a SELECT, it wouldn't even wait for its turn.
-    if vendor != "sqlite":
-        keys = _fetch_keys(matching, limit=MOST_KEYS + 1)
-        if len(keys) <= MOST_KEYS:
-            claim(every_row.filter(pk__in=keys), token)
-            return rows.filter(**{f"{key_name}__in": keys})
-    # With too many keys, the write is limited only by the token. Split, one part could change what the next matches.
-    if vendor == "mysql":  # it can't update a table by a subquery of that table
-        keys = _fetch_keys(matching)
+    if vendor == "sqlite":
+        # It needs no keys, because it has one writer at a time. After a SELECT, it wouldn't even wait for its turn.
+        claim(every_row.filter(pk__in=selected), token)
+        return rows
+    if vendor == "mysql":
+        # It can't update a table by a subquery of that table, so any number of keys must be fetched.
+        keys = _fetch_keys(selected)
         for start in range(0, len(keys), MOST_KEYS):
             claim(every_row.filter(pk__in=keys[start : start + MOST_KEYS]), token)
     else:
+        matching = every_row.filter(pk__in=selected)
+        keys = _fetch_keys(matching.order_by().values_list("pk")[: MOST_KEYS + 1])
+        if len(keys) <= MOST_KEYS:
+            matching = every_row.filter(pk__in=keys)
         claim(matching, token)
-    return rows
+    if len(keys) > MOST_KEYS:
+        return rows  # the write can't be split, because one part could change what the next one matches
+    return rows.filter(**{f"{key_name}__in": keys})
 
 
-def _fetch_keys(rows: models.QuerySet[Any], limit: int | None = None) -> list[Any]:
-    """Returns the rows' primary keys. It bypasses query caches, whose result may be stale."""
-    selected = rows.order_by().values_list("pk")[:limit]
-    compiler = selected.query.get_compiler(rows.db)
+def _fetch_keys(selected: models.QuerySet[Any, Any]) -> list[Any]:
+    """Runs a query of keys past query caches, whose result may be stale, and returns each key once."""
+    compiler = selected.query.get_compiler(selected.db)
     try:
         sql, parameters = compiler.as_sql()
     except EmptyResultSet:
         return []
-    with connections[rows.db].cursor() as cursor:
+    with connections[selected.db].cursor() as cursor:
         cursor.execute(sql, parameters)
         fetched = cursor.fetchall()
-    return [key for (key,) in compiler.results_iter([fetched])]
-
-
-def _has_subquery(rows: models.QuerySet[Any]) -> bool:
-    try:
-        sql, _ = rows.order_by().values("pk").query.get_compiler(rows.db).as_sql()
-    except EmptyResultSet:
-        return False
-    return "(SELECT " in sql
+    return list(dict.fromkeys(row[0] for row in compiler.results_iter([fetched])))

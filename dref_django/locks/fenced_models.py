@@ -13,9 +13,9 @@ Without a fence the model behaves like any other, and no save ever lowers a row'
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from django.core import checks
 from django.db import models, router, transaction
@@ -27,7 +27,7 @@ from django.utils.functional import cached_property
 from dref_django.core.guarded_checks import run_check
 from dref_django.exceptions import LockLost
 
-from .claims import claim, claim_queryset, row_of, token_table
+from .claims import claim, claim_for_delete, claim_for_update, row_of, token_table
 from .fencing import current_token
 
 if TYPE_CHECKING:
@@ -38,7 +38,6 @@ if TYPE_CHECKING:
 else:
     M, Row = TypeVar("M"), TypeVar("Row")
 """The types of a queryset's model and of its results, which `annotate()` and `values()` change, as in django-stubs."""
-R = TypeVar("R")
 
 
 class FenceTokenField(models.BigIntegerField):
@@ -63,12 +62,24 @@ class FencedQuerySet(models.QuerySet[M, Row]):
     """
 
     def update(self, **kwargs: Any) -> int:
-        if "fence_token" in kwargs and (token := current_token()) is not None:
+        token = current_token()
+        if token is None:
+            return super().update(**kwargs)
+        if "fence_token" in kwargs:
             kwargs["fence_token"] = token  # `bulk_update()` of all fields would write the instances' old tokens
-        return self._fenced(lambda rows: super(FencedQuerySet, rows).update(**kwargs))  # noqa: UP008
+        self._for_write = True
+        with transaction.atomic(using=self.db):
+            claimed = claim_for_update(self.using(self.db), token, kwargs)
+            return super(FencedQuerySet, claimed).update(**kwargs)
 
     def delete(self) -> tuple[int, dict[str, int]]:
-        return self._fenced(lambda rows: super(FencedQuerySet, rows).delete(), deletes=True)  # noqa: UP008
+        token = current_token()
+        if token is None:
+            return super().delete()
+        self._for_write = True
+        with transaction.atomic(using=self.db):
+            claimed = claim_for_delete(self.using(self.db), token)
+            return super(FencedQuerySet, claimed).delete()
 
     def bulk_update(self, objs: Iterable[M], fields: Iterable[str], batch_size: int | None = None) -> int:
         self._for_write = True
@@ -82,14 +93,6 @@ class FencedQuerySet(models.QuerySet[M, Row]):
 
     update.alters_data = delete.alters_data = bulk_update.alters_data = bulk_create.alters_data = True  # type: ignore[attr-defined]
     delete.queryset_only = True  # type: ignore[attr-defined]
-
-    def _fenced(self, change: Callable[[Self], R], *, deletes: bool = False) -> R:
-        token = current_token()
-        if token is None:
-            return change(self)
-        self._for_write = True
-        with transaction.atomic(using=self.db):
-            return change(claim_queryset(self.using(self.db), token, deletes=deletes))
 
 
 FencedManager = models.Manager.from_queryset(FencedQuerySet)
@@ -144,7 +147,8 @@ class FencedModel(models.Model):
         if token is None:
             super().save_base(raw, force_insert, force_update, using, update_fields)
             return
-        with self._fenced_transaction(using) as row:
+        with self._fenced_transaction(using) as alias:
+            row = row_of(self, alias, saves_parents=not raw)
             is_claimed = claim(row, token)
             super().save_base(raw, force_insert, force_update, using, update_fields)
             if update_fields and not is_claimed:
@@ -155,26 +159,26 @@ class FencedModel(models.Model):
         token = current_token()
         if token is None:
             return super().delete(using, keep_parents)
-        with self._fenced_transaction(using) as row:
+        with self._fenced_transaction(using) as alias:
+            row = row_of(self, alias, saves_parents=False)
             # A trigger may skip the claim's UPDATE if the row has this token already.
-            if claim(row, token) or row.filter(fence_token=token).exists():
-                return super().delete(using, keep_parents)
+            is_claimed = claim(row, token) or row.filter(fence_token=token).exists()
+            result = super().delete(using, keep_parents)
             # Django deletes by key alone, so it would find a row that a newer holder has created since.
-            total, counts = super().delete(using, keep_parents)
-            if counts.get(self._meta.label) or counts.get(row.model._meta.label):
+            if not is_claimed and _has_deleted(result, type(self), row.model):
                 raise LockLost(f"A row of {self._meta.label} was created during its deletion. Nothing was changed.")
-            return total, counts
+            return result
 
     delete.alters_data = True  # type: ignore[attr-defined]
 
     @contextmanager
-    def _fenced_transaction(self, using: str | None) -> Iterator[models.QuerySet[Any]]:
-        """Opens a fenced write's transaction, and yields the row to claim. A failure restores the instance's token."""
+    def _fenced_transaction(self, using: str | None) -> Iterator[str]:
+        """Opens a fenced write's transaction, and yields its database. A failure restores the instance's token."""
         alias = using or router.db_for_write(type(self), instance=self)
         before = vars(self).get("fence_token")  # reading a deferred column would run a query, or raise in Django 6.1
         try:
             with transaction.atomic(using=alias):
-                yield row_of(self, alias)
+                yield alias
         except BaseException:
             if before is None:
                 vars(self).pop("fence_token", None)
@@ -218,3 +222,11 @@ def _use_options(sender: type[models.Model], **_: object) -> None:
     if issubclass(sender, FencedModel):
         vars(sender._meta).pop("base_manager", None)
         sender._meta.__class__ = _Options
+
+
+def _has_deleted(result: object, *wanted: type[models.Model]) -> bool:
+    """Whether the result of `delete()` counts a row of these models. Another base class may return anything."""
+    match result:
+        case (_, dict(counts)):
+            return any(counts.get(model._meta.label) for model in wanted)
+    return False

@@ -1,4 +1,6 @@
-"""The kinds of fenced model. Each has a shop, a state and a note."""
+"""The fenced models. Each of the `KINDS` has a shop, a state and a note."""
+
+import uuid
 
 from django.db import models
 from django.test.utils import isolate_apps
@@ -10,6 +12,14 @@ from dref_django.locks.fenced_models import FencedManager
 class NewOnly(FencedManager):
     def get_queryset(self):
         return super().get_queryset().filter(state="new")
+
+
+class ReturnsNothing(models.Model):
+    class Meta:
+        abstract = True
+
+    def delete(self, *args, **kwargs):
+        super().delete(*args, **kwargs)
 
 
 def declare(name, /, *bases, options=(), **fields):
@@ -28,6 +38,7 @@ def columns(on_delete=models.DO_NOTHING):
 with isolate_apps("tests.app"):
     Shop = declare("Shop", models.Model, name=models.CharField(max_length=9))
     Place = declare("Place", models.Model, **columns())
+    Noted = declare("Noted", models.Model, note=columns()["note"])
     Parent = declare("Parent", FencedModel, **columns())
     KINDS = {
         "plain": declare("Plain", FencedModel, **columns(models.SET_NULL)),  # Django deletes it in one statement
@@ -35,6 +46,9 @@ with isolate_apps("tests.app"):
         "child": declare("Child", Parent, extra=models.CharField(max_length=9, default="")),
         "child with its own key": declare("Keyed", Parent, code=models.IntegerField(primary_key=True, default=99)),
         "child of an unfenced model": declare("Depot", Place, FencedModel, objects=FencedManager()),
+        "child that inherits only the note": declare(
+            "Memo", Noted, FencedModel, objects=FencedManager(), shop=columns()["shop"], state=columns()["state"]
+        ),
         "proxy": declare("Proxy", Parent, options={"proxy": True}),
         "composite": declare(
             "Composite",
@@ -53,6 +67,13 @@ with isolate_apps("tests.app"):
             **columns(),
         ),
     }
+    Coded = declare("Coded", FencedModel, id=models.UUIDField(primary_key=True, default=uuid.uuid4))
+    CodedChild = declare("CodedChild", Coded, note=columns()["note"])
+    CodedGrandchild = declare("CodedGrandchild", CodedChild)
+    Tidy = declare("Tidy", FencedModel, ReturnsNothing)
 
-TABLES = [Shop, Place, *(model for model in KINDS.values() if not model._meta.proxy)]
+TABLES = [
+    *(Shop, Place, Noted, Coded, CodedChild, CodedGrandchild, Tidy),
+    *(model for model in KINDS.values() if not model._meta.proxy),
+]
 """The concrete models, each after those that it refers to."""

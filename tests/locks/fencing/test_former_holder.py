@@ -17,6 +17,7 @@ QUICK = {
     *itertools.product(["plain"], ["save", "update", "delete with a join"]),
     *itertools.product(["child"], ["update", "save of its own field"]),
     *itertools.product(["child with its own key", "composite"], ["delete with a join"]),
+    ("child that inherits only the note", "update"),
     ("hidden", "delete"),
 }
 """One pair of model and write for each way to claim rows. The others are trials."""

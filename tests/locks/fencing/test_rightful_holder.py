@@ -64,6 +64,7 @@ def test_writes_that_match_nothing_say_so(alias, kind):
         ("plain", "update", 3),
         ("parent", "update with a subquery", 3),
         ("proxy", "update", 3),
+        ("child that inherits only the note", "update of the state", 3),
         ("plain", "delete of a queryset", 3),
     ],
 )
@@ -94,6 +95,38 @@ def test_write_does_not_wait_for_a_transaction_that_refers_to_the_same_shop(sess
         assert not sessions.former.is_blocked_after(lambda: sessions.former.start(fenced_write))
     finally:
         sessions.newer.run(other.close)
+
+
+@pytest.mark.parametrize("options", [{"skip_locked": True}, {"nowait": True}])
+def test_delete_ignores_select_for_update_as_django_does(sessions, options):
+    alias = sessions.alias
+    subject = sessions.newer.run(prepared, "parent", alias)
+    other = ExitStack()
+    deleted = []
+
+    def lock_row():
+        other.enter_context(transaction.atomic(alias))
+        list(subject.new.select_for_update())
+
+    def delete():
+        with fence(NEWER):
+            deleted.append(subject.new.select_for_update(**options).delete()[0])
+
+    sessions.newer.run(lock_row)
+    try:
+        assert sessions.former.is_blocked_after(lambda: sessions.former.start(delete))
+    finally:
+        sessions.newer.run(other.close)
+    assert sessions.former.run(deleted.copy) == [1]
+
+
+@pytest.mark.only_mysql
+def test_raw_condition_may_name_a_joined_table():
+    """Elsewhere, Django's own subquery gives the table another name."""
+    subject = prepared("parent", "default")
+    rows = subject.joined.extra(where=["app_sweptshop.name = 'a'"])
+    with fence(NEWER):
+        assert rows.delete()[0] == 1
 
 
 def test_deferred_token_is_not_fetched(alias):

@@ -79,6 +79,7 @@ MAIN_WRITES = {
 FURTHER_WRITES = {
     "save with force_update": lambda it: it.row.save(force_update=True),
     "bulk_update with the token": lambda it: it.rows.bulk_update([it.row], ["note", "fence_token"]),
+    "update of the state": lambda it: it.new.update(state="stale"),
     "update with F()": lambda it: it.new.update(note=F("state")),
     "update with a subquery": lambda it: it.rows.filter(shop__in=it.shops).update(**STALE),
     "update with Exists": lambda it: it.rows.filter(Exists(it.shops.filter(pk=OuterRef("shop")))).update(**STALE),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from django.core.management import CommandError
@@ -14,8 +16,12 @@ from dref_django.core.tables import has_table
 from .definitions import DRefField
 from .mirror.columns import pages
 
-_EXACT_COLLATIONS: Final = {"postgresql": "C", "sqlite": "BINARY"}
-"""Collations that ignore no difference. MySQL has none that fits every character set and version."""
+_EXACT_TEXT: Final[dict[str, Callable[[Cast], models.Func]]] = {
+    "postgresql": partial(Collate, collation="C"),
+    "sqlite": partial(Collate, collation="BINARY"),
+    "mysql": partial(models.Func, function="HEX"),  # even its `_bin` collations ignore trailing spaces
+}
+"""For each database, a form of a text in which it ignores no difference."""
 
 
 def all_rows(model: type[models.Model], alias: str) -> models.QuerySet[Any]:
@@ -38,21 +44,21 @@ def column_names(rows: models.QuerySet[Any]) -> set[str]:
 
 
 def may_differ(rows: models.QuerySet[Any], column: str, other: str) -> models.QuerySet[Any]:
-    """Returns the rows in which `column` differs from the annotation `other`, and possibly more.
+    """Returns the rows in which `column` differs from the annotation `other`, or in which one of them is NULL.
 
-    A column's collation may treat "cafe" and "Café" as equal, even if the model doesn't declare it.
+    Text is compared exactly. Its collation may treat "cafe" and "Café" as equal, even if the model declares none.
     """
     connection = connections[rows.db]
-    differs = ~models.Q(**{column: models.F(other)}) | models.Q(**{other: None})
     column_type = str(rows.model._meta.get_field(column).db_type(connection)).lower()
-    if "char" not in column_type and "text" not in column_type:
-        return rows.filter(differs)
-    collation = _EXACT_COLLATIONS.get(connection.vendor)
-    if collation is None:
-        return rows
-    # Not left to Python everywhere: PostgreSQL pads a `char` column, which would then differ from its copy.
-    rows = rows.alias(dref_exact=Collate(Cast(column, models.TextField()), collation))
-    return rows.filter(differs | ~models.Q(dref_exact=Cast(other, models.TextField())))
+    exact = _EXACT_TEXT.get(connection.vendor)
+    if exact is None or ("char" not in column_type and "text" not in column_type):
+        return rows.filter(~models.Q(**{column: models.F(other)}) | models.Q(**{other: None}))
+    # The casts give both sides one character set, and remove the padding of a `char` column.
+    rows = rows.alias(
+        dref_text=exact(Cast(column, models.TextField())), dref_other_text=exact(Cast(other, models.TextField()))
+    )
+    has_null = models.Q(dref_text=None) | models.Q(dref_other_text=None)
+    return rows.filter(~models.Q(dref_text=models.F("dref_other_text")) | has_null)
 
 
 def default_of(column: Any) -> Any:

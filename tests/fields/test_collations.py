@@ -109,6 +109,17 @@ def test_legacy_column_that_has_not_changed_leaves_the_ref_alone(site, alteratio
 
 
 @pytest.mark.mysql
+def test_late_edit_from_or_to_null_reaches_the_ref(site):
+    plan_conversion(site, "TextField(null=True, default='none')", ref="DRefField(default='none')")
+    program = """
+        insert("a", None, None), succeeds("migrate shop 0002")
+        write(None, "b"), Tag.name.at(3).set("newer"), succeeds("migrate")
+        assert names() == ["none", "b", "newer"], names()
+    """
+    site.run(TOOLS + program)
+
+
+@pytest.mark.mysql
 def test_late_edit_inside_json_reaches_the_ref(site):
     plan_conversion(site, "JSONField(default=dict)", ref="DRefField(default=dict)")
     program = """

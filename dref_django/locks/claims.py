@@ -40,8 +40,7 @@ def claim(rows: models.QuerySet[Any], token: int) -> int:
 
 def claim_for_update(rows: Rows, token: int, names: Iterable[str]) -> Rows:
     """Claims the rows in which the fields `names` are about to change, and returns a queryset of the claimed rows."""
-    tables = {_table_of(rows.model, name) for name in names}
-    if _reads_one_table(rows) and tables <= {token_table(rows.model)}:
+    if _reads_one_table(rows) and _inherited_names(rows.model).isdisjoint(names):
         claim(rows, token)
     else:
         rows = _claim_by_key(rows, token)
@@ -49,8 +48,7 @@ def claim_for_update(rows: Rows, token: int, names: Iterable[str]) -> Rows:
 
 
 def claim_for_delete(rows: Rows, token: int) -> Rows:
-    """Claims the rows that are about to be deleted, and returns a queryset of the claimed rows."""
-    rows = rows.all()
+    """Claims the rows that are about to be deleted, and returns a queryset of the claimed rows. Pass it a copy."""
     rows.query.select_for_update = False  # as in Django's `delete()`; `skip_locked` would leave rows out
     if _reads_one_table(rows) and _is_deleted_directly(rows):
         claim(rows, token)
@@ -68,22 +66,26 @@ def row_of(instance: models.Model, alias: str, *, saves_parents: bool) -> models
     table = token_table(type(instance))
     origin = _origin_of(table._meta.pk)
     fields = [field for field in instance._meta.concrete_fields if _origin_of(field) == origin]  # parents first
-    if not saves_parents:
-        fields.reverse()
-    loaded = (vars(instance).get(field.attname) for field in fields)
-    key = next((value for value in loaded if value is not None), None)
-    if key is None:  # it may be composite or deferred
-        key = getattr(instance, table._meta.pk.attname)
+    names = [field.attname for field in fields] or ["pk"]  # a composite key is not a concrete field
+    loaded = [value for name in names if (value := vars(instance).get(name)) is not None]
+    if not loaded:
+        key = getattr(instance, names[-1])
+    elif saves_parents:
+        key = loaded[0]
+    else:
+        key = loaded[-1]
     return models.QuerySet(table, using=alias).filter(pk=key)
 
 
 def token_table(model: type[models.Model]) -> type[models.Model]:
     """Returns the concrete model whose table has the column `fence_token`: that of `model`, or of a parent."""
-    return _table_of(model, "fence_token")
+    return cast("type[models.Model]", model._meta.get_field("fence_token").model._meta.concrete_model)
 
 
-def _table_of(model: type[models.Model], field_name: str) -> type[models.Model]:
-    return cast("type[models.Model]", model._meta.get_field(field_name).model._meta.concrete_model)
+def _inherited_names(model: type[models.Model]) -> set[str]:
+    """Returns the names of the fields that are in a parent's table. To update one, Django selects the rows first."""
+    inherited = [field for field in model._meta.concrete_fields if field.model is not model._meta.concrete_model]
+    return {name for field in inherited for name in (field.name, field.attname)}
 
 
 def _origin_of(field: Any) -> Any:
@@ -125,7 +127,7 @@ def _claim_by_key(rows: Rows, token: int) -> Rows:
         return rows
     if vendor == "mysql":
         # It can't update a table by a subquery of that table, so any number of keys must be fetched.
-        keys = _fetch_keys(selected)
+        keys = _fetch_keys(selected.values_list(key_name, "fence_token"))  # `extra()` may need the token's table
         for start in range(0, len(keys), MOST_KEYS):
             claim(every_row.filter(pk__in=keys[start : start + MOST_KEYS]), token)
     else:
@@ -140,7 +142,7 @@ def _claim_by_key(rows: Rows, token: int) -> Rows:
 
 
 def _fetch_keys(selected: models.QuerySet[Any, Any]) -> list[Any]:
-    """Runs a query of keys past query caches, whose result may be stale, and returns each key once."""
+    """Returns the distinct values of a query's first field. It bypasses query caches, whose result may be stale."""
     compiler = selected.query.get_compiler(selected.db)
     try:
         sql, parameters = compiler.as_sql()

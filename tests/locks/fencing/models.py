@@ -70,10 +70,12 @@ with isolate_apps("tests.app"):
     Coded = declare("Coded", FencedModel, id=models.UUIDField(primary_key=True, default=uuid.uuid4))
     CodedChild = declare("CodedChild", Coded, note=columns()["note"])
     CodedGrandchild = declare("CodedGrandchild", CodedChild)
+    KeyedChild = declare("KeyedChild", KINDS["child with its own key"])
     Tidy = declare("Tidy", FencedModel, ReturnsNothing)
 
 TABLES = [
     *(Shop, Place, Noted, Coded, CodedChild, CodedGrandchild, Tidy),
     *(model for model in KINDS.values() if not model._meta.proxy),
+    KeyedChild,
 ]
 """The concrete models, each after those that it refers to."""

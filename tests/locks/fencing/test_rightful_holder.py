@@ -7,6 +7,7 @@ from django.db import connections, models, transaction
 from django.test.utils import CaptureQueriesContext
 
 from dref_django import LockLost, fence
+from dref_django.locks.fenced_models import FencedQuerySet
 
 from .models import KINDS
 from .writes import INSIDE, KEY, NEWER, OLDER, OUTSIDE, PAIRS, WRITES, Subject, marks_of
@@ -126,6 +127,30 @@ def test_raw_condition_may_name_a_joined_table():
     subject = prepared("parent", "default")
     rows = subject.joined.extra(where=["app_sweptshop.name = 'a'"])
     with fence(NEWER):
+        assert rows.delete()[0] == 1
+
+
+def test_raw_condition_may_name_a_column_of_the_parent(alias):
+    subject = prepared("child", alias)
+    rows = subject.rows.extra(where=["state = 'new'"])
+    with fence(NEWER):
+        assert rows.delete()[0] == 2
+
+
+def test_other_base_classes_of_a_queryset_keep_their_own_rules(alias):
+    class OwnRules(models.QuerySet):
+        def all(self):
+            return self.exclude(state="new")
+
+        def update(self, touch=True, **kwargs):
+            return super().update(**kwargs)
+
+    class Both(FencedQuerySet, OwnRules):
+        pass
+
+    rows = Both(prepared("plain", alias).model, using=alias).filter(state="new")
+    with fence(NEWER):
+        assert rows.update(note="done", touch=False) == 1
         assert rows.delete()[0] == 1
 
 

@@ -1,10 +1,10 @@
-"""An instance that was built by hand may have its key in only one of several fields."""
+"""An instance that was built by hand, or loaded in part, may have its key in only one of several fields."""
 
 import pytest
 
 from dref_django import LockLost, fence
 
-from .models import KINDS, Coded, CodedChild, CodedGrandchild, Tidy
+from .models import KINDS, Coded, CodedChild, CodedGrandchild, KeyedChild, Tidy
 from .writes import FORMER, NEWER
 
 pytestmark = pytest.mark.django_db(databases=["default", "pg"])
@@ -39,6 +39,17 @@ def test_copy_with_a_new_key_leaves_the_original_alone(alias):
     with fence(NEWER):
         row.save()
     assert sorted(CodedChild.objects.using(alias).values_list("fence_token", flat=True)) == [FORMER, NEWER]
+
+
+def test_deferred_key_of_the_tokens_table_is_not_mistaken_for_the_instances_own(alias):
+    rows = KeyedChild.objects.using(alias)
+    with fence(NEWER):
+        rows.create(id=1, code=2)
+    with fence(FORMER), pytest.raises(LockLost, match="newer token"):
+        rows.only("pk").get().delete()
+    with fence(NEWER):
+        rows.only("pk").get().delete()
+    assert not rows.exists()
 
 
 def test_delete_of_a_missing_row_returns_what_a_mixin_returns(alias):

@@ -10,6 +10,7 @@ from django.conf import settings
 from django.db import connections
 from django.test import TransactionTestCase
 
+from tests.support.effort import THOROUGH
 from tests.support.matrix import words_of
 from tests.support.mysql import SERVERS
 
@@ -17,6 +18,8 @@ SERVER = os.environ.get("DREF_TEST_MYSQL", "mysql")
 ON_POSTGRES = {"pg", "postgres", "postgresql"}
 WITH_OWN_DATABASE = [Path(__file__).parents[1] / folder for folder in ("live", "recipes")]
 """In these folders, the fixture `database` makes a database with the engine of `default`."""
+ABOUT_ROWS = [Path(__file__).parents[1] / folder for folder in ("admin", "fields", "locks", "recipes", "tracking")]
+"""The trials in other folders spend their time on backends and web servers, so they run here only with `THOROUGH=1`."""
 
 
 def is_on_mysql():
@@ -102,6 +105,10 @@ def makes_a_site(item):
     return site is not None and site.__module__ == "tests.fields.site" and "tmp_path_factory" in item.fixturenames
 
 
+def is_only_thorough(item):
+    return bool(item.get_closest_marker("trial")) and not any(map(item.path.is_relative_to, ABOUT_ROWS))
+
+
 def cannot_apply(item):
     """Whether a mark `not_mysql` excludes the test from this server."""
     for mark in item.iter_markers("not_mysql"):
@@ -116,7 +123,7 @@ def is_selected(item):
     is_excluded = cannot_apply(item)  # in every run, so that `make test` notices a missing reason
     if not is_on_mysql():
         return not item.get_closest_marker("only_mysql")
-    if is_excluded:
+    if is_excluded or (is_only_thorough(item) and not THOROUGH):
         return False
     if item.get_closest_marker("mysql"):
         return True

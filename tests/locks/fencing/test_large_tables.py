@@ -11,8 +11,13 @@ from .writes import FORMER, INSIDE, KEY, NEWER, OLDER, Subject
 
 pytestmark = [pytest.mark.django_db(databases=["default", "pg"]), pytest.mark.mysql]
 
-MANY = 200_000 if THOROUGH else 70_000
-"""PostgreSQL takes at most 65,535 parameters, and fewer than 20,000 composite keys."""
+
+def many_rows(alias):
+    if THOROUGH:
+        return 200_000
+    if connections[alias].vendor == "postgresql":
+        return 70_000  # it takes at most 65,535 parameters, and fewer than 20,000 composite keys
+    return 5 * MOST_KEYS
 
 
 def filled(kind, alias, count):
@@ -40,9 +45,11 @@ def server_side_binding(alias, monkeypatch):
 
 
 @pytest.mark.usefixtures("server_side_binding")
-@pytest.mark.parametrize("count", [MOST_KEYS, MOST_KEYS + 1, pytest.param(MANY, marks=pytest.mark.trial)])
+@pytest.mark.parametrize("count", [MOST_KEYS, MOST_KEYS + 1, pytest.param("many", marks=pytest.mark.trial)])
 @pytest.mark.parametrize("kind", ["plain", "composite", "child"])
 def test_rightful_holder_writes_all_rows(alias, kind, count):
+    if count == "many":
+        count = many_rows(alias)
     subject = filled(kind, alias, count)
     changed = {"extra": "done"} if kind == "child" else {"note": "done"}
     with fence(NEWER):

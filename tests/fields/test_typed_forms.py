@@ -123,6 +123,23 @@ def test_change_meanwhile_is_noticed(offer):
     assert "changed this value from 50.00 to 7." in form.errors["price"][0]
 
 
+@pytest.mark.parametrize(
+    ("name", "entry", "stored", "quoted"),
+    [
+        ("carrier", "dhl", Carrier.UPS, "ups"),
+        ("remark", "typed", None, "\N{EN DASH}"),
+        ("remark", "typed", "secret", "***"),
+        ("mails", "typed", ["secret"], "***"),
+        ("deadlines", "{}", {"secret": datetime(2030, 1, 1, tzinfo=UTC)}, "***"),
+    ],
+)
+def test_conflict_quotes_only_what_cannot_be_a_secret(offer, name, entry, stored, quoted):
+    offer.remark.set("shown")
+    form = sent(offer, **{name: entry, "initial-carrier": "", "initial-deadlines": ""})
+    getattr(offer, name).set(stored)
+    assert f" to {quoted}. Reload" in form.errors[name][0]
+
+
 def test_misspelt_key_is_refused_with_the_nearest_one():
     form = modelform_factory(Article, fields=["mood"])({"mood": '{"hapy": 1}'})
     assert "Did you mean 'happy'?" in form.errors["mood"][0]

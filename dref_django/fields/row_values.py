@@ -1,0 +1,235 @@
+"""Decides where a row's value comes from.
+
+A page, `str()` and `format()` ask these sources in turn, and the methods below have the same order:
+
+1. The instance: a value that was assigned, saved or prefetched (`row_state.py`).
+2. The list: what the rows of one query read together (`peers.py`).
+3. A read, if this process has stopped watching the value (`lone_rows.py`).
+4. The near cache, which watches the value from then on.
+5. During an outage: the last value that this process has seen, the mirrored column, or the default.
+
+`peek()` asks only the last two. `loaded` asks the first two, and then reads. In tests, `RowFlag` lets `override_flag`
+take precedence.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, TypeVar, cast
+
+from dref_django.backends.recipes import Flow, is_in_loop
+from dref_django.core.clock import Duration
+from dref_django.core.commands import Data
+from dref_django.core.hooks.call_chain import blocks
+from dref_django.exceptions import NotFound, Unavailable
+from dref_django.locks.handle import last_grant, unreleased
+from dref_django.refs.base import UNSET, Unset
+from dref_django.streams.cache_entry import Released
+
+from . import lone_rows, peers, row_state
+from .mirror.in_outage import is_column_newer
+from .row_base import BaseRowRef
+from .row_state import FieldState, Loaded
+
+if TYPE_CHECKING:
+    pass
+
+T = TypeVar("T")
+
+
+class ReadableRowRef(BaseRowRef[T]):
+    """The part of `RowRef` that finds the value for a page, for `peek()` and for `loaded`."""
+
+    # --- pages ----------------------------------------------------------------------------------------------------
+
+    def _peek_briefly(self) -> T:
+        """Returns the value for `str()` and `format()`, as a template would show it.
+
+        Under a lock it bypasses the near cache, unless the caller is on an event loop or the backend is down.
+        """
+        if blocks() and not is_in_loop():
+            with suppress(Unavailable):
+                return self.loaded
+        try:
+            return self._value_for_page()
+        except NotFound:
+            return self._field.decode(None)
+
+    def _value_for_page(self) -> T:
+        """Returns the value to display, as in a template or `str()`."""
+        state = self._state_of_row()
+        if state is not None:
+            return self._value_of_instance(state)
+        shared = self._shared()
+        if shared is not None:
+            return self._value_of_list(shared)
+        if self._is_unsaved():
+            return self._field.decode(None)
+        released = self._released()
+        if released is not None:
+            return self._or_newer_column(self._unwatched_value(released))
+        return self._or_newer_column(self._watched_value())
+
+    def _value_of_instance(self, state: FieldState) -> T:
+        if isinstance(state, Loaded):
+            return self._field.decode(state.data)
+        return cast("T", state.value)
+
+    def _shared(self) -> peers.SharedValues | None:
+        """Returns the cache of this field's values that the rows of a query share, or None if this row can't use it."""
+        if self._row is None or self._pk is None or self._row._state.adding or self._waiting() is not None:
+            return None
+        return peers.shared_values(self._row, self._field)
+
+    def _value_of_list(self, shared: peers.SharedValues) -> T:
+        cached = shared.use(self._key())
+        if cached is not None:
+            return self._field.decode(cached.data)
+        data = shared.read_for_page(self._key(), self.name, self._mirrored)
+        return self._or_newer_column(self._field.decode(data))
+
+    def _key(self) -> row_state.Key:
+        return self._pk, self._row._state.db
+
+    def _released(self) -> Released | None:
+        """Returns the copy of the ref's value that was kept when it left the near cache, or None if there is none.
+
+        Also returns None inside `transaction()` or `join_transaction()`, or if a write to the ref awaits a commit.
+        """
+        bound = self._bind()
+        released = bound.hub.shown.released(self.name)
+        if released is None or bound.in_transaction() or self._waiting() is not None:
+            return None
+        return released
+
+    def _unwatched_value(self, released: Released) -> T:
+        near = lone_rows.read_for_page(self._bind().hub, self.name, released)
+        return self._decode_near(near)
+
+    def _watched_value(self) -> T:
+        name = self.name
+        hub = self._bind().hub
+        try:
+            return self._run_briefly(self._peek_unpinned(in_loop=True))
+        finally:
+            hub.shown.note_shown(name)
+            self._bind().entry = None  # with it, a later `peek()` would take its fast path, which does not pin
+
+    def _peek_unpinned(self, in_loop: bool) -> Flow[T]:
+        if self._waiting() is not None:
+            return (yield from self._now())
+        if (released := self._released()) is not None:
+            near = yield from lone_rows.watch_for_peek(self._bind().hub, self.name, released, self._near(in_loop))
+            return self._decode_near(near)
+        value = yield from super()._peek(in_loop)
+        bound = self._bind()
+        is_unreadable = bound.hub.has_given_up(self.name) and not bound.hub.copy_of(self.name)
+        if not is_unreadable or bound.in_transaction():
+            return value
+        return self._value_in_outage(default=value)
+
+    def _value_in_outage(self, default: T) -> T:
+        bound = self._bind()
+        data = bound.hub.last_known.get(self.name, bound.backend.clock.monotonic())
+        if data is None:
+            data = self._mirrored()
+        return default if data is None else self._field.decode(data)
+
+    def _or_newer_column(self, value: T) -> T:
+        """Returns `value`, or during an outage the row's mirrored column if that is newer. It makes no query."""
+        columns = self._field.columns
+        if columns is None or self._row is None:
+            return value
+        bound = self._bind()
+        version = vars(self._row).get(columns.version.attname)
+        if not isinstance(version, int) or not is_column_newer(bound.hub, self.name, version):
+            return value
+        data = self._mirrored()
+        if data is None or bound.in_transaction() or self._waiting() is not None:
+            return value
+        bound.entry = None  # with it, the next `peek()` would take its fast path, and return the older copy
+        return self._field.decode(data)
+
+    def _mirrored(self) -> Data | None:
+        """Returns the encoded value of the mirrored column if the row has loaded it, else None. It makes no query."""
+        columns = self._field.columns
+        if columns is None or self._row is None:
+            return None
+        value = vars(self._row).get(columns.value.attname)
+        return self._field.check_value(value) if isinstance(value, int) else None
+
+    # --- peek() and get(max_staleness=...) ------------------------------------------------------------------------
+
+    def _peek(self, in_loop: bool = False) -> Flow[T]:
+        value = yield from self._pinning(self._peek_unpinned(in_loop))
+        return self._or_newer_column(value)
+
+    def _get(self, max_staleness: Duration | None) -> Flow[T]:
+        flow = super()._get(max_staleness)
+        return flow if max_staleness is None else self._pinning(flow)
+
+    def _pinning(self, flow: Flow[T]) -> Flow[T]:
+        """Runs `flow`, then keeps the ref in the near cache, which otherwise drops refs that pages stop showing."""
+        name = self.name
+        try:
+            return (yield from flow)
+        finally:
+            self._bind().hub.shown.pin(name)
+
+    # --- loaded ---------------------------------------------------------------------------------------------------
+
+    @property
+    def is_loaded(self) -> bool:
+        """Whether the model instance itself holds the value, so that `loaded` needs no request, unless under a lock."""
+        return self._state_of_row() is not None or self._is_unsaved()
+
+    @property
+    def loaded(self) -> T:
+        """The row's value: the assigned one, or else the one that `with_refs()` has loaded, or else the stored one.
+
+        The rows of one query read their stored values together, and cache them for a second or until this process
+        changes them. An instance also keeps a value that it has saved. Under a lock, both are read again, but an
+        unsaved or prefetched value is not. In async code, only `aloaded()` reads a saved value again. If nothing is
+        stored, this is the default, or None if the field has no default.
+
+        Raises `Unavailable` if the value has to be read while the backend is down.
+        """
+        value = self._at_hand()
+        return self._run(self._read()) if isinstance(value, Unset) else value
+
+    async def aloaded(self) -> T:
+        """The async version of `loaded`."""
+        value = self._at_hand(can_await=True)
+        return await self._arun(self._read()) if isinstance(value, Unset) else value
+
+    def _at_hand(self, *, can_await: bool = False) -> T | Unset:
+        """Returns the row's value if it is known without a round trip to the backend, else UNSET."""
+        state = self._state_of_row()
+        # On an event loop, `loaded` would raise if it had to read the value.
+        if isinstance(state, Loaded) and _is_outdated_by_lock(state) and (can_await or not is_in_loop()):
+            return UNSET
+        if state is not None:
+            return self._value_of_instance(state)
+        shared = None if blocks() else self._shared()  # code under a lock may write what it computes from the value
+        if shared is None:
+            return self._field.decode(None) if self._is_unsaved() else UNSET
+        value = shared.use(self._key())
+        return UNSET if value is None else self._field.decode(value.data)
+
+    def _read(self) -> Flow[T]:
+        shared = None if blocks() else self._shared()
+        if shared is None or self._state_of_row() is not None:  # only `_now()` updates the value on the instance
+            with self._bind().hub.downtime.reading([self.name]):
+                return (yield from self._now())
+        data = yield from shared.read(self._key(), self.name)
+        return self._field.decode(data)
+
+
+def _is_outdated_by_lock(state: Loaded) -> bool:
+    """Whether an instance's value must be read again, because code under a lock may write what it computes from it."""
+    if state.is_prefetched:
+        return False
+    if blocks():
+        return True
+    holds_lock = bool(unreleased.get())
+    return holds_lock and state.grant is not last_grant.get()

@@ -181,6 +181,17 @@ async def test_switch_to_transaction_mode_is_noticed(
     assert "through a pooler in transaction mode" in caplog.text
 
 
+async def test_pooler_is_no_warning_for_a_site_that_has_accepted_it(pooler, make_backend, caplog):
+    caplog.set_level(logging.INFO, "dref_django")
+    accepted = {"LOCKS": "lease"}
+    mistaken = accepted | {"LISTEN_DSN": f"port={pooler.port}"}
+    for options, level in ((accepted, "INFO"), (mistaken, "WARNING"), ({}, "WARNING")):
+        caplog.clear()
+        async with Listening(make_backend(**options)):
+            await until(lambda: "in transaction mode" in caplog.text)
+        assert [each.levelname for each in caplog.records if "in transaction mode" in each.getMessage()] == [level]
+
+
 def test_transactions_that_hold_the_whole_pooler_can_use_refs_and_locks(
     pooler, make_backend, database, django_db_blocker
 ):
